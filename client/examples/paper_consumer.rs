@@ -1,5 +1,5 @@
-//! The consumer of "Kafka: a Distributed Messaging System for Log Processing" (2011, §3): a stream of a topic's messages,
-//! which never ends. This one ends after as many messages as its third argument says.
+//! The consumer of "Kafka: a Distributed Messaging System for Log Processing" (2011, §3): a stream of a
+//! topic's messages, which never ends. This one ends after as many messages as its third argument says.
 //!
 //! `cargo run --example paper_consumer -- 127.0.0.1:9092 127.0.0.1:2181`
 

@@ -1,5 +1,5 @@
-//! The producer of "Kafka: a Distributed Messaging System for Log Processing" (2011, §3): a message in a set, sent to a
-//! topic.
+//! The producer of "Kafka: a Distributed Messaging System for Log Processing" (2011, §3): a message in a set,
+//! sent to a topic.
 //!
 //! `cargo run --example paper_producer -- 127.0.0.1:9092`
 

@@ -1,4 +1,4 @@
-//! Rewind and replay: after an error in what consumes, the same messages again, from the beginning.
+//! Rewind and replay: reads the same messages again from the beginning, as after a bug in a consumer.
 //!
 //! `cargo run --example rewind -- 127.0.0.1:9092 127.0.0.1:2181 2`
 
@@ -22,7 +22,7 @@ async fn main() -> Result<(), ConsumerError> {
             let Some(message) = streams[0].next().await else { return Err(ConsumerError::Closed) };
             println!("{round}: {}", String::from_utf8_lossy(message?.payload()));
         }
-        // To a time or an offset it goes in the same way.
+        // A time or an offset works the same way.
         consumer.rewind("topic1", OffsetSpec::Earliest).await?;
     }
     consumer.close().await

@@ -1,7 +1,7 @@
 //! The client's view of a cluster: partition leaders, and the connections to them.
 //!
-//! The picture is a snapshot, replaced as a whole by each refresh; refreshes of several callers melt into one, and
-//! none follows another sooner than the back-off. Called by the producer, the consumers and the admin client.
+//! The metadata is a snapshot that each refresh replaces. Concurrent refreshes are coalesced, and consecutive
+//! ones are at least the retry backoff apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -26,24 +26,23 @@ use crate::wire::{check, wire_name};
 
 pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
 
-/// How long a topic that brokers don't know is asked for again: one that was just created is on its way to them.
-const UNKNOWN_TOPIC_PATIENCE: Duration = Duration::from_secs(5);
-/// How long the first broker may take to answer before another is asked in parallel: it may be stalled, or only
-/// distant. Each one after it is given twice as long.
-const PATIENCE: Duration = Duration::from_millis(250);
-/// A connection to some broker that takes longer isn't waited for alone.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
-/// Topics whose refresh times are remembered before the oldest are forgotten.
-const REMEMBERED_REFRESHES: usize = 10_000;
+/// How long an unknown topic is retried, because a new one may not have reached all brokers yet.
+const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a broker before the request also goes to another. It doubles with each broker.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
+/// How long to wait for a connection before another broker is tried in parallel.
+const CONNECT_HEDGE_DELAY: Duration = Duration::from_millis(250);
+/// The most topics whose refresh times are kept.
+const REFRESH_TIMES_MAX: usize = 10_000;
 
-/// The purpose of a connection. Each broker has one of each, as a broker answers in the order of the requests.
+/// The purpose of a connection. Each broker has one of each, because it responds in request order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Metadata, offsets and administration.
     Control,
-    /// Records to the broker.
+    /// Produce requests.
     Produce,
-    /// Fetches, which wait for records to come.
+    /// Fetch requests, which may wait for records.
     Fetch,
 }
 
@@ -61,8 +60,8 @@ struct Inner {
     refreshed: Mutex<BTreeMap<TopicName, Instant>>,
     /// One refresh at a time.
     refreshing: Semaphore,
-    /// The address of the broker that was the first to answer what any can answer: it is asked first again.
-    answered: Mutex<Option<String>>,
+    /// The broker that last won a `call_any`. It is tried first next time.
+    last_responder: Mutex<Option<String>>,
     slots: Mutex<BTreeMap<(String, Lane), Arc<Slot>>>,
     redirect: OnceLock<Redirect>,
 }
@@ -85,7 +84,7 @@ impl std::fmt::Debug for Redirect {
     }
 }
 
-/// The place of one connection, and of the attempts to make it.
+/// One connection, and the state of the attempts to open it.
 #[derive(Debug)]
 struct Slot {
     /// One attempt at a time.
@@ -101,7 +100,7 @@ struct SlotState {
 }
 
 impl Cluster {
-    /// A cluster that nothing has been asked of: no connection is made yet.
+    /// A cluster that connects on first use.
     pub fn new(config: ClusterConfig) -> Self {
         Self::with_security(config, Security::plaintext())
     }
@@ -114,7 +113,7 @@ impl Cluster {
             metadata: Mutex::default(),
             refreshed: Mutex::default(),
             refreshing: Semaphore::new(1),
-            answered: Mutex::default(),
+            last_responder: Mutex::default(),
             slots: Mutex::default(),
             redirect: OnceLock::new(),
         };
@@ -131,8 +130,8 @@ impl Cluster {
         &self.inner.security
     }
 
-    /// Dials each broker at the `host:port` that `address` returns, if any, instead of its advertised one. Call it once,
-    /// before the first request.
+    /// Dials each broker at the `host:port` that `address` returns, if any, instead of its advertised one.
+    /// Call it once, before the first request.
     pub fn redirect(&self, address: impl Fn(BrokerId) -> Option<String> + Send + Sync + 'static) {
         self.inner.redirect.get_or_init(|| Redirect(Box::new(address)));
     }
@@ -142,8 +141,8 @@ impl Cluster {
         Arc::clone(&self.inner.metadata.lock())
     }
 
-    /// Takes brokers' words for who leads instead of them; the partitions of which that was news.
-    pub(crate) fn take_hints<'a>(
+    /// Applies leader hints (KIP-951), and returns the partitions whose leader has changed.
+    pub(crate) fn apply_hints<'a>(
         &self,
         hints: impl Iterator<Item = LeaderHint<'a>>,
     ) -> BTreeSet<(&'a str, i32)> {
@@ -153,14 +152,14 @@ impl Cluster {
         }
         let mut known = self.inner.metadata.lock();
         let metadata = Arc::make_mut(&mut known);
-        let taken = hints.into_iter().filter(|hint| metadata.take_hint(hint));
+        let taken = hints.into_iter().filter(|hint| metadata.apply_hint(hint));
         taken.map(|hint| (hint.topic, hint.partition)).collect()
     }
 
-    /// A topic's metadata, from memory if it's there and not too old.
+    /// A topic's metadata, from the cache unless that is too old.
     ///
     /// # Errors
-    /// The broker's code, after a retry where one may help; `Unreachable`.
+    /// The broker's error code, after retries if it is retriable; `Unreachable`.
     pub async fn topic(&self, topic: &TopicName) -> Result<TopicMetadata, ClientError> {
         self.topic_until(topic, Instant::now() + self.inner.config.request_timeout).await
     }
@@ -172,15 +171,15 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<TopicMetadata, ClientError> {
         let started = Instant::now();
-        let unknown_deadline = deadline.min(started + UNKNOWN_TOPIC_PATIENCE);
-        let mut asked = false;
+        let unknown_deadline = deadline.min(started + UNKNOWN_TOPIC_TIMEOUT);
+        let mut is_refreshed = false;
         loop {
             let known = self.known().topics.get(topic).filter(|known| known.error.is_none()).cloned();
-            if let Some(known) = known.filter(|_| asked || !self.is_old(topic)) {
+            if let Some(known) = known.filter(|_| is_refreshed || !self.is_old(topic)) {
                 return Ok(known);
             }
             let outcome = self.refresh(std::slice::from_ref(topic)).await;
-            asked = true;
+            is_refreshed = true;
             let error = match outcome {
                 Err(error) => error,
                 Ok(metadata) => match metadata.topics.get(topic).map(|known| known.error) {
@@ -223,12 +222,9 @@ impl Cluster {
         refreshed.is_none_or(|at| at.elapsed() >= self.inner.config.metadata_max_age)
     }
 
-    /// Asks anew about topics that were asked about too long ago, though nothing failed: they may have grown. None is
-    /// created by that, if one has been deleted meanwhile.
-    ///
-    /// # Errors
-    /// As [`refresh`](Self::refresh).
-    pub(crate) async fn renew_old(&self) -> Result<(), ClientError> {
+    /// Refreshes topics whose metadata is too old, because they may have new partitions. Never creates a
+    /// topic.
+    pub(crate) async fn refresh_expired(&self) -> Result<(), ClientError> {
         let max_age = self.inner.config.metadata_max_age;
         let old: Vec<TopicName> = {
             let refreshed = self.inner.refreshed.lock();
@@ -238,8 +234,8 @@ impl Cluster {
         if old.is_empty() {
             return Ok(());
         }
-        let _turn = self.inner.refreshing.acquire().await.expect("nobody closes the semaphore");
-        self.ask_for_metadata(Some(&old), false).await?;
+        let _permit = self.inner.refreshing.acquire().await.expect("the semaphore is never closed");
+        self.fetch_metadata(Some(&old), false).await?;
         self.note_refreshed(&old);
         Ok(())
     }
@@ -247,25 +243,25 @@ impl Cluster {
     fn note_refreshed(&self, topics: &[TopicName]) {
         let now = Instant::now();
         let mut refreshed = self.inner.refreshed.lock();
-        if refreshed.len() + topics.len() > REMEMBERED_REFRESHES {
+        if refreshed.len() + topics.len() > REFRESH_TIMES_MAX {
             refreshed.clear();
         }
         refreshed.extend(topics.iter().map(|topic| (topic.clone(), now)));
     }
 
-    /// Asks a broker about `topics`, unless another caller does so just now. The metadata holds the result for each
-    /// topic, errors included.
+    /// Refreshes the metadata of `topics`, unless a concurrent call has just done so. The result includes
+    /// each topic's error code.
     ///
     /// # Errors
-    /// `Unreachable`, or what the last broker asked had to say.
+    /// `Unreachable`, or the error of the last broker that was tried.
     pub async fn refresh(&self, topics: &[TopicName]) -> Result<Arc<Metadata>, ClientError> {
-        let asked = Instant::now();
-        let _turn = self.inner.refreshing.acquire().await.expect("nobody closes the semaphore");
+        let called = Instant::now();
+        let _permit = self.inner.refreshing.acquire().await.expect("the semaphore is never closed");
         let newest_allowed = {
             let refreshed = self.inner.refreshed.lock();
             let times: Vec<Option<Instant>> =
                 topics.iter().map(|topic| refreshed.get(topic).copied()).collect();
-            if !times.is_empty() && times.iter().all(|time| time.is_some_and(|time| time >= asked)) {
+            if !times.is_empty() && times.iter().all(|time| time.is_some_and(|time| time >= called)) {
                 return Ok(self.known());
             }
             times.into_iter().flatten().min().map(|time| time + self.inner.config.retry_backoff)
@@ -273,23 +269,23 @@ impl Cluster {
         if let Some(at) = newest_allowed {
             sleep_until(at).await;
         }
-        let metadata = self.ask_for_metadata(Some(topics), self.inner.config.auto_create_topics).await?;
+        let metadata = self.fetch_metadata(Some(topics), self.inner.config.auto_create_topics).await?;
         self.note_refreshed(topics);
         Ok(metadata)
     }
 
-    /// Asks about `topics` without a back-off and without creating them, so that the answer is newer than this call.
+    /// Refreshes `topics` without a backoff and without creating them, so the result is newer than this call.
     /// Errors as [`refresh`](Self::refresh).
     pub async fn refresh_now(&self, topics: &[TopicName]) -> Result<Arc<Metadata>, ClientError> {
-        self.ask_for_metadata(Some(topics), false).await
+        self.fetch_metadata(Some(topics), false).await
     }
 
-    /// Asks about all topics; errors as [`refresh`](Self::refresh).
+    /// Refreshes all topics; errors as [`refresh`](Self::refresh).
     pub async fn refresh_all(&self) -> Result<Arc<Metadata>, ClientError> {
-        self.ask_for_metadata(None, false).await
+        self.fetch_metadata(None, false).await
     }
 
-    async fn ask_for_metadata(
+    async fn fetch_metadata(
         &self,
         topics: Option<&[TopicName]>,
         may_create: bool,
@@ -298,7 +294,7 @@ impl Cluster {
         let request = MetadataRequest::default()
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(may_create);
-        let response = self.ask_any(&request, None).await?;
+        let response = self.call_any(&request, None).await?;
         check(response.error_code, "fetching metadata")?;
         if is_withheld(&response) {
             return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
@@ -314,12 +310,10 @@ impl Cluster {
         Ok(Arc::clone(&current))
     }
 
-    /// Asks some broker what each can answer at once, in a certain version or the highest. While it doesn't answer, others
-    /// are asked beside it, and the first answer counts: it isn't given up, as the line to it may only be long.
-    ///
-    /// # Errors
-    /// `Unreachable`; as [`Connection::call`], when no broker answers within the time that a request may take.
-    pub(crate) async fn ask_any<T: KafkaRequest>(
+    /// Sends a request that any broker can serve at once, in `version` or the highest. While no response
+    /// comes, it also goes to other brokers, and the first response wins. No attempt is cancelled, as its
+    /// broker may only be distant.
+    pub(crate) async fn call_any<T: KafkaRequest>(
         &self,
         request: &T,
         version: Option<i16>,
@@ -328,40 +322,40 @@ impl Cluster {
         let first = self.any().await?.address().to_owned();
         let others: Vec<String> = self.addresses().into_iter().filter(|address| *address != first).collect();
         let mut others = others.iter();
-        let mut patience = PATIENCE;
-        let mut answers = FuturesUnordered::new();
-        answers.push(self.ask_at(&first, request, version, deadline));
+        let mut delay = HEDGE_DELAY;
+        let mut responses = FuturesUnordered::new();
+        responses.push(self.call_at_address(&first, request, version, deadline));
         loop {
             tokio::select! {
-                Some((address, answer)) = answers.next() => match answer {
-                    Ok(answer) => {
-                        *self.inner.answered.lock() = Some(address.to_owned());
-                        return Ok(answer);
+                Some((address, response)) = responses.next() => match response {
+                    Ok(response) => {
+                        *self.inner.last_responder.lock() = Some(address.to_owned());
+                        return Ok(response);
                     }
                     Err(error) if error.retriable() => match others.next() {
-                        Some(address) => answers.push(self.ask_at(address, request, version, deadline)),
-                        None if answers.is_empty() => return Err(error),
+                        Some(address) => responses.push(self.call_at_address(address, request, version, deadline)),
+                        None if responses.is_empty() => return Err(error),
                         None => {}
                     },
                     Err(error) => return Err(error),
                 },
-                () = sleep(patience), if !others.as_slice().is_empty() => {
-                    patience = patience.saturating_mul(2);
-                    let next = others.next().map(|address| self.ask_at(address, request, version, deadline));
-                    answers.extend(next);
+                () = sleep(delay), if !others.as_slice().is_empty() => {
+                    delay = delay.saturating_mul(2);
+                    let next = others.next().map(|address| self.call_at_address(address, request, version, deadline));
+                    responses.extend(next);
                 }
             }
         }
     }
 
-    async fn ask_at<'a, T: KafkaRequest>(
+    async fn call_at_address<'a, T: KafkaRequest>(
         &self,
         address: &'a str,
         request: &T,
         version: Option<i16>,
         deadline: Instant,
     ) -> (&'a str, Result<T::Response, ClientError>) {
-        let answer = async {
+        let response = async {
             let connection = self.connect(address, Lane::Control).await?;
             let remaining = deadline.saturating_duration_since(Instant::now());
             match version {
@@ -369,10 +363,10 @@ impl Cluster {
                 None => connection.call(request, remaining).await,
             }
         };
-        (address, answer.await)
+        (address, response.await)
     }
 
-    /// Where brokers are, as far as is known; first the one that answered last.
+    /// The known addresses, starting with the broker that responded last.
     fn addresses(&self) -> Vec<String> {
         let mut addresses: Vec<String> = self.known().brokers.values().map(Node::address).collect();
         for address in &self.inner.config.bootstrap {
@@ -380,14 +374,16 @@ impl Cluster {
                 addresses.push(address.clone());
             }
         }
-        let answered = self.inner.answered.lock().clone();
-        if let Some(at) = answered.and_then(|answered| addresses.iter().position(|one| *one == answered)) {
+        let last_responder = self.inner.last_responder.lock().clone();
+        if let Some(at) =
+            last_responder.and_then(|last_responder| addresses.iter().position(|one| *one == last_responder))
+        {
             addresses[..=at].rotate_right(1);
         }
         addresses
     }
 
-    /// A connection to some broker: one that is there already, or else the first that comes about.
+    /// A connection to any broker: an open one, or else the first that succeeds.
     ///
     /// # Errors
     /// `Unreachable` with the last failure; `Refused` if the first login fails.
@@ -416,25 +412,25 @@ impl Cluster {
                     Err(error) => last = ClientError::Unreachable { last: error.to_string() },
                 },
                 // It may be stalled, so the next one is tried in parallel.
-                () = sleep(CONNECT_PATIENCE), if has_more => {}
+                () = sleep(CONNECT_HEDGE_DELAY), if has_more => {}
                 else => return Err(last),
             }
         }
     }
 
-    /// The connection to a broker for one purpose, made if need be.
+    /// The connection to a broker for one purpose, opened on demand.
     ///
     /// # Errors
-    /// `Connect`, and `Unreachable` when nobody has told of such a broker, or it leaves meanwhile.
+    /// `Connect`; `Unreachable` if the broker is not in the metadata, or leaves meanwhile.
     pub async fn connection(&self, broker: BrokerId, lane: Lane) -> Result<Arc<Connection>, ClientError> {
         let left = || ClientError::Unreachable { last: format!("broker {broker} is not in the cluster") };
         let address = self.known().brokers.get(&broker).map(Node::address).ok_or_else(left)?;
         if let Some(open) = self.open_connection(&address, lane) {
             return Ok(open);
         }
-        let lives = |metadata: &Metadata| metadata.brokers.contains_key(&broker);
+        let is_live = |metadata: &Metadata| metadata.brokers.contains_key(&broker);
         let connected =
-            self.unless_replaced(self.connect(&address, lane), Duration::ZERO, Vec::new, lives).await;
+            self.unless_replaced(self.connect(&address, lane), Duration::ZERO, Vec::new, is_live).await;
         connected.unwrap_or_else(|| Err(left()))
     }
 
@@ -455,7 +451,7 @@ impl Cluster {
                 .or_insert_with(|| Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() }));
             Arc::clone(slot)
         };
-        let _turn = slot.connecting.acquire().await.expect("nobody closes the semaphore");
+        let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
         // The previous holder of the permit may have connected.
         if let Some(open) = self.open_connection(address, lane) {
             return Ok(open);
@@ -484,15 +480,16 @@ impl Cluster {
         }
     }
 
-    /// Once the cluster has answered, a failed login is retriable, so that queued records outlast a change of password.
+    /// Once the cluster has responded, a failed login is retriable, so that queued records outlast a change
+    /// of password.
     fn retry_later_logins(&self, address: &str, error: ClientError) -> ClientError {
-        match error.is_login_failure() && self.inner.answered.lock().is_some() {
+        match error.is_login_failure() && self.inner.last_responder.lock().is_some() {
             true => ClientError::Connect { address: address.to_owned(), reason: error.to_string() },
             false => error,
         }
     }
 
-    /// How long to wait after `failures` in a row: doubling, with a fifth of chance either way.
+    /// The backoff after `failures` in a row: exponential, with 20% jitter.
     pub fn backoff(&self, failures: u32) -> Duration {
         let config = &self.inner.config;
         let doubled = config.retry_backoff.saturating_mul(1 << failures.saturating_sub(1).min(16));
@@ -500,7 +497,8 @@ impl Cluster {
     }
 }
 
-/// Whether this is what Loggos tells a client that has not logged in. It must not pass for an empty cluster.
+/// Whether this is Loggos' response to a client that has not logged in. It must not pass for an empty
+/// cluster.
 fn is_withheld(response: &messages::MetadataResponse) -> bool {
     let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
     response.cluster_id.is_none()

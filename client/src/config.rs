@@ -5,24 +5,25 @@ use std::time::Duration;
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::GroupId;
 
-/// How a client finds and talks to a cluster; part of every other configuration.
+/// How a client connects to a cluster. Every other config contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// `host:port` of some brokers; one that answers is enough. Default: `127.0.0.1:9092`.
+    /// The `host:port` of some brokers; one live broker is enough. Default: `127.0.0.1:9092`.
     pub bootstrap: Vec<String>,
     /// The client's name in the broker's log. Default: `loggos`.
     pub client_id: String,
-    /// For a connection to come about. Default: 5 s.
+    /// The timeout for opening a connection. Default: 5 s.
     pub connect_timeout: Duration,
-    /// For an answer. Default: 30 s.
+    /// The timeout for a response. Default: 30 s.
     pub request_timeout: Duration,
-    /// Between an attempt that failed and the next. Default: 100 ms.
+    /// The first pause after a failed attempt. Default: 100 ms.
     pub retry_backoff: Duration,
     /// The longest that `retry_backoff` grows to by doubling. Default: 1 s.
     pub retry_backoff_max: Duration,
-    /// After this time the cluster is looked at again, though nothing failed. Default: 5 min.
+    /// Metadata is refreshed at this age, even if nothing has failed. Default: 5 min.
     pub metadata_max_age: Duration,
-    /// Whether asking for a topic may create it, if the brokers allow. Default: false; Kafka's clients: true.
+    /// Whether a metadata request may create a topic, if the brokers allow it. Default: false; Kafka's
+    /// clients: true.
     pub auto_create_topics: bool,
 }
 
@@ -58,11 +59,11 @@ impl ClusterConfig {
 /// The replicas that must have a record before it is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Acks {
-    /// Nobody's: the broker sends no answer, offsets are unknown.
+    /// `acks=0`: the broker sends no response, and offsets are unknown.
     None,
-    /// The leader's.
+    /// `acks=1`: the leader.
     Leader,
-    /// Every in-sync replica's.
+    /// `acks=all`: every in-sync replica.
     #[default]
     All,
 }
@@ -81,7 +82,8 @@ impl Acks {
 /// How a producer batches, retries and waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerConfig {
-    /// The cluster. Assigning it also replaces `auto_create_topics`; [`with_cluster`](Self::with_cluster) does not.
+    /// The cluster. Assigning it also replaces `auto_create_topics`; [`with_cluster`](Self::with_cluster)
+    /// does not.
     pub cluster: ClusterConfig,
     /// Default: all.
     pub acks: Acks,
@@ -97,17 +99,18 @@ pub struct ProducerConfig {
     pub max_request_bytes: usize,
     /// Records of this many bytes may wait for an acknowledgement; after that `send` waits. Default: 32 MiB.
     pub buffer_bytes: usize,
-    /// Requests without an answer per broker. Default and, for idempotence, the limit: 5.
+    /// The most requests in flight per broker. Default and, for idempotence, the limit: 5.
     pub max_in_flight: usize,
-    /// Whether records are numbered, so that a retry writes none twice. Needs `Acks::All`. Default: true.
+    /// Whether batches carry sequence numbers, so that a retry writes no duplicates. Needs `Acks::All`.
+    /// Default: true.
     pub idempotence: bool,
-    /// How long `send` waits for the topic's metadata and for room. Default: 60 s.
+    /// How long `send` waits for the topic's metadata and for buffer space. Default: 60 s.
     pub max_block: Duration,
-    /// From `send` to the last retry. Default: 120 s.
+    /// The time from `send` to the last retry. Default: 120 s.
     pub delivery_timeout: Duration,
 }
 
-/// Brokers remember the last five batches of a producer, so that more than five in flight can't be told apart.
+/// Brokers detect duplicates only among a producer's last five batches, so no more may be in flight.
 pub const IDEMPOTENT_IN_FLIGHT: usize = 5;
 
 impl Default for ProducerConfig {
@@ -130,7 +133,8 @@ impl Default for ProducerConfig {
 }
 
 impl ProducerConfig {
-    /// The defaults with these addresses. As with `default()`, sending creates a missing topic if the brokers allow it.
+    /// The defaults with these addresses. As with `default()`, sending creates a missing topic if the brokers
+    /// allow it.
     pub fn new(bootstrap: &str) -> Self {
         Self::default().with_cluster(ClusterConfig::new(bootstrap))
     }
@@ -149,19 +153,19 @@ impl ProducerConfig {
         self
     }
 
-    /// Whether records are numbered, all things considered.
+    /// Whether idempotence is enabled and `acks` allows it.
     pub const fn is_idempotent(&self) -> bool {
         self.idempotence && matches!(self.acks, Acks::All)
     }
 }
 
-/// Which records a consumer is shown.
+/// Which records a consumer sees: Kafka's `isolation.level`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
     /// All, those of open and aborted transactions included.
     #[default]
     ReadUncommitted,
-    /// None of open or aborted transactions.
+    /// All except those of open and aborted transactions.
     ReadCommitted,
 }
 
@@ -170,17 +174,17 @@ pub enum Isolation {
 pub struct ConsumerConfig {
     /// The cluster.
     pub cluster: ClusterConfig,
-    /// How long a broker waits for `min_bytes` before it answers. Default: 500 ms.
+    /// How long a broker waits for `min_bytes` before it responds. Default: 500 ms.
     pub max_wait: Duration,
-    /// A broker answers as soon as it has this many bytes. Default: 1.
+    /// A broker responds as soon as it has this many bytes. Default: 1.
     pub min_bytes: usize,
-    /// The largest answer, but for one batch that is larger. Default: 50 MiB.
+    /// The size limit of a response, which a single batch may exceed. Default: 50 MiB.
     pub max_bytes: usize,
     /// The same for each partition. Default: 1 MiB.
     pub partition_max_bytes: usize,
     /// Default: read uncommitted.
     pub isolation: Isolation,
-    /// Whether each batch's checksum is compared. Default: true.
+    /// Whether each batch's CRC is verified. Default: true.
     pub check_crcs: bool,
 }
 
@@ -205,33 +209,33 @@ impl ConsumerConfig {
     }
 }
 
-/// Where a consumer begins that has no offset, or whose offset isn't there any more.
+/// Where a consumer starts if it has no offset, or one that is out of range: Kafka's `auto.offset.reset`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OffsetReset {
-    /// With the first record that is kept.
+    /// At the log start offset.
     Earliest,
-    /// With the next record that comes.
+    /// At the end of the log.
     #[default]
     Latest,
-    /// Nowhere: the reader gets the error, and decides.
+    /// Nowhere: the caller gets the error.
     Fail,
 }
 
-/// How a consumer takes part in a group.
+/// The settings of a group member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
-    /// Which group.
+    /// The group id.
     pub group: GroupId,
     /// How records are fetched.
     pub fetch: ConsumerConfig,
-    /// Where a partition is begun for which the group has committed nothing. Default: with the next record.
+    /// Where a partition without a committed offset starts. Default: `Latest`.
     pub reset: OffsetReset,
-    /// The interval of automatic commits. They cover processed records: those after which the reader has asked for
-    /// more. With `None`, only manual commits mark records as processed. Default: 5 s.
+    /// The interval of automatic commits. They cover processed records: those after which the caller has
+    /// requested more. With `None`, only manual commits mark records as processed. Default: 5 s.
     pub auto_commit: Option<Duration>,
-    /// How long a group that brokers run waits for a member to give partitions up. Default: 5 min.
+    /// How long a broker-run group waits for a member to revoke partitions. Default: 5 min.
     pub rebalance_timeout: Duration,
-    /// Bytes that are fetched ahead, for each stream. Exceeded by one answer per broker at most. Default: 16 MiB.
+    /// The bytes to prefetch for each stream, exceeded by at most one response per broker. Default: 16 MiB.
     pub prefetch_bytes: usize,
 }
 
@@ -249,18 +253,19 @@ impl GroupConfig {
     }
 }
 
-/// How a member of a member-run group finds its registries, and how patient it is.
+/// The settings of a member of a member-run group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamsConfig {
     /// The group.
     pub group: GroupConfig,
     /// The coordinator, ours or a ZooKeeper: `host:port,…[/chroot]`. Default: `127.0.0.1:2181`.
     pub coordinator: String,
-    /// After so long without a sign of a member its partitions go to others. Default: 6 s.
+    /// A member that is silent for this long loses its partitions. Default: 6 s.
     pub session_timeout: Duration,
-    /// Between attempts at a partition whose last owner hasn't let it go yet. Default: 500 ms (Kafka 0.8: 2 s).
+    /// The pause between claims of a partition that its last owner hasn't released. Default: 500 ms (Kafka
+    /// 0.8: 2 s).
     pub rebalance_backoff: Duration,
-    /// Attempts before that is reported as a warning; it goes on trying. Default: 4.
+    /// Failed claims before a warning is logged; the member keeps trying. Default: 4.
     pub rebalance_attempts: u32,
 }
 

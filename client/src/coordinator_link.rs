@@ -1,4 +1,5 @@
-//! Requests to the broker that coordinates one group or transactional id. It is looked up once, and again after a failure.
+//! Requests to the broker that coordinates one group or transactional id. It is looked up once, and again
+//! after a failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,11 +68,12 @@ impl CoordinatorLink {
     }
 
     /// Another broker may be the coordinator by now, so the next request looks it up.
-    pub const fn forget(&mut self) {
+    pub const fn invalidate(&mut self) {
         self.known = None;
     }
 
-    /// Sends a request in the highest common version up to `max_version`. Gives up if the broker leaves the cluster.
+    /// Sends a request in the highest common version up to `max_version`. Gives up if the broker leaves the
+    /// cluster.
     pub async fn send<T: KafkaRequest>(
         &mut self,
         cluster: &Cluster,
@@ -81,15 +83,15 @@ impl CoordinatorLink {
     ) -> Result<T::Response, ClientError> {
         let connection = self.connection(cluster).await?;
         let pending = connection.begin_up_to(request, max_version, timeout).await?;
-        let lives = |metadata: &Metadata| self.known.is_some_and(|id| metadata.brokers.contains_key(&id));
-        cluster.answer_unless_replaced((&connection, pending), Duration::ZERO, Vec::new, lives).await
+        let is_live = |metadata: &Metadata| self.known.is_some_and(|id| metadata.brokers.contains_key(&id));
+        cluster.response_unless_replaced((&connection, pending), Duration::ZERO, Vec::new, is_live).await
     }
 
     async fn connection(&mut self, cluster: &Cluster) -> Result<Arc<Connection>, ClientError> {
         let broker = match self.known {
             Some(broker) => broker,
             None => {
-                let response = cluster.ask_any(&self.key.request(true), Some(BATCHED_VERSION)).await?;
+                let response = cluster.call_any(&self.key.request(true), Some(BATCHED_VERSION)).await?;
                 self.key.coordinator(&response, true)?
             }
         };

@@ -1,6 +1,5 @@
-//! Everything that can go wrong between a client and a broker, in words for the one who asked.
-//!
-//! Errors are cloned, because one broken connection or refused batch fails many callers. Named by every file here.
+//! The errors of requests to brokers. They are `Clone`, because one broken connection or rejected batch fails
+//! many callers.
 
 use std::time::Duration;
 
@@ -10,18 +9,18 @@ use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use thiserror::Error;
 
-/// Why a client didn't get what it asked for.
+/// A failed client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ClientError {
-    /// No connection came about.
+    /// A connection could not be opened.
     #[error("can't connect to {address}: {reason}")]
     Connect {
         /// The broker's `host:port`.
         address: String,
-        /// The system's words.
+        /// The cause.
         reason: String,
     },
-    /// The connection broke; a request may have been carried out without its answer arriving.
+    /// The connection broke, so the outcome of a request in flight is unknown.
     #[error("the connection to {address} ended: {reason}")]
     Disconnected {
         /// The broker's `host:port`.
@@ -29,37 +28,37 @@ pub enum ClientError {
         /// The cause.
         reason: String,
     },
-    /// Nothing came in time.
+    /// An operation timed out.
     #[error("{what} took longer than {} ms", after.as_millis())]
     Timeout {
         /// The operation that timed out.
         what: String,
-        /// How long.
+        /// The timeout.
         after: Duration,
     },
-    /// None of the known addresses answers.
+    /// None of the known brokers is reachable.
     #[error("no broker can be reached: {last}")]
     Unreachable {
         /// The error of the last address that was tried.
         last: String,
     },
-    /// A broker's answer, or a request of ours, that is not Kafka's protocol.
+    /// A request or a response violates Kafka's protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
     /// A batch of records that can't be read.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The broker said no.
+    /// The broker returned an error code.
     #[error("{what}: {}", describe(*code, message.as_deref()))]
     Refused {
-        /// The operation that was refused.
+        /// The operation that was rejected.
         what: String,
-        /// The broker's code.
+        /// The error code.
         code: ErrorCode,
-        /// The broker's words, if it had any.
+        /// The broker's error message, if any.
         message: Option<String>,
     },
-    /// The broker doesn't serve any version of this request that we speak.
+    /// The broker supports no version of this request that the client does.
     #[error("the broker at {address} does not serve {api} in a version that this client speaks")]
     Unsupported {
         /// The broker's `host:port`.
@@ -70,16 +69,16 @@ pub enum ClientError {
     /// The topic has no such partition.
     #[error("there is no partition {partition}")]
     UnknownPartition {
-        /// The partition that was asked for.
+        /// The requested partition.
         partition: TopicPartition,
     },
-    /// The partition exists and nobody leads it now.
+    /// The partition exists, but has no leader now.
     #[error("partition {partition} has no leader at the moment")]
     NoLeader {
         /// The partition.
         partition: TopicPartition,
     },
-    /// The offset is before the first record that is kept, or behind the last.
+    /// The offset is before the log start, or after the end.
     #[error(
         "offset {offset} of {partition} is out of range: records from {log_start} to before {end} are there"
     )]
@@ -88,12 +87,12 @@ pub enum ClientError {
         partition: TopicPartition,
         /// The requested offset.
         offset: Offset,
-        /// The first offset that is kept.
+        /// The log start offset.
         log_start: Offset,
         /// The high watermark.
         end: Offset,
     },
-    /// The group has no offset for the partition, and its consumer is told to choose none.
+    /// The group has no offset for the partition, and the reset policy is `Fail`.
     #[error(
         "no offset is committed for {partition}, and none is to be chosen: seek, or set another reset policy"
     )]
@@ -101,7 +100,7 @@ pub enum ClientError {
         /// The partition.
         partition: TopicPartition,
     },
-    /// A record that fits no request.
+    /// A record exceeds the size limit of a request.
     #[error("a record of {bytes} bytes is larger than the {limit} allowed")]
     RecordTooLarge {
         /// Its size in a batch.
@@ -109,7 +108,7 @@ pub enum ClientError {
         /// The limit.
         limit: usize,
     },
-    /// A record whose acknowledgement was lost and can't be asked for again without writing it twice.
+    /// A record's acknowledgement was lost, and a retry could write it twice.
     #[error("whether the record was written to {partition} is not known: {reason}")]
     OutcomeUnknown {
         /// The partition.
@@ -117,14 +116,14 @@ pub enum ClientError {
         /// How the request failed.
         reason: String,
     },
-    /// The record waited too long, for room or for an acknowledgement.
+    /// A record timed out waiting for buffer space or for its acknowledgement.
     #[error("a record for {partition} was not delivered within {} ms{}", after.as_millis(), because(last.as_deref()))]
     Undelivered {
         /// The partition.
         partition: TopicPartition,
         /// How long it waited.
         after: Duration,
-        /// The last error on the way.
+        /// The last error of its attempts.
         last: Option<String>,
     },
     /// The client was closed first.
@@ -144,12 +143,12 @@ fn because(last: Option<&str>) -> String {
 }
 
 impl ClientError {
-    /// A refusal with the broker's code alone.
+    /// A rejection with an error code and no message.
     pub fn refused(what: impl Into<String>, code: ErrorCode) -> Self {
         Self::Refused { what: what.into(), code, message: None }
     }
 
-    /// The refusal of a client that has tried no login.
+    /// The rejection of a client that has not tried to log in.
     pub(crate) fn login_required(address: &str) -> Self {
         let message = "the cluster requires TLS and a login: use a client config with security.protocol=SASL_SSL, \
                        as `loggos user create` writes it";
@@ -160,7 +159,7 @@ impl ClientError {
         }
     }
 
-    /// Whether a broker refused the login, or the lack of one.
+    /// Whether a broker rejected the login, or the lack of one.
     pub const fn is_login_failure(&self) -> bool {
         matches!(
             self.code(),
@@ -172,7 +171,7 @@ impl ClientError {
         )
     }
 
-    /// The broker's code, if it was the broker that said no.
+    /// The broker's error code, if it returned one.
     pub const fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { code, .. } => Some(*code),
@@ -180,7 +179,7 @@ impl ClientError {
         }
     }
 
-    /// Whether asking again may succeed.
+    /// Whether a retry may succeed.
     pub const fn retriable(&self) -> bool {
         match self {
             Self::Connect { .. }
@@ -193,8 +192,9 @@ impl ClientError {
         }
     }
 
-    /// Whether a read may be retried. Reads are idempotent, and brokers also report transient storage trouble as
-    /// `UNKNOWN_SERVER_ERROR`. Corrupt records need an operator, so that error goes to the caller, as in Java.
+    /// Whether a read may be retried. Reads are idempotent, and brokers also report transient storage trouble
+    /// as `UNKNOWN_SERVER_ERROR`. Corrupt records need an operator, so that error goes to the caller, as in
+    /// Java.
     pub(crate) const fn retriable_read(&self) -> bool {
         match self.code() {
             Some(ErrorCode::UNKNOWN_SERVER_ERROR) => true,
@@ -203,7 +203,7 @@ impl ClientError {
         }
     }
 
-    /// Whether the client's picture of the cluster must be looked at again before asking again.
+    /// Whether metadata must be refreshed before a retry.
     pub const fn stale_metadata(&self) -> bool {
         match self {
             Self::Connect { .. }
@@ -216,7 +216,7 @@ impl ClientError {
         }
     }
 
-    /// Whether the request may have been carried out all the same.
+    /// Whether the request may have taken effect despite the error.
     pub const fn outcome_unknown(&self) -> bool {
         match self {
             Self::Disconnected { .. } | Self::Timeout { .. } => true,

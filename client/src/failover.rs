@@ -1,5 +1,5 @@
-//! Detects that a silent broker has been replaced, by asking the other brokers. Every wait for a specific broker goes
-//! through here.
+//! Detects from the other brokers' metadata that a silent broker has been replaced. Every wait for a specific
+//! broker goes through here.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,13 +13,12 @@ use crate::connection::{Connection, Pending};
 use crate::error::ClientError;
 use crate::metadata::Metadata;
 
-/// A broker that answers nothing for so long may not be the right one any more: the others are asked, and again after the
-/// same time.
+/// The interval of metadata refreshes while a broker is silent.
 pub const FAILOVER_CHECK: Duration = Duration::from_millis(200);
 
 impl Cluster {
-    /// Waits for `work`, which normally takes `usual`. Returns `None` once fresh metadata fails `is_current`. `topics`
-    /// are asked about, once there is a doubt.
+    /// Waits for `work`, which normally takes `usual`. When it is late, `topics` are refreshed, and the
+    /// result is `None` once the metadata fails `is_current`.
     pub(crate) async fn unless_replaced<F: Future>(
         &self,
         work: F,
@@ -28,10 +27,10 @@ impl Cluster {
         is_current: impl Fn(&Metadata) -> bool,
     ) -> Option<F::Output> {
         let mut work = pin!(work);
-        let mut patience = usual + FAILOVER_CHECK;
+        let mut delay = usual + FAILOVER_CHECK;
         loop {
             let recheck = async {
-                sleep(patience).await;
+                sleep(delay).await;
                 self.refresh(&topics()).await
             };
             tokio::select! {
@@ -40,23 +39,20 @@ impl Cluster {
                     return None;
                 },
             }
-            patience = FAILOVER_CHECK;
+            delay = FAILOVER_CHECK;
         }
     }
 
-    /// Waits for an answer like that. If another broker is to be asked, the connection is given up: this one may never
-    /// answer.
-    ///
-    /// # Errors
-    /// As [`Connection::call`].
-    pub(crate) async fn answer_unless_replaced<T: KafkaRequest>(
+    /// Waits for a response in that way. The connection to a replaced broker is closed, as it may never
+    /// respond.
+    pub(crate) async fn response_unless_replaced<T: KafkaRequest>(
         &self,
         (connection, pending): (&Connection, Pending<T>),
         usual: Duration,
         topics: impl Fn() -> Vec<TopicName>,
         is_current: impl Fn(&Metadata) -> bool,
     ) -> Result<T::Response, ClientError> {
-        let answer = self.unless_replaced(pending.answer(), usual, topics, is_current).await;
-        answer.unwrap_or_else(|| Err(connection.hang_up("another broker has taken its place")))
+        let response = self.unless_replaced(pending.answer(), usual, topics, is_current).await;
+        response.unwrap_or_else(|| Err(connection.disconnect("another broker has replaced it")))
     }
 }

@@ -1,8 +1,7 @@
 //! One partition's fetched batches, decoded one record at a time.
 //!
-//! Nothing is decompressed, checked or taken apart before its record is asked for, so that what is fetched ahead costs
-//! what it cost on the wire, and the work is done by the thread that wants the records. Called by `simple` and by the
-//! consumers.
+//! Nothing is decompressed, checked or decoded until its record is requested. Prefetched data thus keeps its
+//! wire size, and the consuming thread does the work.
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, Marker, Record, Records, records, split};
@@ -12,17 +11,16 @@ use loggos_protocol::kafka::messages::fetch_response::{AbortedTransaction, Parti
 use crate::config::{ConsumerConfig, Isolation};
 use crate::error::ClientError;
 
-/// The batches of one partition's answer.
+/// The batches of one partition in a fetch response.
 #[derive(Debug)]
 pub struct FetchedBatches {
-    /// The offset to ask for next. It may be further than the last record: compaction leaves gaps, and markers of
-    /// transactions are not shown.
+    /// The next offset to fetch. Compaction and transaction markers can put it well past the last record.
     pub next: Offset,
-    /// The end of what consumers are shown: with `ReadCommitted`, the last stable offset.
+    /// The high watermark, or with `ReadCommitted` the last stable offset.
     pub high_watermark: Offset,
-    /// The first offset that is kept; -1 when the broker didn't say.
+    /// The log start offset; -1 if the broker didn't report it.
     pub log_start: Offset,
-    /// Bytes of the batches, as they came.
+    /// The size of the batches on the wire.
     pub bytes: usize,
     from: Offset,
     batches: std::vec::IntoIter<Batch>,
@@ -74,8 +72,8 @@ impl FetchedBatches {
         self.leader_epoch
     }
 
-    /// Goes on to the next batch that is shown; false when there's none.
-    fn turn(&mut self) -> Result<bool, ClientError> {
+    /// Advances to the next visible batch; false if there is none.
+    fn next_batch(&mut self) -> Result<bool, ClientError> {
         for batch in self.batches.by_ref() {
             if self.check_crcs {
                 batch.check_crc()?;
@@ -91,7 +89,7 @@ impl FetchedBatches {
     }
 }
 
-/// Records in order; an error is the last that comes.
+/// Yields records in order, and ends after an error.
 impl Iterator for FetchedBatches {
     type Item = Result<Record, ClientError>;
 
@@ -99,14 +97,14 @@ impl Iterator for FetchedBatches {
         loop {
             let record = self.current.as_mut().and_then(Iterator::next);
             match record {
-                // A batch is given whole, though the asked offset may be in its middle.
+                // The fetch offset may be in the middle of the first batch.
                 Some(Ok(record)) if record.offset < self.from => {}
                 Some(Ok(record)) => return Some(Ok(record)),
                 Some(Err(error)) => {
                     (self.current, self.batches) = (None, Vec::new().into_iter());
                     return Some(Err(error.into()));
                 }
-                None => match self.turn() {
+                None => match self.next_batch() {
                     Ok(true) => {}
                     Ok(false) => {
                         self.current = None;
@@ -122,26 +120,27 @@ impl Iterator for FetchedBatches {
     }
 }
 
-/// Transactions in a fetch's answer that were aborted, walked along with the batches.
+/// The aborted transactions of a fetch response, tracked while its batches are read.
 #[derive(Debug, Default)]
 struct Aborted {
-    /// Those to come, by first offset, the last one first.
-    coming: Vec<(i64, i64)>,
+    /// Those that have not started yet, by descending first offset.
+    upcoming: Vec<(i64, i64)>,
     open: Vec<i64>,
 }
 
 impl Aborted {
     fn new(transactions: &[AbortedTransaction]) -> Self {
-        let mut coming: Vec<_> =
+        let mut upcoming: Vec<_> =
             transactions.iter().map(|one| (one.first_offset, one.producer_id.0)).collect();
-        coming.sort_unstable_by(|a, b| b.cmp(a));
-        Self { coming, open: Vec::new() }
+        upcoming.sort_unstable_by(|a, b| b.cmp(a));
+        Self { upcoming, open: Vec::new() }
     }
 
-    /// Whether a batch is not to be shown: a marker, or part of an aborted transaction.
+    /// Whether a batch is hidden: a marker, or part of an aborted transaction.
     fn hides(&mut self, batch: &Batch) -> bool {
         let header = &batch.header;
-        while let Some((_, producer)) = self.coming.pop_if(|(first, _)| *first <= header.last_offset().raw())
+        while let Some((_, producer)) =
+            self.upcoming.pop_if(|(first, _)| *first <= header.last_offset().raw())
         {
             self.open.push(producer);
         }

@@ -41,24 +41,24 @@ pub type CommittedOffsets = BTreeMap<TopicPartition, OffsetAndMetadata>;
 /// A group in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupListing {
-    /// Its name.
+    /// The group id.
     pub id: GroupId,
-    /// `classic` or `consumer`; empty where the broker doesn't say.
+    /// `classic` or `consumer`; empty if the broker doesn't report it.
     pub kind: String,
-    /// As Kafka's tools show it.
+    /// Kafka's name for its state, such as `Stable`.
     pub state: String,
 }
 
 /// A group's member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Its id.
+    /// The member id.
     pub id: String,
-    /// Its static name.
+    /// The `group.instance.id` of a static member.
     pub instance: Option<String>,
     /// Its client id.
     pub client_id: String,
-    /// Where it is.
+    /// Its client host.
     pub host: String,
     /// Its assigned partitions.
     pub partitions: Vec<TopicPartition>,
@@ -67,25 +67,22 @@ pub struct GroupMember {
 /// A group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// Its name.
+    /// The group id.
     pub id: GroupId,
     /// `classic` or `consumer`.
     pub kind: String,
-    /// As Kafka's tools show it.
+    /// Kafka's name for its state, such as `Stable`.
     pub state: String,
-    /// The strategy in force; empty without members.
+    /// The assignor in use; empty without members.
     pub assignor: String,
-    /// The broker that runs it.
+    /// The group coordinator.
     pub broker: BrokerId,
     /// Its members.
     pub members: Vec<GroupMember>,
 }
 
 impl Admin {
-    /// Every group of every broker.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
+    /// The groups of all brokers.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {
         let mut found = BTreeMap::new();
         for listed in self.each_broker(BrokerAdmin::list_groups).await?.into_values() {
@@ -94,7 +91,7 @@ impl Admin {
         Ok(found.into_values().collect())
     }
 
-    /// One group, whichever protocol it follows.
+    /// Describes a group of either protocol.
     ///
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
@@ -115,10 +112,10 @@ impl Admin {
         .await
     }
 
-    /// Where a group is to go on reading, as far as it has said.
+    /// A group's committed offsets.
     ///
     /// # Errors
-    /// `Refused`; `UNSUPPORTED_VERSION` by brokers older than Kafka 3.0.
+    /// `UNSUPPORTED_VERSION` from brokers older than Kafka 3.0.
     pub async fn group_offsets(
         &self,
         group: &GroupId,
@@ -132,7 +129,7 @@ impl Admin {
         Ok(offsets.into_iter().map(|(partition, committed)| (partition, committed.offset)).collect())
     }
 
-    /// Says where a group without members is to go on reading.
+    /// Commits offsets for a group without members.
     ///
     /// # Errors
     /// `Refused` with `UNKNOWN_MEMBER_ID` while the group has members.
@@ -146,7 +143,7 @@ impl Admin {
         self.on_coordinator(Key::Group(group.clone()), |broker| broker.commit_offsets(group, &offsets)).await
     }
 
-    /// Removes a group that has no members, with its offsets.
+    /// Deletes a group without members, and its offsets.
     ///
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`.
@@ -311,14 +308,14 @@ fn committed(
 }
 
 /// A group in `broker`'s response to ConsumerGroupDescribe.
-pub fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGroup) -> GroupDescription {
-    let members = told.members.into_iter().map(|member| {
-        let held =
+pub fn of_consumer(group: &GroupId, broker: BrokerId, described: DescribedConsumerGroup) -> GroupDescription {
+    let members = described.members.into_iter().map(|member| {
+        let assigned =
             member.assignment.topic_partitions.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| partition_of(&topic.topic_name, *index))
             });
         GroupMember {
-            partitions: held.collect(),
+            partitions: assigned.collect(),
             id: member.member_id.to_string(),
             instance: member.instance_id.as_ref().map(ToString::to_string),
             client_id: member.client_id.to_string(),
@@ -328,18 +325,18 @@ pub fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGro
     GroupDescription {
         id: group.clone(),
         kind: "consumer".to_owned(),
-        state: told.group_state.to_string(),
-        assignor: told.assignor_name.to_string(),
+        state: described.group_state.to_string(),
+        assignor: described.assignor_name.to_string(),
         broker,
         members: members.collect(),
     }
 }
 
 /// A group in `broker`'s response to DescribeGroups.
-pub fn of_classic(group: &GroupId, broker: BrokerId, told: DescribedGroup) -> GroupDescription {
-    let members = told.members.into_iter().map(|member| {
-        let held = consumer_protocol::assignment(&member.member_assignment).unwrap_or_default();
-        let each = held.into_iter().flat_map(|(topic, partitions)| {
+pub fn of_classic(group: &GroupId, broker: BrokerId, described: DescribedGroup) -> GroupDescription {
+    let members = described.members.into_iter().map(|member| {
+        let assigned = consumer_protocol::assignment(&member.member_assignment).unwrap_or_default();
+        let each = assigned.into_iter().flat_map(|(topic, partitions)| {
             partitions.into_iter().map(move |partition| TopicPartition::new(topic.clone(), partition))
         });
         GroupMember {
@@ -353,8 +350,8 @@ pub fn of_classic(group: &GroupId, broker: BrokerId, told: DescribedGroup) -> Gr
     GroupDescription {
         id: group.clone(),
         kind: "classic".to_owned(),
-        state: told.group_state.to_string(),
-        assignor: told.protocol_data.to_string(),
+        state: described.group_state.to_string(),
+        assignor: described.protocol_data.to_string(),
         broker,
         members: members.collect(),
     }

@@ -1,4 +1,4 @@
-//! A record on its way to a topic, before it has an offset. Made by the producer's callers.
+//! A record before it is produced.
 
 use bytes::Bytes;
 use loggos_protocol::batch::{RecordHeader, RecordView};
@@ -13,7 +13,7 @@ pub struct Message {
     pub value: Option<Bytes>,
     /// The headers in order.
     pub headers: Vec<RecordHeader>,
-    /// When it happened; the time of the send when absent.
+    /// The create time; the time of the send when absent.
     pub timestamp: Option<Timestamp>,
 }
 
@@ -23,21 +23,21 @@ impl Message {
         Self { value: Some(value.into()), ..Self::default() }
     }
 
-    /// The same with `key`.
+    /// Sets the key.
     #[must_use]
     pub fn with_key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// The same with one more header.
+    /// Adds a header.
     #[must_use]
     pub fn with_header(mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         self.headers.push(RecordHeader { key: key.into(), value: Some(value.into()) });
         self
     }
 
-    /// The same with a time.
+    /// Sets the timestamp.
     #[must_use]
     pub const fn with_timestamp(mut self, timestamp: Timestamp) -> Self {
         self.timestamp = Some(timestamp);

@@ -1,4 +1,4 @@
-//! One answer to Metadata as plain values, and how a newer answer goes over an older one (pure). Called by `cluster`.
+//! A Metadata response as plain values, and how a newer one is merged into it. Pure.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use loggos_protocol::kafka::messages::metadata_response::{MetadataResponsePartit
 /// A broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its number.
+    /// The broker id.
     pub id: BrokerId,
-    /// The host that clients are to use.
+    /// Its advertised host.
     pub host: String,
     /// The port.
     pub port: i32,
-    /// Where it stands, if it says so.
+    /// Its rack, if it has one.
     pub rack: Option<String>,
 }
 
@@ -36,11 +36,11 @@ impl Node {
 pub struct PartitionMetadata {
     /// Its leader, if it has one.
     pub leader: Option<BrokerId>,
-    /// Counts the leaders.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// Its replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
-    /// Those in sync.
+    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// The broker's error code for it.
     pub error: ErrorCode,
@@ -49,9 +49,9 @@ pub struct PartitionMetadata {
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicMetadata {
-    /// Its identity; `NONE` from brokers that don't tell.
+    /// The topic id; `NONE` from brokers that don't report it.
     pub id: TopicId,
-    /// Whether it is the cluster's own.
+    /// Whether it is an internal topic.
     pub internal: bool,
     /// Its partitions.
     pub partitions: BTreeMap<PartitionId, PartitionMetadata>,
@@ -59,35 +59,32 @@ pub struct TopicMetadata {
     pub error: ErrorCode,
 }
 
-/// The cluster, as of the newest answer about each topic.
+/// The cluster, as of the newest response about each topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// The cluster's name.
+    /// The cluster id.
     pub cluster_id: Option<String>,
     /// The controller.
     pub controller: Option<BrokerId>,
     /// The live brokers.
     pub brokers: BTreeMap<BrokerId, Node>,
-    /// The topics that were asked for.
+    /// The topics that were requested.
     pub topics: BTreeMap<TopicName, TopicMetadata>,
 }
 
-/// A broker's word for who leads a partition instead of it (KIP-951), as the wire has it; -1 is nobody.
+/// A partition's current leader, as reported in an error response (KIP-951).
 pub(crate) struct LeaderHint<'a> {
-    /// The topic.
     pub topic: &'a str,
-    /// The partition.
     pub partition: i32,
-    /// The broker that leads.
+    /// -1 if it is unknown.
     pub leader: i32,
-    /// Since which leader epoch.
     pub epoch: i32,
 }
 
 impl Metadata {
-    /// This picture after `response` to a question about `asked`, or about all topics.
-    pub(crate) fn updated(&self, response: &MetadataResponse, asked: Option<&[TopicName]>) -> Self {
-        let mut topics = if asked.is_some() { self.topics.clone() } else { BTreeMap::new() };
+    /// The metadata after `response` to a request for the `requested` topics, or for all.
+    pub(crate) fn updated(&self, response: &MetadataResponse, requested: Option<&[TopicName]>) -> Self {
+        let mut topics = if requested.is_some() { self.topics.clone() } else { BTreeMap::new() };
         for topic in &response.topics {
             let Some(name) = &topic.name else { continue };
             let name = TopicName::from(name.as_str());
@@ -109,8 +106,8 @@ impl Metadata {
         }
     }
 
-    /// Takes a broker's word for who leads instead of it, if that is news and the leader is known. Whether it was taken.
-    pub(crate) fn take_hint(&mut self, hint: &LeaderHint<'_>) -> bool {
+    /// Applies a hint if its epoch is newer and its broker is known. Returns whether it did.
+    pub(crate) fn apply_hint(&mut self, hint: &LeaderHint<'_>) -> bool {
         let (leader, epoch) = (BrokerId::new(hint.leader), LeaderEpoch::new(hint.epoch));
         let topic = self.topics.get_mut(&TopicName::from(hint.topic));
         let known = topic.and_then(|topic| topic.partitions.get_mut(&PartitionId::new(hint.partition)));
@@ -135,15 +132,15 @@ fn known_broker(raw: i32) -> Option<BrokerId> {
 
 fn topic_of(topic: &MetadataResponseTopic, before: Option<&TopicMetadata>) -> TopicMetadata {
     let id = TopicId::new(topic.topic_id);
-    // A broker that lags behind may tell of an older leader; epochs of another topic by that name say nothing.
+    // A lagging broker may report an older leader. Epochs are comparable only within one topic id.
     let before = before.filter(|before| before.id == id);
     let partitions = topic.partitions.iter().map(|partition| {
         let number = PartitionId::new(partition.partition_index);
-        let told = partition_of(partition);
-        let newer = before
-            .and_then(|before| before.partitions.get(&number))
-            .filter(|known| known.leader_epoch > told.leader_epoch && told.leader_epoch != LeaderEpoch::NONE);
-        (number, newer.cloned().unwrap_or(told))
+        let reported = partition_of(partition);
+        let newer = before.and_then(|before| before.partitions.get(&number)).filter(|known| {
+            known.leader_epoch > reported.leader_epoch && reported.leader_epoch != LeaderEpoch::NONE
+        });
+        (number, newer.cloned().unwrap_or(reported))
     });
     TopicMetadata {
         id,
@@ -171,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hint_counts_if_it_is_news_of_a_known_broker() {
+    fn a_hint_applies_if_it_is_newer_and_names_a_known_broker() {
         let node = |id| {
             let id = BrokerId::new(id);
             (id, Node { id, host: "h".to_owned(), port: 1, rack: None })
@@ -196,9 +193,9 @@ mod tests {
             ..Metadata::default()
         };
         let mut hint =
-            |topic, leader, epoch| metadata.take_hint(&LeaderHint { topic, partition: 0, leader, epoch });
+            |topic, leader, epoch| metadata.apply_hint(&LeaderHint { topic, partition: 0, leader, epoch });
         assert!(!hint("t", 2, 4), "as old as what is known");
-        assert!(!hint("t", 3, 5), "nobody knows where it is");
+        assert!(!hint("t", 3, 5), "an unknown broker");
         assert!(!hint("u", 2, 5));
         assert!(hint("t", 2, 5));
         assert_eq!(metadata.leader(&name, number), Some(BrokerId::new(2)));

@@ -1,4 +1,5 @@
-//! Reads many partitions without a group. The reader keeps a position for each, and fetches one request ahead.
+//! Reads many partitions without a group. The reader keeps a position for each, and fetches one request
+//! ahead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consumer::fetcher::{Fetcher, Outcomes, Wanted};
+use crate::consumer::fetcher::{FetchTarget, Fetcher, Outcomes};
 use crate::error::ClientError;
 use crate::simple::{FetchFrom, Fetched, OffsetSpec, SimpleConsumer};
 
@@ -62,27 +63,29 @@ impl Reader {
         self.positions.get(partition).map(|position| position.offset)
     }
 
-    /// The end of what consumers are shown, as of the last answer.
+    /// The high watermark or last stable offset, as of the last response.
     pub fn high_watermark(&self, partition: &TopicPartition) -> Option<Offset> {
         self.positions.get(partition)?.end
     }
 
-    /// Reads `partition` from `offset` on, whether it was read before or not. Prefetched records are discarded.
+    /// Reads `partition` from `offset` on, whether it was read before or not. Prefetched records are
+    /// discarded.
     pub fn seek(&mut self, partition: TopicPartition, offset: Offset) {
         let end = self.high_watermark(&partition);
         self.positions.insert(partition, Position { offset, end });
     }
 
-    /// Reads `partition` no more.
+    /// Stops reading `partition`.
     pub fn remove(&mut self, partition: &TopicPartition) {
         self.positions.remove(partition);
     }
 
-    /// Returns the next records of some partitions, or none after `max_wait`. Failures that may pass are retried here.
+    /// Returns the next records of some partitions, or none after `max_wait`. Transient errors are retried
+    /// here.
     ///
     /// # Errors
-    /// A permanent error such as `OffsetOutOfRange`: [`seek`](Self::seek) or [`remove`](Self::remove) the partition to
-    /// continue.
+    /// A permanent error such as `OffsetOutOfRange`: [`seek`](Self::seek) or [`remove`](Self::remove) the
+    /// partition to continue.
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
         let deadline = Instant::now() + max_wait;
         self.fetch();
@@ -98,11 +101,11 @@ impl Reader {
     }
 
     fn fetch(&mut self) {
-        let wanted = self.positions().map(|(partition, offset)| {
+        let targets = self.positions().map(|(partition, offset)| {
             let from = FetchFrom { partition: partition.clone(), offset, max_bytes: self.max_bytes };
-            Wanted { from, full: false, tag: () }
+            FetchTarget { from, full: false, tag: () }
         });
-        self.fetcher.send(wanted.collect());
+        self.fetcher.send(targets.collect());
     }
 
     /// Moves the positions, and returns the partitions that advanced.
@@ -111,7 +114,7 @@ impl Reader {
         outcomes: Outcomes<(), Fetched>,
     ) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
         let (mut found, mut fatal) = (Vec::new(), None);
-        for (Wanted { from, .. }, outcome) in outcomes {
+        for (FetchTarget { from, .. }, outcome) in outcomes {
             match (self.positions.get_mut(&from.partition).filter(|at| at.offset == from.offset), outcome) {
                 // A seek or a removal has made the response stale.
                 (None, _) => {}

@@ -1,6 +1,4 @@
-//! Single fetches and offset look-ups, without a group or a stored position.
-//!
-//! Called by the tools, by [`Reader`](crate::reader::Reader) which reads many partitions, and by group consumers.
+//! Single fetches and offset lookups, without a group or a stored position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,30 +22,29 @@ use crate::fetched::FetchedBatches;
 use crate::metadata::{LeaderHint, Metadata};
 use crate::wire::{by_topic, check, millis};
 
-/// A place in a partition, by meaning.
+/// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
-    /// The first record that is kept.
+    /// The log start offset.
     Earliest,
-    /// Behind the last record that consumers are shown.
+    /// The offset after the last visible record.
     Latest,
-    /// The first record of this time or later; the end when there's none.
+    /// The first record at or after this time; the end if there is none.
     At(Timestamp),
-    /// This one.
+    /// This offset.
     Exactly(Offset),
 }
 
 /// The result of fetching one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// The records from the asked offset on, in order; empty at the end of the partition.
+    /// The records from the fetch offset on, in order; empty at the end of the partition.
     pub records: Vec<Record>,
-    /// The offset to ask for next. It may be further than the last record: compaction leaves gaps, and markers of
-    /// transactions are not shown.
+    /// The next offset to fetch. Compaction and transaction markers can put it well past the last record.
     pub next: Offset,
-    /// The end of what consumers are shown.
+    /// The high watermark, or with `ReadCommitted` the last stable offset.
     pub high_watermark: Offset,
-    /// The first offset that is kept; -1 when the broker didn't say.
+    /// The log start offset; -1 if the broker didn't report it.
     pub log_start: Offset,
 }
 
@@ -64,9 +61,9 @@ impl Fetched {
 pub struct FetchFrom {
     /// The partition.
     pub partition: TopicPartition,
-    /// From where.
+    /// The fetch offset.
     pub offset: Offset,
-    /// The most of it, but for one batch that is larger.
+    /// The size limit, which a single batch may exceed.
     pub max_bytes: usize,
 }
 
@@ -78,7 +75,7 @@ pub struct SimpleConsumer {
 }
 
 impl SimpleConsumer {
-    /// A consumer of its own cluster; nothing is connected before it's asked for something.
+    /// A consumer with its own cluster, which connects on first use.
     pub fn new(config: ConsumerConfig) -> Self {
         Self::with_security(config, Security::plaintext())
     }
@@ -88,7 +85,7 @@ impl SimpleConsumer {
         Self { cluster: Cluster::with_security(config.cluster.clone(), security), config }
     }
 
-    /// A consumer of a cluster that others use too.
+    /// A consumer on a shared cluster.
     pub const fn with_cluster(cluster: Cluster, config: ConsumerConfig) -> Self {
         Self { cluster, config }
     }
@@ -103,11 +100,11 @@ impl SimpleConsumer {
         &self.config
     }
 
-    /// Records of one partition from `offset` on; waits up to `max_wait` for the first. Finds another leader and
-    /// asks again for as long as a request may take.
+    /// Fetches one partition from `offset`, waiting up to `max_wait` for the first record. Follows leader
+    /// changes and retries until the request timeout.
     ///
     /// # Errors
-    /// `OffsetOutOfRange`, which says what is there; anything else after retries.
+    /// `OffsetOutOfRange`, with the valid range; any other error after retries.
     pub async fn fetch(
         &self,
         partition: &TopicPartition,
@@ -115,11 +112,11 @@ impl SimpleConsumer {
         max_bytes: usize,
         max_wait: Duration,
     ) -> Result<Fetched, ClientError> {
-        let wanted = [FetchFrom { partition: partition.clone(), offset, max_bytes }];
+        let partitions = [FetchFrom { partition: partition.clone(), offset, max_bytes }];
         self.retrying(&partition.topic, self.deadline() + max_wait, || async {
             let leader = self.cluster.leader(partition).await?;
-            let mut fetched = self.fetch_from(leader, &wanted, max_wait).await?;
-            fetched.pop().map_or_else(|| Err(left_out(partition)), |(_, outcome)| outcome)
+            let mut fetched = self.fetch_from(leader, &partitions, max_wait).await?;
+            fetched.pop().map_or_else(|| Err(missing(partition)), |(_, outcome)| outcome)
         })
         .await
     }
@@ -131,39 +128,38 @@ impl SimpleConsumer {
     pub async fn fetch_from(
         &self,
         broker: BrokerId,
-        wanted: &[FetchFrom],
+        partitions: &[FetchFrom],
         max_wait: Duration,
     ) -> Result<Vec<(TopicPartition, Result<Fetched, ClientError>)>, ClientError> {
-        let outcomes = self.fetch_batches_from(broker, wanted, max_wait).await?;
+        let outcomes = self.fetch_batches_from(broker, partitions, max_wait).await?;
         Ok(outcomes.into_iter().map(|(at, outcome)| (at, outcome.and_then(Fetched::decode))).collect())
     }
 
-    /// The same without taking the batches apart.
-    ///
-    /// # Errors
-    /// An error of the whole request.
+    /// As `fetch_from`, without decoding the batches.
     pub(crate) async fn fetch_batches_from(
         &self,
         broker: BrokerId,
-        wanted: &[FetchFrom],
+        partitions: &[FetchFrom],
         max_wait: Duration,
     ) -> Result<Vec<(TopicPartition, Result<FetchedBatches, ClientError>)>, ClientError> {
         let connection = self.cluster.connection(broker, Lane::Fetch).await?;
-        let request = self.fetch_request(wanted, max_wait);
+        let request = self.fetch_request(partitions, max_wait);
         let timeout = self.cluster.config().request_timeout + max_wait;
         let pending = connection.begin(&request, timeout).await?;
         let topics = || {
-            let topics: BTreeSet<&TopicName> = wanted.iter().map(|from| &from.partition.topic).collect();
+            let topics: BTreeSet<&TopicName> = partitions.iter().map(|from| &from.partition.topic).collect();
             topics.into_iter().cloned().collect()
         };
         let leads_some = |metadata: &Metadata| {
             let leader = |from: &FetchFrom| metadata.leader(&from.partition.topic, from.partition.partition);
-            wanted.iter().any(|from| leader(from) == Some(broker))
+            partitions.iter().any(|from| leader(from) == Some(broker))
         };
-        let response =
-            self.cluster.answer_unless_replaced((&connection, pending), max_wait, topics, leads_some).await?;
+        let response = self
+            .cluster
+            .response_unless_replaced((&connection, pending), max_wait, topics, leads_some)
+            .await?;
         check(response.error_code, "fetching")?;
-        self.cluster.take_hints(response.responses.iter().flat_map(|topic| {
+        self.cluster.apply_hints(response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(|data| LeaderHint {
                 topic: topic.topic.as_str(),
                 partition: data.partition_index,
@@ -171,18 +167,18 @@ impl SimpleConsumer {
                 epoch: data.current_leader.leader_epoch,
             })
         }));
-        let mut answers: BTreeMap<(String, i32), PartitionData> = BTreeMap::new();
+        let mut by_partition: BTreeMap<(String, i32), PartitionData> = BTreeMap::new();
         for topic in response.responses {
             let name = topic.topic.to_string();
-            answers.extend(
+            by_partition.extend(
                 topic.partitions.into_iter().map(|data| ((name.clone(), data.partition_index), data)),
             );
         }
-        let mut outcomes = Vec::with_capacity(wanted.len());
-        for FetchFrom { partition, offset, .. } in wanted {
+        let mut outcomes = Vec::with_capacity(partitions.len());
+        for FetchFrom { partition, offset, .. } in partitions {
             let at = (partition.topic.to_string(), partition.partition.raw());
-            let outcome = match answers.remove(&at) {
-                None => Err(left_out(partition)),
+            let outcome = match by_partition.remove(&at) {
+                None => Err(missing(partition)),
                 Some(data) if ErrorCode::new(data.error_code) == ErrorCode::OFFSET_OUT_OF_RANGE => {
                     Err(self.out_of_range(partition, *offset).await)
                 }
@@ -193,9 +189,9 @@ impl SimpleConsumer {
         Ok(outcomes)
     }
 
-    fn fetch_request(&self, wanted: &[FetchFrom], max_wait: Duration) -> FetchRequest {
+    fn fetch_request(&self, partitions: &[FetchFrom], max_wait: Duration) -> FetchRequest {
         let known = self.cluster.known();
-        let entries = wanted.iter().map(|FetchFrom { partition, offset, max_bytes }| {
+        let entries = partitions.iter().map(|FetchFrom { partition, offset, max_bytes }| {
             let metadata = known.topics.get(&partition.topic);
             let epoch = metadata
                 .and_then(|topic| topic.partitions.get(&partition.partition))
@@ -214,13 +210,13 @@ impl SimpleConsumer {
             .with_min_bytes(clamp(self.config.min_bytes))
             .with_max_bytes(clamp(self.config.max_bytes))
             .with_isolation_level(i8::from(self.config.isolation == Isolation::ReadCommitted))
-            // Every request stands for itself: no fetch session (KIP-227).
+            // A full fetch without a fetch session (KIP-227).
             .with_session_id(0)
             .with_session_epoch(-1)
             .with_topics(by_topic(entries, topic))
     }
 
-    /// The batches in a partition's answer.
+    /// The batches of one partition in the response.
     fn read(
         &self,
         partition: &TopicPartition,
@@ -265,13 +261,13 @@ impl SimpleConsumer {
         let found =
             self.retrying(&partition.topic, deadline, || self.list_offset(partition, timestamp)).await?;
         match found {
-            // No record is as young.
+            // No record is that new.
             None => self
                 .retrying(&partition.topic, deadline, || self.list_offset(partition, LATEST))
                 .await?
                 .ok_or_else(|| {
                     ClientError::refused(
-                        format!("asking for the end of {partition}"),
+                        format!("listing the end offset of {partition}"),
                         ErrorCode::OFFSET_NOT_AVAILABLE,
                     )
                 }),
@@ -293,15 +289,15 @@ impl SimpleConsumer {
         futures::future::try_join_all(each).await.map(BTreeMap::from_iter)
     }
 
-    /// The offsets that `spec` means in some partitions, each by itself: one whose leader is lost hides no other's.
-    /// After `patience`, each unanswered partition gets its last error or a `Timeout`.
+    /// The offsets that `spec` means in some partitions. Each has its own result, so a lost leader hides no
+    /// others. After `timeout`, an unresolved partition gets its last error or a `Timeout`.
     pub async fn offsets_of(
         &self,
         partitions: impl IntoIterator<Item = TopicPartition>,
         spec: OffsetSpec,
-        patience: Duration,
+        timeout: Duration,
     ) -> BTreeMap<TopicPartition, Result<Offset, ClientError>> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let each = partitions.into_iter().map(|partition| async move {
             let found = self.offset_until(&partition, spec, deadline).await;
             (partition, found)
@@ -317,16 +313,15 @@ impl SimpleConsumer {
         let leader = BrokerAdmin::new(&self.cluster, Some(self.cluster.leader(partition).await?));
         let mut results =
             leader.list_offsets(std::slice::from_ref(partition), timestamp, self.config.isolation).await?;
-        let (offset, _) = results.remove(partition).ok_or_else(|| left_out(partition))??;
+        let (offset, _) = results.remove(partition).ok_or_else(|| missing(partition))??;
         Ok((offset.raw() >= 0).then_some(offset))
     }
 
-    /// For as long as a request may take.
     fn deadline(&self) -> Instant {
         Instant::now() + self.cluster.config().request_timeout
     }
 
-    /// Asks again, after a look at the cluster, until `deadline`.
+    /// Retries `attempt` until `deadline`, refreshing stale metadata in between.
     async fn retrying<R, F: Future<Output = Result<R, ClientError>>>(
         &self,
         topic: &TopicName,
@@ -341,7 +336,7 @@ impl SimpleConsumer {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(error)) => error,
                 Err(_) => {
-                    let (what, after) = (format!("an answer about topic '{topic}'"), began.elapsed());
+                    let (what, after) = (format!("a response about topic '{topic}'"), began.elapsed());
                     return Err(last.unwrap_or(ClientError::Timeout { what, after }));
                 }
             };
@@ -360,9 +355,9 @@ impl SimpleConsumer {
     }
 }
 
-fn left_out(partition: &TopicPartition) -> ClientError {
+fn missing(partition: &TopicPartition) -> ClientError {
     ClientError::refused(
-        format!("{partition} is left out of the answer"),
+        format!("{partition} is missing from the response"),
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
     )
 }

@@ -1,5 +1,5 @@
-//! The clients against a broker that is a few hundred lines, in the same process: what crosses the wire, and what
-//! happens when it's cut.
+//! The clients against an in-process stub broker: what crosses the wire, and what happens when connections
+//! break.
 
 mod coordinated;
 mod members;
@@ -61,7 +61,7 @@ async fn read_all(stub: &Stub, partitions: usize, count: usize) -> Vec<Vec<u64>>
 }
 
 #[tokio::test]
-async fn answers_find_their_requests_and_a_broken_connection_fails_them_all() {
+async fn responses_match_their_requests_and_a_broken_connection_fails_them_all() {
     let stub = Stub::start(1).await;
     let connection =
         Connection::open(&stub.address, "test", Instant::now() + DEADLINE).await.expect("a connection");
@@ -73,9 +73,9 @@ async fn answers_find_their_requests_and_a_broken_connection_fails_them_all() {
         futures::future::try_join_all(each).await.expect("sent")
     };
     for pending in pending {
-        assert_eq!(pending.answer().await.expect("an answer").controller_id.0, 1);
+        assert_eq!(pending.answer().await.expect("a response").controller_id.0, 1);
     }
-    stub.faults.cut_before_produce.store(1, Ordering::SeqCst);
+    stub.faults.disconnect_before_produce.store(1, Ordering::SeqCst);
     let produce = loggos_protocol::kafka::messages::ProduceRequest::default().with_acks(1);
     let first = connection.begin(&produce, DEADLINE).await.expect("sent");
     let second = connection.begin(&metadata, DEADLINE).await;
@@ -89,7 +89,7 @@ async fn answers_find_their_requests_and_a_broken_connection_fails_them_all() {
     assert!(matches!(gone, Err(ClientError::Connect { .. })));
 }
 
-/// Sends 0.. and checks that all are acknowledged; gives the offsets.
+/// Sends the values from 0, checks that all are acknowledged, and returns their offsets.
 async fn send_all(producer: &Producer, count: u64) -> Vec<(PartitionId, Offset)> {
     let mut deliveries = Vec::new();
     for value in 0..count {
@@ -97,33 +97,33 @@ async fn send_all(producer: &Producer, count: u64) -> Vec<(PartitionId, Offset)>
         deliveries.push(producer.queue(&topic(), None, message).await.expect("queued"));
     }
     timeout(DEADLINE, producer.flush()).await.expect("in time").expect("flushed");
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     for delivery in deliveries {
         let meta = delivery.await.expect("written");
-        places.push((meta.partition, meta.offset));
+        positions.push((meta.partition, meta.offset));
     }
-    places
+    positions
 }
 
 #[tokio::test]
-async fn numbered_records_survive_cuts_and_lost_leaders_once_and_in_order() {
+async fn idempotent_records_survive_disconnects_and_lost_leaders_once_and_in_order() {
     let stub = Stub::start(3).await;
     stub.faults.unknown_topic.store(2, Ordering::SeqCst);
     let config = ProducerConfig { batch_bytes: 200, max_request_bytes: 1_000, ..ProducerConfig::default() };
     let producer = producer(&stub, config);
     let faults = Arc::clone(&stub);
-    let places = {
+    let positions = {
         let first = send_all(&producer, 50).await;
-        faults.faults.cut_before_produce.store(2, Ordering::SeqCst);
-        faults.faults.cut_after_produce.store(3, Ordering::SeqCst);
+        faults.faults.disconnect_before_produce.store(2, Ordering::SeqCst);
+        faults.faults.disconnect_after_produce.store(3, Ordering::SeqCst);
         faults.faults.not_leader.store(4, Ordering::SeqCst);
         assert_eq!(first.len(), 50);
         send_all(&producer, 2_000).await
     };
-    assert_eq!(places.iter().collect::<BTreeSet<_>>().len(), 2_000, "each record has its place");
+    assert_eq!(positions.iter().collect::<BTreeSet<_>>().len(), 2_000, "each record has its own offset");
     let found = read_all(&stub, 3, 2_050).await;
     assert_eq!(found.iter().map(Vec::len).sum::<usize>(), 2_050, "none twice");
-    for (value, (partition, offset)) in places.iter().enumerate() {
+    for (value, (partition, offset)) in positions.iter().enumerate() {
         assert_eq!(found[partition.raw() as usize][offset.raw() as usize], value as u64);
     }
     assert!(found.iter().all(|values| !values.is_empty()), "all partitions take part");
@@ -138,14 +138,14 @@ async fn a_small_buffer_pushes_back_and_without_acks_nothing_is_waited_for() {
     let config =
         ProducerConfig { acks: Acks::None, buffer_bytes: 500, linger: DEADLINE, ..ProducerConfig::default() };
     let producer = producer(&stub, config);
-    let places = timeout(DEADLINE, send_all(&producer, 300)).await.expect("in time");
-    assert!(places.iter().all(|(_, offset)| *offset == Offset::new(-1)));
+    let positions = timeout(DEADLINE, send_all(&producer, 300)).await.expect("in time");
+    assert!(positions.iter().all(|(_, offset)| *offset == Offset::new(-1)));
     let found = read_all(&stub, 2, 300).await;
     assert_eq!(found.iter().flatten().collect::<BTreeSet<_>>().len(), 300);
 }
 
 #[tokio::test]
-async fn fetches_begin_where_they_are_told_and_say_what_is_gone() {
+async fn fetches_start_at_their_offset_and_report_offsets_out_of_range() {
     let stub = Stub::start(1).await;
     let producer = producer(&stub, ProducerConfig { batch_bytes: 150, ..ProducerConfig::default() });
     send_all(&producer, 100).await;
@@ -159,13 +159,13 @@ async fn fetches_begin_where_they_are_told_and_say_what_is_gone() {
     let Err(ClientError::OffsetOutOfRange { log_start, end, .. }) = gone else { panic!("{gone:?}") };
     assert_eq!((log_start, end), (Offset::new(50), Offset::new(100)));
     let mut reader = Reader::new(consumer.clone(), [(partition.clone(), Offset::new(3))]);
-    let refused = loop {
+    let error = loop {
         match reader.poll(Duration::from_millis(50)).await {
             Ok(found) => assert!(found.is_empty()),
             Err(error) => break error,
         }
     };
-    assert!(matches!(refused, ClientError::OffsetOutOfRange { .. }));
+    assert!(matches!(error, ClientError::OffsetOutOfRange { .. }));
     for start in [90, 60] {
         reader.seek(partition.clone(), Offset::new(start));
         let mut offsets = Vec::new();
@@ -185,16 +185,16 @@ async fn a_stalled_broker_does_not_hide_the_offsets_of_others() {
     let stub = Stub::start(3).await;
     let producer = producer(&stub, ProducerConfig::default());
     for partition in [0, 2] {
-        let place = Some(PartitionId::new(partition));
-        producer.send_and_wait(&topic(), place, Message::of("x")).await.expect("written");
+        let target = Some(PartitionId::new(partition));
+        producer.send_and_wait(&topic(), target, Message::of("x")).await.expect("written");
     }
-    // It takes connections, and answers nothing.
+    // It accepts connections, and never responds.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = i32::from(silent.local_addr().expect("an address").port());
     *stub.elsewhere.lock() = (BTreeSet::from([1]), port);
     let partitions = (0..3).map(|number| TopicPartition::new(TOPIC, PartitionId::new(number)));
-    let patience = Duration::from_millis(500);
-    let found = consumer(&stub).offsets_of(partitions, OffsetSpec::Latest, patience).await;
+    let max_wait = Duration::from_millis(500);
+    let found = consumer(&stub).offsets_of(partitions, OffsetSpec::Latest, max_wait).await;
     let found: Vec<Option<i64>> = found.into_values().map(|offset| offset.ok().map(Offset::raw)).collect();
     assert_eq!(found, [Some(1), None, Some(1)]);
 }
@@ -221,10 +221,10 @@ async fn a_batch_that_is_too_large_for_its_topic_is_sent_in_parts() {
     let stub = Stub::start(1).await;
     stub.faults.batch_limit.store(300, Ordering::SeqCst);
     let producer = producer(&stub, ProducerConfig { batch_bytes: 5_000, ..ProducerConfig::default() });
-    let places = send_all(&producer, 1_000).await;
+    let positions = send_all(&producer, 1_000).await;
     let found = read_all(&stub, 1, 1_000).await;
     assert_eq!(found[0], (0..1_000).collect::<Vec<u64>>(), "once, and in order");
-    assert!(places.iter().enumerate().all(|(value, (_, offset))| offset.raw() == value as i64));
+    assert!(positions.iter().enumerate().all(|(value, (_, offset))| offset.raw() == value as i64));
     let large = producer.send_and_wait(&topic(), None, Message::of(vec![0; 400])).await;
     assert_eq!(large.expect_err("no part of it fits").code(), Some(ErrorCode::MESSAGE_TOO_LARGE));
     producer.send_and_wait(&topic(), None, Message::of("x")).await.expect("the next one does");
@@ -249,7 +249,7 @@ async fn groups_are_described_where_the_newer_protocol_is_switched_off() {
 }
 
 #[tokio::test]
-async fn no_broker_is_said_plainly() {
+async fn an_unreachable_cluster_is_reported_with_its_address() {
     let config = ClusterConfig {
         retry_backoff: Duration::from_millis(1),
         request_timeout: Duration::from_millis(200),

@@ -10,14 +10,11 @@ use loggos_protocol::registry::record::Record;
 
 use crate::{Op, Registry, RegistryError, Znode, clock};
 
-/// Reads in flight at the same time.
+/// Concurrent reads.
 const READS: usize = 128;
 
 impl Registry {
     /// The paths of all nodes in the subtrees of ACLs, users and quotas.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn access_paths(&self) -> Result<Vec<String>, RegistryError> {
         let mut all = Vec::new();
         let mut parents = access::ROOTS.map(str::to_owned).to_vec();
@@ -36,9 +33,6 @@ impl Registry {
     }
 
     /// Reads many nodes of any size, pipelined.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn nodes(&self, paths: Vec<String>) -> Result<Vec<(String, Option<Znode>)>, RegistryError> {
         let read = |path: String| async move { self.session.get(&path).await.map(|node| (path, node)) };
         futures::stream::iter(paths).map(read).buffered(READS).try_collect().await
@@ -47,7 +41,7 @@ impl Registry {
     /// A pattern's entries, and the version of their node if there is one.
     ///
     /// # Errors
-    /// `Malformed`; those of the session.
+    /// `Malformed`.
     pub async fn acls(
         &self,
         pattern: &ResourcePattern,
@@ -62,7 +56,7 @@ impl Registry {
     /// Replaces a pattern's entries if their node still has this version, and notifies Kafka's brokers.
     ///
     /// # Errors
-    /// `Conflict` after a concurrent change; those of the session.
+    /// `Conflict` after a concurrent change.
     pub async fn set_acls(
         &self,
         pattern: &ResourcePattern,
@@ -91,18 +85,12 @@ impl Registry {
     }
 
     /// Removes old notifications of ACL changes.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn purge_acl_notifications(&self) -> Result<(), RegistryError> {
-        self.forget_old_changes(access::LITERAL_CHANGES).await?;
-        self.forget_old_changes(access::PREFIXED_CHANGES).await
+        self.purge_notifications(access::LITERAL_CHANGES).await?;
+        self.purge_notifications(access::PREFIXED_CHANGES).await
     }
 
     /// Creates the missing ancestors of `path`, without data.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn create_parents(&self, path: &str) -> Result<(), RegistryError> {
         for (end, _) in path.match_indices('/').skip(1) {
             if self.session.created_at(&path[..end]).await?.is_none() {
@@ -113,9 +101,6 @@ impl Registry {
     }
 
     /// Replaces a broker's client report.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn set_client_report(
         &self,
         broker: BrokerId,
@@ -134,7 +119,7 @@ impl Registry {
     /// The brokers' client reports, without their expired parts.
     ///
     /// # Errors
-    /// `Malformed`; those of the session.
+    /// `Malformed`.
     pub async fn client_reports(&self) -> Result<BTreeMap<BrokerId, ClientReport>, RegistryError> {
         let (mut reports, now) = (BTreeMap::new(), clock::now().raw());
         for name in self.session.children(CLIENT_REPORTS).await? {

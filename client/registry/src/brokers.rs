@@ -1,5 +1,7 @@
-//! Brokers: the nodes that a cluster has, broker ids, registrations. Two nodes record the owner of a broker id: the
-//! ephemeral registration, and the persistent name of its last life.
+//! The cluster's root nodes, broker ids and broker registrations.
+//!
+//! Two nodes record the owner of a broker id: the ephemeral registration, and a persistent node that names
+//! its last incarnation. The public names here call an incarnation a *life*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,46 +12,46 @@ use loggos_protocol::registry::record::{BrokerRecord, ClusterIdRecord, LifeRecor
 
 use super::{Op, Registry, RegistryError, record_of};
 
-/// Ids up to this one are for people to give (`reserved.broker.max.id`).
+/// Ids up to this one are reserved for manual assignment (`reserved.broker.max.id`).
 const RESERVED_IDS: i32 = 1000;
-/// An old registration of ours may outlive its session's time-out by so much.
+/// How long our previous registration may outlive its session timeout.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(4);
 
-/// A live broker as it stands in the registry.
+/// A registered broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBroker {
     /// The record that it registered.
     pub record: BrokerRecord,
-    /// Which life of it: greater than each earlier one.
+    /// Its broker epoch, which is greater than each earlier one.
     pub epoch: BrokerEpoch,
-    /// How many lives it has begun: what a change can be made to depend on.
+    /// The count of its incarnations, for [`Registry::check_life`].
     pub lives: i32,
 }
 
-/// A broker's number as it stands in the registry.
+/// The state of a broker id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerNumber {
     /// The broker that is registered under it.
     pub holder: Option<Holder>,
-    /// The life that was registered last, whether it lasts or not; empty where it has no name, or there was none.
+    /// The name of the last incarnation, alive or not; empty if it is unnamed or there was none.
     pub life: String,
-    /// How many lives there have been.
+    /// The count of its incarnations.
     pub lives: i32,
 }
 
 /// The broker that is registered under an id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Its session.
+    /// Its session id.
     pub session: i64,
-    /// Which life of it.
+    /// Its broker epoch.
     pub epoch: BrokerEpoch,
-    /// Where other brokers connect, as `host:port`; `None` if it doesn't say.
+    /// The `host:port` for other brokers; `None` if its registration is unreadable.
     pub address: Option<String>,
 }
 
 /// The result of changing a broker id's nodes; `None` if they have changed meanwhile.
-fn vacant<T>(done: Result<T, RegistryError>) -> Result<Option<T>, RegistryError> {
+fn unless_raced<T>(done: Result<T, RegistryError>) -> Result<Option<T>, RegistryError> {
     match done {
         Ok(done) => Ok(Some(done)),
         Err(error) if matches!(error.root(), RegistryError::Exists | RegistryError::Conflict) => Ok(None),
@@ -58,10 +60,8 @@ fn vacant<T>(done: Result<T, RegistryError>) -> Result<Option<T>, RegistryError>
 }
 
 impl Registry {
-    /// Makes the nodes that a cluster has, where they are absent; gives the cluster's id, `fresh` if it had none.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Creates the cluster's root nodes where absent. Returns the cluster id, which is `fresh` for a new
+    /// cluster.
     pub async fn ensure_roots(&self, fresh: &str) -> Result<String, RegistryError> {
         let known: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
         if let Some((record, _)) = known {
@@ -73,16 +73,16 @@ impl Registry {
         self.session().create_if_absent(path::CONTROLLER_EPOCH, b"0").await?;
         let record = ClusterIdRecord::new(fresh.to_owned());
         self.session().create_if_absent(path::CLUSTER_ID, &record.to_bytes()).await?;
-        // Two may have come at once: what stands there counts.
-        let settled: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
-        settled.map(|(record, _)| record.id).ok_or(RegistryError::Absent)
+        // Another broker may have won the race, so read the id back.
+        let stored: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
+        stored.map(|(record, _)| record.id).ok_or(RegistryError::Absent)
     }
 
-    /// Checks that this is still the cluster of that id: an ensemble that has lost everything must not look as if all
-    /// topics had been deleted.
+    /// Checks the cluster id, so that an ensemble that has lost its data doesn't look as if all topics had
+    /// been deleted.
     ///
     /// # Errors
-    /// `Other` when it isn't; those of the session.
+    /// `Other` if the id differs.
     pub async fn check_cluster(&self, id: &str) -> Result<(), RegistryError> {
         let known: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
         match known {
@@ -96,19 +96,13 @@ impl Registry {
         }
     }
 
-    /// An id that no broker has had.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Generates an unused broker id.
     pub async fn next_broker_id(&self) -> Result<BrokerId, RegistryError> {
         let version = self.session().set(path::SEQID, b"", None).await?;
         Ok(BrokerId::new(RESERVED_IDS + version))
     }
 
     /// Reads the current and the last holder of a broker id.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn number(&self, id: BrokerId) -> Result<BrokerNumber, RegistryError> {
         let paths = [path::lives(id), path::broker(id)];
         loop {
@@ -130,7 +124,7 @@ impl Registry {
         }
     }
 
-    /// The parts of a change that fail when anybody is registered under this number, or has been since its `lives`th life.
+    /// Operations that fail if a broker is registered under `id`, or the incarnation count is not `lives`.
     pub fn check_vacant(id: BrokerId, lives: i32) -> [Op; 3] {
         let path = path::broker(id);
         [
@@ -140,30 +134,24 @@ impl Registry {
         ]
     }
 
-    /// Counts another life of a number that nobody has, without beginning one: from now on nobody joins the replicas in
-    /// sync for what an earlier life had. Gives the new count; `None` when the number isn't vacant any more.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Raises the incarnation count of a vacant id, so that no earlier incarnation can be added to an ISR.
+    /// Returns the new count; `None` if the id is no longer vacant.
     pub async fn fence_lives(
         &self,
         id: BrokerId,
         number: &BrokerNumber,
     ) -> Result<Option<i32>, RegistryError> {
-        let [made, gone, counted] = Self::check_vacant(id, number.lives);
+        let [create, delete, counted] = Self::check_vacant(id, number.lives);
         let data =
             if number.life.is_empty() { Vec::new() } else { LifeRecord::new(number.life.clone()).to_bytes() };
         let count = Op::Set { path: path::lives(id), data, version: None };
-        let done = self.session().multi(&[made, gone, counted, count]).await;
-        Ok(vacant(done)?.map(|_| number.lives + 1))
+        let done = self.session().multi(&[create, delete, counted, count]).await;
+        Ok(unless_raced(done)?.map(|_| number.lives + 1))
     }
 
-    /// Registers a live broker under a number that nobody has had since its `lives`th life, for as long as the session
-    /// lives. Gives its epoch, greater than that of each of its earlier lives (KIP-380); `None` when somebody has the
-    /// number, or has had it.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Registers a broker for the duration of the session, if the id is vacant and its incarnation count is
+    /// still `lives`. Returns the new broker epoch (KIP-380); `None` if another broker has or had the id
+    /// since.
     pub async fn begin_life(
         &self,
         id: BrokerId,
@@ -177,26 +165,26 @@ impl Registry {
             Op::Set { path, data: record.to_bytes(), version: Some(0) },
             Op::Set { path: path::lives(id), data, version: Some(lives) },
         ];
-        let done = vacant(self.session().multi(&ops).await)?;
+        let done = unless_raced(self.session().multi(&ops).await)?;
         Ok(done.map(|done| {
             let created = done.get(1).copied().flatten().map(|(created, _)| created.raw());
             BrokerEpoch::new(created.unwrap_or_default())
         }))
     }
 
-    /// Waits until nobody is registered under this number.
+    /// Waits until no broker is registered under `id`.
     ///
     /// # Errors
-    /// `Timeout` when somebody still is after `deadline`; those of the session.
+    /// `Timeout` after `deadline`.
     pub async fn wait_vacant(&self, id: BrokerId, deadline: Duration) -> Result<(), RegistryError> {
         self.session().wait_gone(&path::broker(id), deadline).await
     }
 
-    /// Registers a live broker whose lives have no names, for as long as the session lives; its epoch is greater than
-    /// that of each of its earlier lives (KIP-380). An older registration is waited out.
+    /// Registers a broker with an unnamed incarnation, and returns its broker epoch (KIP-380). Waits for an
+    /// older registration to expire.
     ///
     /// # Errors
-    /// `BrokerIdTaken` when the other registration lives on; those of the session.
+    /// `BrokerIdTaken` if the other registration stays alive.
     pub async fn register_broker(
         &self,
         id: BrokerId,
@@ -206,7 +194,7 @@ impl Registry {
         loop {
             let number = self.number(id).await?;
             match number.holder {
-                // The answer to our own registration was lost.
+                // The response to our own registration was lost.
                 Some(holder) if holder.session == self.session().id() => return Ok(holder.epoch),
                 Some(_) if waited => return Err(RegistryError::BrokerIdTaken { id: id.raw() }),
                 Some(_) => {
@@ -225,18 +213,15 @@ impl Registry {
         }
     }
 
-    /// Removes what a broker's life that is known to be over has left under its session: its registration, and the
-    /// controller's node if it held that. Nodes that others have created since are kept.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Deletes the ephemeral nodes of an incarnation that is known to be dead: its registration, and the
+    /// controller node if it held that. Nodes that other sessions have created since are kept.
     pub async fn end_life(&self, id: BrokerId, session: i64) -> Result<(), RegistryError> {
-        let remains = [
+        let ephemerals = [
             // A registration or an election after our read changes the second node's version.
             (path::broker(id), path::lives(id)),
             (path::CONTROLLER.to_owned(), path::CONTROLLER_EPOCH.to_owned()),
         ];
-        for (node, count) in remains {
+        for (node, count) in ephemerals {
             let Some(counted) = self.session().get(&count).await? else { continue };
             if self.session().get(&node).await?.is_none_or(|found| found.owner != session) {
                 continue;
@@ -251,33 +236,27 @@ impl Registry {
         Ok(())
     }
 
-    /// Takes a registration back, before a clean stop.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Deletes a broker's registration, before a clean shutdown.
     pub async fn deregister_broker(&self, id: BrokerId) -> Result<(), RegistryError> {
         self.session().delete(&path::broker(id)).await
     }
 
-    /// The part of a change that takes a registration back.
+    /// The operation that deletes a broker's registration.
     pub fn retire(id: BrokerId) -> Op {
         Op::Delete { path: path::broker(id), version: None }
     }
 
-    /// The part of a change that fails when the broker has begun another life than its `lives`th.
+    /// The operation that fails unless the broker's incarnation count is `lives`.
     pub fn check_life(id: BrokerId, lives: i32) -> Op {
         Op::Check { path: path::lives(id), version: lives }
     }
 
     /// The live brokers.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn brokers(&self) -> Result<BTreeMap<BrokerId, StoredBroker>, RegistryError> {
         let names = self.session().children(path::BROKER_IDS).await?;
         let ids: Vec<BrokerId> =
             names.iter().filter_map(|name| name.parse().ok()).map(BrokerId::new).collect();
-        // Counted first: a registration that follows makes the count too low, and no check with it succeeds.
+        // The count is read first: a registration in between leaves it too low, which fails every check.
         let paths: Vec<String> = ids.iter().flat_map(|id| [path::lives(*id), path::broker(*id)]).collect();
         let mut nodes = self.session().get_many(&paths).await?.into_iter();
         let mut brokers = BTreeMap::new();

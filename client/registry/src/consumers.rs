@@ -1,5 +1,5 @@
-//! Member-run groups: which consumers one has. A consumer's node is ephemeral, and fences
-//! all that the consumer writes: it goes with the session, and its name is never used again.
+//! The members of member-run groups. A member's ephemeral node fences all its writes: the node is deleted
+//! with the session, and its name is never reused.
 
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::registry::group::ConsumerRecord;
@@ -8,7 +8,7 @@ use loggos_protocol::registry::record::Record;
 
 use super::{Op, Registry, RegistryError};
 
-/// A consumer of a member-run group in one session: the part of a change that fails when the session has ended.
+/// A member of a member-run group, in one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The group.
@@ -18,18 +18,18 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The part of a change that fails when this consumer is registered no more.
+    /// The operation that fails once this member is no longer registered.
     pub fn check(&self) -> Op {
-        // Any version: the node is written once, and what matters is that it's there.
+        // Any version will do, because only the node's existence matters.
         Op::Check { path: path::member(&self.group, &self.consumer), version: -1 }
     }
 }
 
 impl Registry {
-    /// Registers a consumer of a member-run group for as long as the session lives, or changes what it reads.
+    /// Registers a member for the duration of the session, or updates its subscription.
     ///
     /// # Errors
-    /// `Exists` when somebody else has the name; those of the session.
+    /// `Exists` if another session has the name.
     pub async fn register_consumer(
         &self,
         member: &Membership,
@@ -45,7 +45,7 @@ impl Registry {
         match self.session().multi(&[create]).await {
             Ok(_) => Ok(()),
             Err(error) if matches!(error.root(), RegistryError::Exists) => {
-                // It may be our own, from an attempt whose answer was lost.
+                // It may be our own, from an attempt whose response was lost.
                 let found = self.session().get(&path).await?;
                 if found.is_none_or(|node| node.owner != self.session().id()) {
                     return Err(RegistryError::Exists);
@@ -56,27 +56,18 @@ impl Registry {
         }
     }
 
-    /// Takes a consumer out of its group.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Removes a member from its group.
     pub async fn deregister_consumer(&self, member: &Membership) -> Result<(), RegistryError> {
         self.session().delete(&path::member(&member.group, &member.consumer)).await
     }
 
     /// The ids of a member-run group's consumers.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn consumer_ids(&self, group: &GroupId) -> Result<Vec<MemberId>, RegistryError> {
         let names = self.session().children(&path::members(group)).await?;
         Ok(names.iter().filter_map(|name| path::member_of(name)).collect())
     }
 
     /// Reads a consumer's subscription; `None` if it has left.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn consumer(
         &self,
         group: &GroupId,

@@ -6,32 +6,29 @@ use loggos_protocol::registry::record::{ControllerRecord, ProducerIdBlock, Recor
 
 use super::{Op, Registry, RegistryError, clock};
 
-/// Attempts at a compare-and-set before somebody else's luck is reported.
+/// Attempts at a compare-and-set before `Conflict` is returned.
 const ATTEMPTS: usize = 10;
 /// Producer ids per millisecond of the clock. With this many, they fit a JSON number until the year 2255.
 const PRODUCER_IDS_PER_MS: i64 = 1000;
 
-/// A controller's sequencer: its writes happen only while nobody has been elected after it.
+/// A controller's fencing token: its writes succeed only until the next controller is elected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// How many controllers there have been.
+    /// The controller epoch.
     pub epoch: i32,
-    /// The version of the node that counts them.
+    /// The version of the controller epoch's node.
     version: i32,
 }
 
 impl Fence {
-    /// The part of a change that fails when there is a newer controller.
+    /// The operation that fails if there is a newer controller.
     pub fn check(&self) -> Op {
         Op::Check { path: path::CONTROLLER_EPOCH.to_owned(), version: self.version }
     }
 }
 
 impl Registry {
-    /// Tries to become the controller; `None` when somebody is.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Tries to become the controller; `None` if another broker is.
     pub async fn elect(&self, me: BrokerId, now_ms: i64) -> Result<Option<Fence>, RegistryError> {
         let (epoch, version) = match self.controller_epoch().await {
             Err(RegistryError::Absent) => {
@@ -53,7 +50,7 @@ impl Registry {
             Ok(_) => Ok(Some(Fence { epoch: epoch + 1, version: version + 1 })),
             Err(error) => match error.root() {
                 RegistryError::Exists | RegistryError::Conflict => {
-                    // It may be our own, from an attempt whose answer was lost.
+                    // It may be our own, from an attempt whose response was lost.
                     let holder = self.session().get(path::CONTROLLER).await?;
                     if holder.is_some_and(|node| node.owner == self.session().id()) {
                         let (epoch, version) = self.controller_epoch().await?;
@@ -66,15 +63,12 @@ impl Registry {
         }
     }
 
-    /// The part of a change that gives the controller's node up, behind the fence of the one who holds it.
+    /// The operation that deletes the controller node. Use it after the controller's [`Fence::check`].
     pub fn abdicate() -> Op {
         Op::Delete { path: path::CONTROLLER.to_owned(), version: None }
     }
 
-    /// Gives the controller's node up, if this session holds it.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Deletes the controller node, if this session holds it.
     pub async fn resign(&self) -> Result<(), RegistryError> {
         let holder = self.session().get(path::CONTROLLER).await?;
         if holder.is_some_and(|node| node.owner == self.session().id()) {
@@ -89,29 +83,23 @@ impl Registry {
         Ok((epoch, node.version))
     }
 
-    /// The fence of the controller that is, for a change that any broker may make in its time.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// The current controller's fence, for changes that any broker may make.
     pub async fn current_fence(&self) -> Result<Fence, RegistryError> {
         let (epoch, version) = self.controller_epoch().await?;
         Ok(Fence { epoch, version })
     }
 
     /// The controller, if there is one.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn controller(&self) -> Result<Option<BrokerId>, RegistryError> {
         let found: Option<(ControllerRecord, _)> = self.record(path::CONTROLLER).await?;
         Ok(found.map(|(record, _)| record.brokerid))
     }
 
-    /// Takes `count` unused producer ids, and returns the first. They are never behind the clock, because a registry that was
-    /// restored from a backup has forgotten the latest ids, whose producers may still be running.
+    /// Allocates `count` producer ids, and returns the first. Ids never lag the clock, because a registry
+    /// restored from a backup lacks the latest ids, whose producers may still be running.
     ///
     /// # Errors
-    /// `Conflict` after many attempts; those of the session.
+    /// `Conflict` after many attempts.
     pub async fn take_producer_ids(&self, me: BrokerId, count: i64) -> Result<i64, RegistryError> {
         for _ in 0..ATTEMPTS {
             let known: Option<(ProducerIdBlock, _)> = self.record(path::PRODUCER_IDS).await?;

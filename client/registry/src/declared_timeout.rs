@@ -1,13 +1,14 @@
-//! The session timeout that a broker declares to the cell, and the one that its lease relies on. Pure.
+//! The session timeout that a broker declares to the ensemble, and the one that its lease relies on. Pure.
 //!
-//! Both follow the latency of the probes. The lease never relies on more than the cell will wait: a longer timeout
-//! counts once its write is acknowledged, and a shorter one is written only after the longer leases have ended.
+//! Both follow the latency of the probes. The lease never relies on more than the ensemble will wait: a
+//! longer timeout counts once its write is acknowledged, and a shorter one is written only after the longer
+//! leases have ended.
 
 use std::time::Duration;
 
 use crate::lease::Moment;
 
-/// A timeout spans so many probe latencies. A lease without gaps needs three and a half; the rest is for jitter.
+/// Probe latencies per timeout. A lease without gaps needs three and a half; the rest is for jitter.
 const LATENCIES: u32 = 5;
 /// A latency counts for one to two such periods.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -21,7 +22,7 @@ pub struct DeclaredTimeout {
     /// The highest latency that two probes in a row had, in the previous period and in this one.
     peaks: [Duration; 2],
     period_ends: Moment,
-    /// What the cell has; `None` while a write's outcome is unknown.
+    /// The value in the ensemble; `None` while a write's outcome is unknown.
     declared: Option<Duration>,
     relied: Duration,
     /// Leases that rely on a longer timeout may hold until then.
@@ -43,7 +44,8 @@ impl DeclaredTimeout {
         }
     }
 
-    /// A probe took `latency`. A single slow one is an election or an outage, and says nothing about the distance.
+    /// A probe took `latency`. A single slow one is an election or an outage, and says nothing about the
+    /// distance.
     pub fn measured(&mut self, latency: Duration, now: Moment) {
         if now >= self.period_ends {
             (self.peaks, self.period_ends) = ([self.peaks[1], Duration::ZERO], now.plus(PERIOD));
@@ -76,7 +78,7 @@ impl DeclaredTimeout {
         None
     }
 
-    /// The cell has acknowledged the write.
+    /// The ensemble has acknowledged the write.
     pub const fn written(&mut self, timeout: Duration) {
         (self.declared, self.relied) = (Some(timeout), timeout);
     }
@@ -122,23 +124,23 @@ mod tests {
     proptest! {
         /// A write without a response may have taken effect or not.
         #[test]
-        fn no_lease_relies_on_more_than_the_cell_waits(
+        fn no_lease_relies_on_more_than_the_ensemble_waits(
             runs in prop::collection::vec((0u64..900, 1usize..40, any::<bool>(), any::<bool>()), 1..30)
         ) {
             let mut now = Moment::new(0);
             let mut timeout = DeclaredTimeout::new(ms(600), ms(6000), now);
-            let (mut in_cell, mut leases) = (ms(600), Vec::<(Moment, Duration)>::new());
+            let (mut in_ensemble, mut leases) = (ms(600), Vec::<(Moment, Duration)>::new());
             for (latency, probes, arrives, is_acknowledged) in runs {
                 for _ in 0..probes {
                     if let Some(next) = timeout.next_write(now).filter(|_| arrives) {
-                        in_cell = next;
+                        in_ensemble = next;
                         if is_acknowledged {
                             timeout.written(next);
                         }
                     }
                     leases.push((now, timeout.relied()));
                     leases.retain(|(sent, relied)| sent.plus(*relied) > now);
-                    prop_assert!(leases.iter().all(|(_, relied)| *relied <= in_cell));
+                    prop_assert!(leases.iter().all(|(_, relied)| *relied <= in_ensemble));
                     now = now.plus(ms(100 + latency));
                     timeout.measured(ms(latency), now);
                 }

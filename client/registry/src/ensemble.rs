@@ -1,5 +1,5 @@
-//! The servers of the ensemble, as `/zookeeper/config` lists them and as each answers to `srvr`: Loggos' coordinator and
-//! ZooKeeper tell both alike. Called by the broker for DescribeQuorum.
+//! The ensemble's servers, from `/zookeeper/config` and their `srvr` responses. Loggos' coordinator and
+//! ZooKeeper use the same formats.
 
 use std::net::IpAddr;
 
@@ -14,42 +14,40 @@ use super::{Registry, RegistryError, RegistrySecurity};
 pub struct Ensemble {
     /// Its members.
     pub servers: Vec<EnsembleServer>,
-    /// The round of the leader's ballot, or ZooKeeper's epoch; `None` when no leader answers.
+    /// The round of the leader's ballot, or ZooKeeper's epoch; `None` if no leader responds.
     pub epoch: Option<i32>,
 }
 
-/// One of them.
+/// A server of the ensemble.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EnsembleServer {
-    /// Its number in the ensemble.
+    /// Its server id.
     pub id: i32,
     /// Whether it is a voter.
     pub votes: bool,
-    /// Where it takes clients; a witness takes none.
+    /// Its client address; a witness has none.
     pub address: Option<(String, u16)>,
-    /// Whether it says that it leads.
+    /// Whether it reports being the leader.
     pub leads: bool,
-    /// The last change that it has applied; `None` when it doesn't answer or doesn't serve.
+    /// Its last applied zxid; `None` if it doesn't respond or isn't serving.
     pub zxid: Option<Zxid>,
 }
 
 impl Registry {
-    /// Asks every server of the ensemble how far it is.
-    ///
-    /// # Errors
-    /// A connection or session error.
+    /// Queries the state of every server.
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
         let (config, given) = (self.session().membership().await?, self.session().first_server());
         let security = self.session().security();
         let mut servers = members(&config, given.as_ref().map(|(_, port)| *port));
         if servers.is_empty() {
-            // A server that is alone lists nobody.
-            let alone = EnsembleServer { votes: true, address: given, ..EnsembleServer::default() };
-            let id = field(&alone.ask(security, "conf").await, "serverId=").and_then(|id| id.parse().ok());
-            servers.push(EnsembleServer { id: id.unwrap_or_default(), ..alone });
+            // A standalone server lists no members.
+            let standalone = EnsembleServer { votes: true, address: given, ..EnsembleServer::default() };
+            let id =
+                field(&standalone.query(security, "conf").await, "serverId=").and_then(|id| id.parse().ok());
+            servers.push(EnsembleServer { id: id.unwrap_or_default(), ..standalone });
         }
-        join_all(servers.iter_mut().map(|server| server.learn_state(security))).await;
+        join_all(servers.iter_mut().map(|server| server.query_state(security))).await;
         let epoch = match servers.iter().find(|server| server.leads) {
             Some(leader) => leader.epoch(security).await,
             None => None,
@@ -59,36 +57,36 @@ impl Registry {
 }
 
 impl EnsembleServer {
-    async fn learn_state(&mut self, security: &RegistrySecurity) {
-        let answer = self.ask(security, "srvr").await;
-        self.leads = matches!(field(&answer, "Mode:"), Some("leader" | "standalone"));
+    async fn query_state(&mut self, security: &RegistrySecurity) {
+        let response = self.query(security, "srvr").await;
+        self.leads = matches!(field(&response, "Mode:"), Some("leader" | "standalone"));
         self.zxid =
-            field(&answer, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
+            field(&response, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
     }
 
     async fn epoch(&self, security: &RegistrySecurity) -> Option<i32> {
-        match field(&self.ask(security, "mntr").await, "zk_loggos_ballot") {
+        match field(&self.query(security, "mntr").await, "zk_loggos_ballot") {
             Some(ballot) => ballot.split('.').next()?.parse().ok(),
             None => i32::try_from(self.zxid?.raw() >> 32).ok(),
         }
     }
 
-    /// Its answer to a four-letter word; empty if there is none.
-    async fn ask(&self, security: &RegistrySecurity, word: &str) -> String {
+    /// Its response to a four-letter word; empty if there is none.
+    async fn query(&self, security: &RegistrySecurity, word: &str) -> String {
         let Some((host, port)) = &self.address else { return String::new() };
         security.four_letter_word(host, *port, word).await
     }
 }
 
 /// The rest of the line that begins with `name`.
-fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
-    answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+fn field<'a>(response: &'a str, name: &str) -> Option<&'a str> {
+    response.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
-/// Reads lines like `server.4=host:2888:3888:participant;host:2181`. A ZooKeeper that is configured by `clientPort` lists no
-/// client addresses at all: its servers are taken to have `usual_port`.
-fn members(config: &str, usual_port: Option<u16>) -> Vec<EnsembleServer> {
-    let usual_port = usual_port.filter(|_| !config.contains(';'));
+/// Reads lines like `server.4=host:2888:3888:participant;host:2181`. A ZooKeeper that is configured by
+/// `clientPort` lists no client addresses at all: its servers are taken to have `default_port`.
+fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleServer> {
+    let default_port = default_port.filter(|_| !config.contains(';'));
     let member = |line: &str| {
         let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
         let (peer, client) = rest.split_once(';').unwrap_or((rest, ""));
@@ -98,7 +96,7 @@ fn members(config: &str, usual_port: Option<u16>) -> Vec<EnsembleServer> {
         let [host, peer_host] = [host, peer_host].map(|host| host.trim_matches(['[', ']']));
         let is_any = host.is_empty() || host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
         let host = if is_any { peer_host } else { host };
-        let address = port.parse().ok().or(usual_port).map(|port| (host.to_owned(), port));
+        let address = port.parse().ok().or(default_port).map(|port| (host.to_owned(), port));
         Some(EnsembleServer {
             id: id.parse().ok()?,
             votes: role != "observer",

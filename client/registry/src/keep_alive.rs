@@ -1,4 +1,4 @@
-//! The probes that renew a lease, for brokers and locks. A probe is a `sync`, which the ensemble's leader answers.
+//! The probes that renew a lease, for brokers and locks. A probe is a `sync`, which goes through the leader.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use crate::session::Established;
 use crate::stalls::Stalls;
 use crate::{RegistryError, Session, clock};
 
-/// Probes per session time-out.
+/// Probes per session timeout.
 const PROBES: u32 = 6;
 
-/// Probes a session. It adapts a broker's timeout to the probes' latency, and the next session's to the stalls.
+/// Probes a session. It adapts a broker's timeout to the probes' latency, and the next session's to the
+/// stalls.
 pub struct KeepAlive {
     session: Session,
     generation: watch::Receiver<u64>,
@@ -26,7 +27,7 @@ pub struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Starts with a session that the ensemble has just answered.
+    /// Starts with a session that has just had a response.
     pub fn new(session: Session) -> Self {
         Self {
             generation: session.generation(),
@@ -38,14 +39,14 @@ impl KeepAlive {
         }
     }
 
-    /// Goes on with a new session that the ensemble has just answered. The lease on the old one must have ended.
+    /// Continues with a new session that has just had a response. The lease on the old one must have ended.
     pub fn restart(&mut self) {
         self.alive_until = clock::moment().plus(self.session.established().shortest_timeout());
         self.probed = None;
     }
 
-    /// Probes session `id`. Returns when the probe was sent and the session's time-out, or `None` if the session has
-    /// been replaced. Fails as [`Session::get`] does.
+    /// Probes session `id`. Returns when the probe was sent and the session's timeout, or `None` if the
+    /// session has been replaced. Fails as [`Session::get`] does.
     pub async fn probe(&mut self, id: i64) -> Result<Option<(Moment, Duration)>, RegistryError> {
         let session = self.session.established();
         if session.id() != id {
@@ -75,14 +76,14 @@ impl KeepAlive {
         let sent = clock::moment();
         session.sync().await?;
         let now = clock::moment();
-        // A slow answer is a stall too, of this machine or of the ensemble's.
+        // A slow response is a stall too, of this machine or of the ensemble's.
         self.stalls.measured(now, now.since(sent));
         if let Some(declared) = &mut self.declared {
             declared.measured(Duration::from_millis(now.since(sent).unsigned_abs()), now);
             session.set_needed_timeout(declared.needed());
         }
-        // After a long silence the expiry may be decided but not applied yet. A `sync` is still answered then, but a
-        // write is ordered after the expiry and refused.
+        // After a long silence the expiry may be decided but not applied yet. A `sync` still succeeds then,
+        // but a write is ordered after the expiry and rejected.
         if now >= self.alive_until {
             session.prove().await?;
         }

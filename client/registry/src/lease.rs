@@ -1,4 +1,4 @@
-//! How long a session can be trusted. It cannot expire sooner than its time-out after an answered call was
+//! How long a session can be trusted. It cannot expire sooner than its timeout after a successful call was
 //! *sent*, so no successor is elected and no lock changes hands while the lease holds (Gray & Cheriton 1989).
 //! Pure.
 //!
@@ -7,8 +7,8 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// The part of the session time-out that a broker uses. Clocks drift, and a ZooKeeper follower reports activity to its
-/// leader only twice a tick, while a session may be as short as two ticks.
+/// The part of the session timeout that a broker uses. Clocks drift, and a ZooKeeper follower reports
+/// activity to its leader only twice a tick, while a session may be as short as two ticks.
 const USABLE_PERCENT: i64 = 75;
 /// The time allowed between checking the lease and writing an acknowledgement to the socket.
 const MARGIN_MS: i64 = 20;
@@ -48,7 +48,7 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Renews a broker's lease: a call sent at `sent` was answered in a session with this `timeout`.
+    /// Renews a broker's lease: a call sent at `sent` has succeeded in a session with this `timeout`.
     pub fn confirm(&self, sent: Moment, timeout: Duration) {
         let timeout = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX / 2);
         self.extend(Moment(sent.0.saturating_add(timeout / 100 * USABLE_PERCENT - MARGIN_MS)));
@@ -87,7 +87,7 @@ mod tests {
         assert!(lease.holds(Moment::new(1420)));
         assert!(!lease.holds(Moment::new(1430)));
         lease.confirm(Moment::new(900), Duration::from_millis(600));
-        assert!(lease.holds(Moment::new(1420)), "an older answer takes nothing away");
+        assert!(lease.holds(Moment::new(1420)), "an older response doesn't shorten it");
         lease.end();
         assert!(!lease.holds(Moment::new(1000)));
     }

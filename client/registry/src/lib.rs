@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `session` | a session with the ensemble; the one user of the crate `zookeeper-client` |
-//! | `ensemble` | its servers, their leader, how far each is |
+//! | `ensemble` | its servers, their leader and their zxids |
 //! | `lease`, `stalls` | how long a session can be trusted, and how long the next should last (pure) |
 //! | `keep_alive`, `clock` | the probes that renew a lease, on a clock that counts suspension |
 //! | `brokers` | registration, broker ids, the cluster's id |
@@ -56,47 +56,48 @@ pub use states::{Fate, NewState};
 pub use topics::{Assignment, NewTopic, StoredPartition, StoredState, StoredTopic};
 pub use transactions::{StoredTransaction, TransactionRead, TransactionWrite};
 
-/// Why the registry can't.
+/// A failed registry call. Any call can fail with a connection or session error; methods list only their
+/// other errors.
 #[derive(Debug, Error)]
 pub enum RegistryError {
-    /// Nobody answers there.
+    /// No server accepts a session.
     #[error("the coordinator at {cluster} can't be reached: {reason}")]
     Unreachable {
-        /// Where.
+        /// The connection string.
         cluster: String,
         /// The cause.
         reason: String,
     },
-    /// The connection broke: the change may have happened or not.
+    /// The connection broke, so the outcome of a write is unknown.
     #[error("the connection to the coordinator broke")]
     Lost,
-    /// No answer in time: the change may have happened or not.
-    #[error("the coordinator didn't answer in time")]
+    /// No response came in time, so the outcome of a write is unknown.
+    #[error("the coordinator didn't respond in time")]
     Timeout,
-    /// The session has expired, and with it what depended on it.
+    /// The session has expired, and its ephemeral nodes are deleted.
     #[error("the session with the coordinator has expired")]
     Expired,
-    /// There is no such node.
+    /// ZooKeeper's `NoNode`.
     #[error("there is no such node")]
     Absent,
-    /// The node is there already.
+    /// ZooKeeper's `NodeExists`.
     #[error("the node is there already")]
     Exists,
-    /// Somebody else was faster.
-    #[error("the node was changed by somebody else")]
+    /// A concurrent change: ZooKeeper's `BadVersion`.
+    #[error("the node was changed by another client")]
     Conflict,
     /// The node has children.
     #[error("the node has children")]
     NotEmpty,
-    /// The server can't.
+    /// The server doesn't implement the operation.
     #[error("the coordinator doesn't serve this operation")]
     Unsupported,
-    /// A part of a change failed, and so nothing happened.
+    /// One operation of a `multi` failed, so none was applied.
     #[error("part {part} of a change failed: {source}")]
     Refused {
-        /// Which, from 0.
+        /// The operation's index.
         part: usize,
-        /// Why.
+        /// Its error.
         source: Box<RegistryError>,
     },
     /// Another broker has this id.
@@ -105,13 +106,13 @@ pub enum RegistryError {
         /// The id.
         id: i32,
     },
-    /// A node holds what nobody of ours wrote.
+    /// A node's data is not a valid record.
     #[error("a node can't be read: {0}")]
     Malformed(#[from] RecordError),
-    /// Anything else.
+    /// Any other error.
     #[error("the coordinator refused: {reason}")]
     Other {
-        /// In its words.
+        /// The message.
         reason: String,
     },
 }
@@ -131,7 +132,7 @@ impl RegistryError {
     }
 }
 
-/// The registry's handle; clones are the same session.
+/// A handle of the registry. Clones share the session.
 #[derive(Clone)]
 pub struct Registry {
     session: Session,
@@ -146,7 +147,7 @@ impl Registry {
         Ok(Self { session: Session::connect(cluster, session_timeout).await? })
     }
 
-    /// As `connect`; keeps to the server at `near`, one of them.
+    /// As `connect`, but prefers the server at `near`.
     ///
     /// # Errors
     /// `Unreachable`.
@@ -167,16 +168,16 @@ impl Registry {
     }
 
     /// Ends the session, if this is its last handle; see [`Session::end`].
-    pub async fn end(self, patience: Duration) {
-        self.session.end(patience).await;
+    pub async fn end(self, timeout: Duration) {
+        self.session.end(timeout).await;
     }
 
-    /// The session underneath.
+    /// The underlying session.
     pub const fn session(&self) -> &Session {
         &self.session
     }
 
-    /// Counts sessions: with each new number everything ephemeral is to be made again, and everything read again.
+    /// Counts sessions. After each change, create ephemeral nodes again and reread everything.
     pub fn generation(&self) -> watch::Receiver<u64> {
         self.session.generation()
     }
@@ -187,7 +188,7 @@ impl Registry {
 }
 
 fn record_of<R: Record>(node: Option<Znode>) -> Result<Option<(R, Znode)>, RegistryError> {
-    // A node without data is a record that somebody is about to write.
+    // A node without data is a record that is still being created.
     let Some(node) = node.filter(|node| !node.data.is_empty()) else { return Ok(None) };
     Ok(Some((R::from_bytes(&node.data)?, node)))
 }

@@ -1,4 +1,4 @@
-//! Committed offsets of member-run groups: many in one change, behind the consumer's fence.
+//! Committed offsets of member-run groups, written in batches and fenced by the member's node.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use loggos_protocol::registry::record::{Record, RecordError};
 
 use super::{Membership, Op, Registry, RegistryError};
 
-/// Offsets that one change commits at most: the change stays below 64 KiB.
+/// Offsets per `multi`, which keeps it below 64 KiB.
 const COMMITS_MAX: usize = 256;
-/// Reads under way at the same time.
+/// Concurrent reads.
 const READS: usize = 64;
 
 impl Registry {
     /// The offsets that a group has committed for some partitions.
     ///
     /// # Errors
-    /// `Malformed`; those of the session.
+    /// `Malformed`.
     pub async fn committed_of(
         &self,
         group: &GroupId,
         partitions: impl IntoIterator<Item = &TopicPartition>,
     ) -> Result<BTreeMap<TopicPartition, OffsetRecord>, RegistryError> {
-        // Owned, since futures over borrowed items are not `Send` in the compiler's eyes.
+        // Owned, because the compiler can't prove futures over borrowed items `Send`.
         let partitions: Vec<TopicPartition> = partitions.into_iter().cloned().collect();
         let reads = partitions.into_iter().map(|partition| async move {
             let path = path::offset(group, &partition.topic, partition.partition);
@@ -35,7 +35,7 @@ impl Registry {
         let mut committed = BTreeMap::new();
         while let Some(read) = reads.next().await {
             let (partition, found) = read?;
-            // A node without data was made by a commit that came no further.
+            // A node without data is left by an interrupted commit.
             let Some(node) = found.filter(|node| !node.data.is_empty()) else { continue };
             let reason = || String::from_utf8_lossy(&node.data).into_owned();
             let record = OffsetRecord::read(&node.data)
@@ -45,33 +45,33 @@ impl Registry {
         Ok(committed)
     }
 
-    /// Commits offsets for a consumer of a member-run group, in as few changes as may be.
+    /// Commits offsets for a member of a member-run group, in as few writes as possible.
     ///
     /// # Errors
-    /// `Absent` in `Refused` with part 0 when the consumer is registered no more: what it holds is somebody else's.
-    /// Those of the session.
+    /// `Absent` in `Refused` with part 0 if the member is no longer registered, and so has lost its
+    /// partitions.
     pub async fn commit_as(
         &self,
         member: &Membership,
         offsets: &BTreeMap<TopicPartition, OffsetRecord>,
     ) -> Result<(), RegistryError> {
-        let mut left: Vec<(&TopicPartition, &OffsetRecord)> = offsets.iter().collect();
-        let mut made = false;
-        while !left.is_empty() {
-            let count = left.len().min(COMMITS_MAX);
-            let sets = left[..count].iter().map(|(partition, offset)| Op::Set {
+        let mut remaining: Vec<(&TopicPartition, &OffsetRecord)> = offsets.iter().collect();
+        let mut created = false;
+        while !remaining.is_empty() {
+            let count = remaining.len().min(COMMITS_MAX);
+            let sets = remaining[..count].iter().map(|(partition, offset)| Op::Set {
                 path: path::offset(&member.group, &partition.topic, partition.partition),
                 data: offset.to_bytes(),
                 version: None,
             });
             let ops: Vec<Op> = std::iter::once(member.check()).chain(sets).collect();
             match self.session().multi(&ops).await {
-                Ok(_) => drop(left.drain(..count)),
+                Ok(_) => drop(remaining.drain(..count)),
                 Err(RegistryError::Refused { part: 1.., source })
-                    if !made && matches!(*source, RegistryError::Absent) =>
+                    if !created && matches!(*source, RegistryError::Absent) =>
                 {
-                    made = true;
-                    self.make_offsets(member, offsets.keys()).await?;
+                    created = true;
+                    self.create_offset_nodes(member, offsets.keys()).await?;
                 }
                 Err(error) => return Err(error),
             }
@@ -79,8 +79,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Makes the nodes of partitions that nobody has committed before.
-    async fn make_offsets(
+    /// Creates the missing offset nodes.
+    async fn create_offset_nodes(
         &self,
         member: &Membership,
         partitions: impl Iterator<Item = &TopicPartition>,

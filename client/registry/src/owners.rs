@@ -1,4 +1,5 @@
-//! Partition owners in a member-run group: one ephemeral node per partition, which only one member can create.
+//! Partition owners in a member-run group: one ephemeral node per partition, which only one member can
+//! create.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +9,19 @@ use loggos_protocol::registry::path;
 
 use super::{Membership, Op, Registry, RegistryError};
 
-/// Nodes that one change makes or removes at most.
+/// Operations per `multi`.
 const OPS_MAX: usize = 500;
-/// Attempts at a change of which others take parts meanwhile.
+/// Attempts at a claim that races with other members.
 const ATTEMPTS: usize = 10;
-/// Reads under way at the same time.
+/// Concurrent reads.
 const READS: usize = 64;
 
 impl Registry {
-    /// Claims partitions, each with the text that its node is to hold, as far as nobody has them; gives those that are
-    /// claimed. Earlier claims of the same session count as successful.
+    /// Claims those of the partitions that have no owner, storing each one's text in its node. Returns the
+    /// claimed ones, including earlier claims of this session.
     ///
     /// # Errors
-    /// `Absent` in `Refused` when the consumer is registered no more; those of the session.
+    /// `Absent` in `Refused` if the member is no longer registered.
     pub async fn claim(
         &self,
         member: &Membership,
@@ -51,7 +52,7 @@ impl Registry {
                 Err(RegistryError::Refused { part: part @ 1.., source })
                     if matches!(*source, RegistryError::Exists) =>
                 {
-                    // Somebody was faster with this one; part 0 is the fence.
+                    // Another member claimed this one first. Part 0 is the fence.
                     free.remove(part - 1);
                 }
                 Err(error) => return Err(error),
@@ -60,10 +61,10 @@ impl Registry {
         Ok(mine)
     }
 
-    /// Gives partitions back, those of them that this session has claimed.
+    /// Releases those of the partitions that this session has claimed.
     ///
     /// # Errors
-    /// `Absent` in `Refused` when the consumer is registered no more, and so holds nothing; those of the session.
+    /// `Absent` in `Refused` if the member is no longer registered, and so owns nothing.
     pub async fn release(
         &self,
         member: &Membership,
@@ -89,7 +90,7 @@ impl Registry {
         partitions: impl Iterator<Item = &TopicPartition>,
     ) -> Result<(BTreeSet<TopicPartition>, BTreeSet<TopicPartition>), RegistryError> {
         let me = self.session().id();
-        // Owned, since futures over borrowed items are not `Send` in the compiler's eyes.
+        // Owned, because the compiler can't prove futures over borrowed items `Send`.
         let partitions: Vec<TopicPartition> = partitions.cloned().collect();
         let reads = partitions.into_iter().map(|partition| async move {
             let path = path::owner(group, &partition.topic, partition.partition);
@@ -108,9 +109,6 @@ impl Registry {
     }
 
     /// Reads each partition's owner in a member-run group: a consumer id and a stream number.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn owners(&self, group: &GroupId) -> Result<BTreeMap<TopicPartition, String>, RegistryError> {
         let mut owners = BTreeMap::new();
         for topic in self.session().children(&path::owners(group)).await? {

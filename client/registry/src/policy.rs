@@ -69,7 +69,8 @@ impl Registry {
             .and_then(|node| node.data.strip_prefix(&registration.owner.to_be_bytes()).map(<[u8]>::to_vec)))
     }
 
-    /// Records a user's certificate, so that it outlives a replacement of the secret. Returns whether it was unknown.
+    /// Records a user's certificate, so that it outlives a replacement of the secret. Returns whether it was
+    /// unknown.
     ///
     /// # Errors
     /// A connection or session error.
@@ -82,7 +83,8 @@ impl Registry {
         self.session.create_if_absent(&path, certificate).await.map(|()| true)
     }
 
-    /// Reports that a broker has applied a policy. The report counts while this session holds its registration.
+    /// Reports that a broker has applied a policy. The report counts while this session holds its
+    /// registration.
     ///
     /// # Errors
     /// A connection or session error.

@@ -1,4 +1,4 @@
-//! Session time-outs for a machine that stalls. A starved machine asks for a longer session instead of losing
+//! Session timeouts for a machine that stalls. A starved machine requests a longer session instead of losing
 //! one after another. Pure.
 
 use std::time::Duration;
@@ -7,11 +7,12 @@ use crate::lease::Moment;
 
 /// How long a machine's stalls are remembered, in milliseconds.
 const REMEMBERED_MS: i64 = 300_000;
-/// A session lasts so many of the longest stalls at least, but no longer than so many of what was asked for.
+/// The timeout is `STALLS` times the longest stall, up to `STRETCH` times the configured timeout.
 const STALLS: u32 = 3;
 const STRETCH: u32 = 4;
 
-/// The time-out for the `attempt`th attempt to join. Losing a session that early shows a stall longer than `base`.
+/// The timeout for the `attempt`th attempt to join. Losing a session that early shows a stall longer than
+/// `base`.
 pub fn stretched(base: Duration, attempt: u32) -> Duration {
     base * attempt.clamp(1, STRETCH)
 }
@@ -31,7 +32,7 @@ impl Stalls {
         }
     }
 
-    /// The time-out for the next session; `base` is the configured one.
+    /// The timeout for the next session; `base` is the configured one.
     pub fn session_timeout(&self, now: Moment, base: Duration) -> Duration {
         let remembered = self.worst.filter(|(at, _)| now.since(*at) <= REMEMBERED_MS);
         let worst = Duration::from_millis(remembered.map_or(0, |(_, worst)| worst).max(0).unsigned_abs());
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_that_stalls_asks_for_longer_sessions_for_a_while() {
+    fn a_machine_that_stalls_requests_longer_sessions_for_a_while() {
         let (base, mut stalls) = (Duration::from_millis(600), Stalls::default());
         let session_timeout = |stalls: &Stalls, at| stalls.session_timeout(Moment::new(at), base).as_millis();
         assert_eq!(session_timeout(&stalls, 0), 600);
@@ -55,7 +56,7 @@ mod tests {
         assert_eq!(session_timeout(&stalls, 3_000), 1_500);
         stalls.measured(Moment::new(4_000), 60_000);
         assert_eq!(session_timeout(&stalls, 4_000), 2_400, "a suspension is capped");
-        assert_eq!(session_timeout(&stalls, 400_000), 600, "forgotten");
+        assert_eq!(session_timeout(&stalls, 400_000), 600, "the stall has expired");
         assert_eq!(
             [1, 2, 4, 5].map(|attempt| stretched(base, attempt).as_millis()),
             [600, 1_200, 2_400, 2_400]

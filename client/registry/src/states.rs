@@ -1,7 +1,7 @@
-//! Partitions' states: written by who leads a partition and by the controller, each if it is still what it was.
+//! Partition states, which leaders and the controller write by compare-and-set.
 //!
-//! Many are written in one atomic change. One that somebody else has changed meanwhile is taken out and the others are
-//! written without it: one after the other, a lost broker's partitions would wait for seconds.
+//! Many are written in one `multi`, because single writes would keep a lost broker's partitions waiting for
+//! seconds. A state that has changed meanwhile is dropped from the batch, and the rest is retried.
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
@@ -9,15 +9,15 @@ use loggos_protocol::registry::record::{PartitionState, Record};
 
 use super::{Op, Registry, RegistryError};
 
-/// After this many refusals the remaining states are skipped: the caller must read the registry again.
-const REFUSALS_MAX: usize = 8;
+/// After this many rejections the remaining states are skipped, and the caller must reread the registry.
+const REJECTIONS_MAX: usize = 8;
 
-/// A state that is to be written.
+/// A partition state to write.
 #[derive(Clone, Debug)]
 pub struct NewState {
     /// The topic.
     pub topic: TopicName,
-    /// Its identity: a write that comes late hits no later topic of that name.
+    /// The topic id, which keeps a late write from hitting a recreated topic.
     pub topic_id: TopicId,
     /// The partition.
     pub partition: PartitionId,
@@ -32,27 +32,27 @@ pub struct NewState {
 pub enum Fate {
     /// It is written.
     Written,
-    /// Somebody else has changed it.
+    /// A concurrent write has changed it.
     Overtaken,
-    /// One of its checks doesn't hold.
+    /// One of its checks failed.
     Unfit,
-    /// It wasn't tried: too many others were refused.
+    /// It was skipped, because too many others were rejected.
     Left,
 }
 
 impl Registry {
-    /// Sets many partitions' states, each if its topic still stands and its node has its version, and if what `checks`
-    /// says holds: all of it or none.
+    /// Writes partition states atomically, if each topic exists, each node has its version, and all `checks`
+    /// pass.
     ///
     /// # Errors
-    /// `Refused` with the part that failed, the states first, then the checks; those of the session.
+    /// `Refused` with the failed part, counting the states first and then the checks.
     pub async fn set_states(&self, states: &[NewState], checks: &[Op]) -> Result<(), RegistryError> {
-        // Each topic once, with the first of its states, which bears the refusal.
+        // One check per topic. Its failure is reported for the topic's first state.
         let mut topics: Vec<usize> = (0..states.len()).collect();
         topics.dedup_by_key(|at| states[*at].topic_id);
-        let stand = topics.iter().map(|at| check_identity(&states[*at].topic, states[*at].topic_id));
+        let topic_checks = topics.iter().map(|at| check_identity(&states[*at].topic, states[*at].topic_id));
         let ops: Vec<Op> =
-            states.iter().map(NewState::op).chain(checks.iter().cloned()).chain(stand).collect();
+            states.iter().map(NewState::op).chain(checks.iter().cloned()).chain(topic_checks).collect();
         match self.session().multi(&ops).await {
             Err(RegistryError::Refused { part, source }) => {
                 let of_topic = part.checked_sub(states.len() + checks.len()).and_then(|at| topics.get(at));
@@ -62,11 +62,11 @@ impl Registry {
         }
     }
 
-    /// Sets those of many partitions' states that can be set, nearly always with one change; `checks` has those of each,
-    /// or is empty. Gives what became of each.
+    /// Writes those states that can be written, nearly always in one `multi`, and returns each one's outcome.
+    /// `checks` has the checks of each state, or is empty.
     ///
     /// # Errors
-    /// `Refused` when `fence` doesn't hold; those of the session, after which any of them may be written.
+    /// `Refused` if `fence` fails. After a session error, any of the states may have been written.
     pub async fn set_states_apart(
         &self,
         states: &[NewState],
@@ -74,51 +74,51 @@ impl Registry {
         fence: &[Op],
     ) -> Result<Vec<Fate>, RegistryError> {
         let own = (0..states.len()).map(|at| checks.get(at).map_or(0, Vec::len)).collect();
-        let mut sorting = Sorting { fates: vec![Fate::Left; states.len()], own, fence: fence.len() };
-        for _ in 0..=REFUSALS_MAX {
-            let open = sorting.open();
+        let mut batch = Batch { fates: vec![Fate::Left; states.len()], own, fence: fence.len() };
+        for _ in 0..=REJECTIONS_MAX {
+            let open = batch.open();
             if open.is_empty() {
                 break;
             }
-            let wanted: Vec<NewState> = open.iter().map(|at| states[*at].clone()).collect();
-            let theirs = open.iter().filter_map(|at| checks.get(*at)).flatten();
-            let checked: Vec<Op> = fence.iter().chain(theirs).cloned().collect();
-            sorting.take(&open, self.set_states(&wanted, &checked).await)?;
+            let remaining: Vec<NewState> = open.iter().map(|at| states[*at].clone()).collect();
+            let own_checks = open.iter().filter_map(|at| checks.get(*at)).flatten();
+            let checked: Vec<Op> = fence.iter().chain(own_checks).cloned().collect();
+            batch.take(&open, self.set_states(&remaining, &checked).await)?;
         }
-        Ok(sorting.fates)
+        Ok(batch.fates)
     }
 }
 
 impl NewState {
-    /// The part of a change that sets it.
+    /// The operation that writes it.
     pub(super) fn op(&self) -> Op {
         let path = path::state(&self.topic, self.partition);
         Op::Set { path, data: self.state.to_bytes(), version: Some(self.version) }
     }
 }
 
-/// The part of a change that fails where this topic is gone, though there may be another of its name.
+/// The operation that fails once this topic is deleted, even if it was recreated.
 pub(super) fn check_identity(topic: &TopicName, id: TopicId) -> Op {
     Op::Check { path: path::identity(topic, id), version: -1 }
 }
 
-/// Which of many states are still to be written. Pure.
-struct Sorting {
+/// Tracks which states of a batch remain to be written. Pure.
+struct Batch {
     fates: Vec<Fate>,
-    /// How many checks each has of its own.
+    /// The number of checks of each state.
     own: Vec<usize>,
-    /// How many checks stand before those.
+    /// The number of checks before those.
     fence: usize,
 }
 
-impl Sorting {
+impl Batch {
     fn open(&self) -> Vec<usize> {
         (0..self.fates.len()).filter(|at| self.fates[*at] == Fate::Left).collect()
     }
 
-    /// Takes the answer to a change of the `open` ones.
-    fn take(&mut self, open: &[usize], answer: Result<(), RegistryError>) -> Result<(), RegistryError> {
-        let (part, source) = match answer {
+    /// Applies the result of a `multi` of the `open` states.
+    fn take(&mut self, open: &[usize], result: Result<(), RegistryError>) -> Result<(), RegistryError> {
+        let (part, source) = match result {
             Ok(()) => {
                 open.iter().for_each(|at| self.fates[*at] = Fate::Written);
                 return Ok(());
@@ -146,30 +146,30 @@ impl Sorting {
 mod tests {
     use super::*;
 
-    fn refused(part: usize) -> Result<(), RegistryError> {
+    fn rejected(part: usize) -> Result<(), RegistryError> {
         Err(RegistryError::Refused { part, source: Box::new(RegistryError::Conflict) })
     }
 
     #[test]
-    fn refused_states_are_skipped_and_the_others_are_written() {
-        let mut sorting = Sorting { fates: vec![Fate::Left; 4], own: vec![1, 0, 2, 1], fence: 1 };
-        let mut take = |answer| {
-            let open = sorting.open();
-            sorting.take(&open, answer).expect("it goes on");
-            sorting.open()
+    fn rejected_states_are_skipped_and_the_others_are_written() {
+        let mut batch = Batch { fates: vec![Fate::Left; 4], own: vec![1, 0, 2, 1], fence: 1 };
+        let mut take = |result| {
+            let open = batch.open();
+            batch.take(&open, result).expect("it goes on");
+            batch.open()
         };
-        assert_eq!(take(refused(1)), [0, 2, 3]);
-        // Three states, the fence, one check of the first, and the second of the next.
-        assert_eq!(take(refused(6)), [0, 3]);
+        assert_eq!(take(rejected(1)), [0, 2, 3]);
+        // Three states, the fence, the first state's check, and then the next state's second check.
+        assert_eq!(take(rejected(6)), [0, 3]);
         assert!(take(Ok(())).is_empty());
-        assert_eq!(sorting.fates, [Fate::Written, Fate::Overtaken, Fate::Unfit, Fate::Written]);
+        assert_eq!(batch.fates, [Fate::Written, Fate::Overtaken, Fate::Unfit, Fate::Written]);
     }
 
     #[test]
-    fn a_fence_that_fell_ends_it() {
-        let mut sorting = Sorting { fates: vec![Fate::Left; 2], own: vec![0, 0], fence: 1 };
-        assert!(matches!(sorting.take(&[0, 1], refused(2)), Err(RegistryError::Refused { part: 2, .. })));
-        assert!(matches!(sorting.take(&[0, 1], Err(RegistryError::Lost)), Err(RegistryError::Lost)));
-        assert_eq!(sorting.fates, [Fate::Left, Fate::Left]);
+    fn a_failed_fence_ends_the_batch() {
+        let mut batch = Batch { fates: vec![Fate::Left; 2], own: vec![0, 0], fence: 1 };
+        assert!(matches!(batch.take(&[0, 1], rejected(2)), Err(RegistryError::Refused { part: 2, .. })));
+        assert!(matches!(batch.take(&[0, 1], Err(RegistryError::Lost)), Err(RegistryError::Lost)));
+        assert_eq!(batch.fates, [Fate::Left, Fate::Left]);
     }
 }

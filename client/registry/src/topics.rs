@@ -1,4 +1,4 @@
-//! Topics: their partitions' replicas and states, their configs; brokers' configs too.
+//! Topics with their replicas, partition states and configs, and the configs of brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,34 +11,34 @@ use loggos_protocol::registry::record::{
 use super::states::check_identity;
 use super::{Fence, NewState, Op, Registry, RegistryError, record_of};
 
-/// Nodes that one change makes or removes at most: an ensemble's requests are bounded.
+/// Operations per `multi`, because the ensemble limits the size of a request.
 const OPS_MAX: usize = 500;
-/// A larger node leaves no room for so many in its request.
+/// A larger node gets a request of its own.
 const SHARED_BYTES_MAX: usize = 750 << 10;
-/// An announced change of a config is kept for so long: 15 minutes, as by Kafka.
+/// How long a config change notification is kept: 15 minutes, as in Kafka.
 const CHANGE_KEPT_MS: i64 = 15 * 60 * 1000;
-/// Old announcements that one change removes at most.
-const CHANGES_FORGOTTEN: usize = 100;
-/// States that one question asks for.
+/// The most old notifications that one config change removes.
+const CHANGES_PURGED_MAX: usize = 100;
+/// States per read request.
 const STATES_READ: usize = 500;
 
-/// A topic that is to be made.
+/// A topic to create.
 #[derive(Clone, Debug)]
 pub struct NewTopic {
     /// Its name.
     pub name: TopicName,
-    /// Its identity.
+    /// Its topic id.
     pub id: TopicId,
-    /// The replicas of each partition, the first one leading.
+    /// The replicas of each partition, the leader first.
     pub replicas: BTreeMap<PartitionId, Vec<BrokerId>>,
     /// Its configs.
     pub configs: BTreeMap<String, String>,
 }
 
-/// A topic as it stands in the registry.
+/// A stored topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredTopic {
-    /// Its identity.
+    /// Its topic id.
     pub id: TopicId,
     /// Its partitions.
     pub partitions: BTreeMap<PartitionId, StoredPartition>,
@@ -48,20 +48,20 @@ pub struct StoredTopic {
     pub version: i32,
 }
 
-/// A partition as it stands in the registry.
+/// A stored partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredPartition {
     /// Its replicas.
     pub replicas: Vec<BrokerId>,
-    /// Those of them that a reassignment under way adds.
+    /// The replicas that a reassignment is adding.
     pub adding: Vec<BrokerId>,
-    /// Those that it takes away in the end.
+    /// The replicas that it is removing.
     pub removing: Vec<BrokerId>,
-    /// Its state; none before a controller has seen it.
+    /// Its state; `None` until a controller has written one.
     pub state: Option<StoredState>,
 }
 
-/// A partition's state as it stands in the registry.
+/// A stored partition state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredState {
     /// The state.
@@ -72,38 +72,32 @@ pub struct StoredState {
     pub written: Zxid,
 }
 
-/// Where a partition's replicas are, and where a reassignment is taking them.
+/// A partition's replicas, with any reassignment in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
     /// All replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
-    /// Those of them that are being added.
+    /// The replicas being added.
     pub adding: Vec<BrokerId>,
-    /// Those that go in the end.
+    /// The replicas being removed.
     pub removing: Vec<BrokerId>,
 }
 
 impl Registry {
     /// The names of all topics.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn topic_names(&self) -> Result<Vec<TopicName>, RegistryError> {
         Ok(self.session().children(path::TOPICS).await?.into_iter().map(TopicName::new).collect())
     }
 
     /// A topic, if there is one.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn topic(&self, name: &TopicName) -> Result<Option<StoredTopic>, RegistryError> {
         let Some((record, node)) = self.record::<TopicRecord>(&path::topic(name)).await? else {
             return Ok(None);
         };
         let configs = self.record::<ConfigRecord>(&path::topic_config(name)).await?;
-        let asked: Vec<(TopicName, PartitionId)> =
+        let ids: Vec<(TopicName, PartitionId)> =
             record.partitions.keys().map(|partition| (name.clone(), *partition)).collect();
-        let states = self.states(&asked).await?;
+        let states = self.states(&ids).await?;
         let mut partitions = BTreeMap::new();
         for ((partition, replicas), state) in record.partitions.clone().into_iter().zip(states) {
             let of = |lists: &BTreeMap<PartitionId, Vec<BrokerId>>| {
@@ -120,10 +114,7 @@ impl Registry {
         }))
     }
 
-    /// A topic's identity and its partitions' numbers alone, if there is such a topic.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Only the id and the partition ids of a topic, if it exists.
     pub async fn topic_partitions(
         &self,
         name: &TopicName,
@@ -133,11 +124,11 @@ impl Registry {
             .map(|(record, _)| (record.id().unwrap_or_default(), record.partitions.into_keys().collect())))
     }
 
-    /// Makes a topic with its partitions' first states: seen as a whole or not at all, unless it has hundreds of
-    /// partitions; then its states come first, and it is seen when they all stand.
+    /// Creates a topic with its initial partition states. With hundreds of partitions that takes several
+    /// writes, and the topic becomes visible with the last.
     ///
     /// # Errors
-    /// `Exists`; those of the session.
+    /// `Exists`.
     pub async fn create_topic(&self, topic: &NewTopic, fence: &Fence) -> Result<(), RegistryError> {
         let record = TopicRecord::new(topic.id, topic.replicas.clone()).to_bytes();
         let config = ConfigRecord::new(topic.configs.clone()).to_bytes();
@@ -159,13 +150,13 @@ impl Registry {
             ops.extend(partition_ops(&topic.name, *partition, replicas, fence));
         }
         ops.push(Op::Set { path: path::topic(&topic.name), data: record, version: Some(0) });
-        self.in_steps(&[fence.check()], &ops).await.map_err(already)
+        self.in_steps(&[fence.check()], &ops).await.map_err(flatten_exists)
     }
 
     /// Adds partitions to a topic.
     ///
     /// # Errors
-    /// `Absent`, `Conflict`; those of the session.
+    /// `Absent`, `Conflict`.
     pub async fn add_partitions(
         &self,
         name: &TopicName,
@@ -186,7 +177,7 @@ impl Registry {
         self.in_steps(&guards, &ops).await
     }
 
-    /// Does `ops` in the fewest changes that the bound allows, each behind the guards.
+    /// Applies `ops` in as few requests as the size limit allows, each after the `guards`.
     async fn in_steps(&self, guards: &[Op], ops: &[Op]) -> Result<(), RegistryError> {
         // The last is the topic's node, which may need a whole request.
         let is_large = matches!(ops.last(), Some(Op::Set { data, .. }) if data.len() > SHARED_BYTES_MAX);
@@ -197,11 +188,11 @@ impl Registry {
         Ok(())
     }
 
-    /// Marks a topic for deletion, by id or by name alone. The controller carries the deletion out. No mark stands
-    /// without a topic, and so none hits a later topic of that name.
+    /// Marks a topic for deletion by the controller, by id or by name alone. A mark requires the topic to
+    /// exist, so it never hits a recreated topic.
     ///
     /// # Errors
-    /// `Absent`; those of the session.
+    /// `Absent`.
     pub async fn mark_deleted(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), RegistryError> {
         let any = || Op::Check { path: path::topic(name), version: -1 };
         self.mark(name, id.map_or_else(any, |id| check_identity(name, id))).await
@@ -214,21 +205,18 @@ impl Registry {
         }
     }
 
-    /// The topics that are to go.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// The topics that are marked for deletion.
     pub async fn marked_deleted(&self) -> Result<Vec<TopicName>, RegistryError> {
         Ok(self.session().children(path::DELETE_TOPICS).await?.into_iter().map(TopicName::new).collect())
     }
 
-    /// Removes a marked topic, and the mark with the last of it. Many may do it at once, and again after a failure
-    /// half-way: each change needs the mark, so that nobody who comes late hits a new topic of that name.
+    /// Deletes a marked topic, and the mark with its last nodes. It is safe to repeat or to run concurrently:
+    /// each write requires the mark, so a late one can't hit a recreated topic.
     ///
     /// # Errors
-    /// `Conflict` when somebody else is at it too or there is a newer controller; those of the session.
+    /// `Conflict` on a concurrent deletion, or if there is a newer controller.
     pub async fn delete_topic(&self, name: &TopicName, fence: &Fence) -> Result<(), RegistryError> {
-        // A server that is behind would leave out what it doesn't know of yet.
+        // A lagging server would omit the newest nodes.
         self.session().sync().await?;
         let names = self.session().children(&path::partitions(name)).await?;
         let partitions = names.iter().filter_map(|name| name.parse().ok()).map(PartitionId::new);
@@ -245,12 +233,12 @@ impl Registry {
         let unmarked = (Op::Delete { path: mark.clone(), version: None }, last);
         for (needs_mark, step) in marked.chain([unmarked]) {
             let found = self.session().get_many(&step).await?;
-            let there = step.into_iter().zip(found).filter(|(_, node)| node.is_some());
-            let deletions = there.map(|(path, _)| Op::Delete { path, version: None });
+            let existing = step.into_iter().zip(found).filter(|(_, node)| node.is_some());
+            let deletions = existing.map(|(path, _)| Op::Delete { path, version: None });
             let ops: Vec<Op> = [needs_mark, fence.check()].into_iter().chain(deletions).collect();
             match self.session().multi(&ops).await {
                 Ok(_) => {}
-                // Somebody else has seen it through.
+                // Another broker has completed the deletion.
                 Err(RegistryError::Refused { part: 0, .. }) => return Ok(()),
                 Err(RegistryError::Refused { .. }) => return Err(RegistryError::Conflict),
                 Err(error) => return Err(error),
@@ -259,12 +247,13 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes what an attempt to make a topic has left. An attempt that is still running can no longer finish.
+    /// Deletes what an interrupted creation of a topic has left. A creation that is still running can no
+    /// longer finish.
     ///
     /// # Errors
-    /// `Conflict` when it was finished meanwhile, else as `delete_topic`.
+    /// `Conflict` if it has finished meanwhile; otherwise as `delete_topic`.
     pub async fn delete_unfinished(&self, name: &TopicName, fence: &Fence) -> Result<(), RegistryError> {
-        // Making a topic ends with a change of its node's first version.
+        // A creation ends with a write to version 0 of the topic's node.
         let end = Op::Set { path: path::topic(name), data: Vec::new(), version: Some(0) };
         match self.mark(name, end).await {
             Err(error) if matches!(error.root(), RegistryError::Absent) => Ok(()),
@@ -275,11 +264,11 @@ impl Registry {
         }
     }
 
-    /// Changes where a topic's partitions are, and their states with it, if nothing of it has changed since: all of it
-    /// or none. Where it is longer than one change may be, the states come first and the topic last.
+    /// Changes a topic's replica assignment and partition states, if the topic's node still has `version`.
+    /// The change is atomic if it fits one request; otherwise the states are written first.
     ///
     /// # Errors
-    /// `Conflict` and `Refused` when somebody else was faster; those of the session.
+    /// `Conflict` or `Refused` after a concurrent change.
     pub async fn reassign(
         &self,
         (name, id, version): (&TopicName, TopicId, i32),
@@ -309,16 +298,13 @@ impl Registry {
         self.in_steps(&[fence.check(), check_identity(name, id)], &ops).await
     }
 
-    /// Partitions' states, of each that has one, in the order in which they were asked for.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// The states of `partitions`, in order; `None` for a partition without one.
     pub async fn states(
         &self,
-        asked: &[(TopicName, PartitionId)],
+        partitions: &[(TopicName, PartitionId)],
     ) -> Result<Vec<Option<StoredState>>, RegistryError> {
-        let mut states = Vec::with_capacity(asked.len());
-        for chunk in asked.chunks(STATES_READ) {
+        let mut states = Vec::with_capacity(partitions.len());
+        for chunk in partitions.chunks(STATES_READ) {
             let paths: Vec<String> = chunk.iter().map(|(name, id)| path::state(name, *id)).collect();
             for node in self.session().get_many(&paths).await? {
                 let state: Option<(PartitionState, _)> = record_of(node)?;
@@ -332,10 +318,7 @@ impl Registry {
         Ok(states)
     }
 
-    /// A topic's configs with their node's version.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// The configs at `path`, with their node's version.
     pub async fn configs_at(
         &self,
         path: &str,
@@ -344,10 +327,10 @@ impl Registry {
         Ok(found.map(|(record, node)| (record.config, Some(node.version))).unwrap_or_default())
     }
 
-    /// Sets configs if their node still has this version, and announces the change.
+    /// Sets configs if their node still has `version`, and writes a change notification.
     ///
     /// # Errors
-    /// `Conflict` when somebody else was faster; those of the session.
+    /// `Conflict` after a concurrent change.
     pub async fn set_configs(
         &self,
         path: &str,
@@ -369,38 +352,35 @@ impl Registry {
         }
         let entity = path.trim_start_matches("/config/").to_owned();
         let change = ConfigChangeRecord::new(entity).to_bytes();
-        // Kafka's own tools look here; our brokers watch the node itself.
+        // Kafka's tools read this notification; our brokers watch the node itself.
         self.session().create_numbered(&format!("{}/config_change_", path::CONFIG_CHANGES), &change).await?;
-        if let Err(error) = self.forget_old_changes(path::CONFIG_CHANGES).await {
-            // The next change finds them.
+        if let Err(error) = self.purge_notifications(path::CONFIG_CHANGES).await {
+            // The next config change tries again.
             tracing::debug!(%error, "old config changes are not removed yet");
         }
         Ok(())
     }
 
-    /// Removes the announcements that everybody has seen, as Kafka's brokers do in ZooKeeper mode: nobody else would, and
-    /// in the end there would be more of them than ZooKeeper's tools can list.
-    pub(crate) async fn forget_old_changes(&self, parent: &str) -> Result<(), RegistryError> {
+    /// Removes old notifications, as Kafka's brokers do in ZooKeeper mode. Otherwise there would eventually
+    /// be more than ZooKeeper's tools can list.
+    pub(crate) async fn purge_notifications(&self, parent: &str) -> Result<(), RegistryError> {
         let session = self.session();
-        // Their numbers have leading zeros.
+        // Sequence numbers have leading zeros, so the names sort by age.
         let names = session.children(parent).await?;
         let Some((newest, others)) = names.split_last() else { return Ok(()) };
         let path = |name: &String| format!("{parent}/{name}");
-        // By the ensemble's clock, whatever ours says.
+        // Use the ensemble's clock, as ours may differ.
         let Some(now) = session.created_at(&path(newest)).await? else { return Ok(()) };
-        for name in others.iter().take(CHANGES_FORGOTTEN) {
+        for name in others.iter().take(CHANGES_PURGED_MAX) {
             match session.created_at(&path(name)).await? {
-                Some(made) if now.raw() - made.raw() < CHANGE_KEPT_MS => break,
+                Some(created) if now.raw() - created.raw() < CHANGE_KEPT_MS => break,
                 _ => session.delete(&path(name)).await?,
             }
         }
         Ok(())
     }
 
-    /// Brokers' configs: those of all brokers under `None`.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// The configs of each broker. Those under `None` apply to all.
     pub async fn broker_configs(
         &self,
     ) -> Result<BTreeMap<Option<BrokerId>, BTreeMap<String, String>>, RegistryError> {
@@ -426,6 +406,6 @@ fn partition_ops(name: &TopicName, partition: PartitionId, replicas: &[BrokerId]
     ]
 }
 
-fn already(error: RegistryError) -> RegistryError {
+fn flatten_exists(error: RegistryError) -> RegistryError {
     if matches!(error.root(), RegistryError::Exists) { RegistryError::Exists } else { error }
 }

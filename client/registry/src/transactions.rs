@@ -1,5 +1,4 @@
-//! The nodes of transactional ids, read and written in batches. Every write is a compare-and-set. Called by the broker's
-//! transaction coordinator.
+//! The nodes of transactional ids, read and written in batches. Every write is a compare-and-set.
 
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::registry::path;
@@ -38,25 +37,16 @@ pub struct TransactionWrite {
 
 impl Registry {
     /// Whether the cluster has finalized `transaction.version`.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn transactions_enabled(&self) -> Result<bool, RegistryError> {
         Ok(self.session().get_latest(path::TRANSACTIONS).await?.is_some())
     }
 
-    /// Finalizes `transaction.version`, for good.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Finalizes `transaction.version`. This can't be undone.
     pub async fn enable_transactions(&self) -> Result<(), RegistryError> {
         self.session().create_if_absent(path::TRANSACTIONS, FINALIZED).await
     }
 
     /// Reads ids, in order. Each result includes every write that was completed before this call.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn transactions(&self, ids: &[TransactionalId]) -> Result<Vec<TransactionRead>, RegistryError> {
         let connection = self.session().connection();
         self.session().sync().await?;
@@ -72,18 +62,12 @@ impl Registry {
     }
 
     /// The buckets that have ever held an id, after a `sync`.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn transaction_buckets(&self) -> Result<Vec<String>, RegistryError> {
         self.session().sync().await?;
         self.session().children(path::TRANSACTIONS).await
     }
 
     /// The ids in a bucket.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn transactional_ids(&self, bucket: &str) -> Result<Vec<TransactionalId>, RegistryError> {
         let names = self.session().children(&path::transactions_in(bucket)).await?;
         Ok(names.iter().filter_map(|name| path::transaction_of(name)).collect())

@@ -40,9 +40,6 @@ impl Admin {
     }
 
     /// The ACLs that `filter` selects, sorted.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
     pub async fn describe_acls(&self, filter: &AclFilter) -> Result<Vec<Acl>, ClientError> {
         let filter = wire_filter(filter);
         let request = DescribeAclsRequest::default()

@@ -79,8 +79,8 @@ impl<'a> BrokerAdmin<'a> {
         self.connection().await?.call(request, self.timeout).await
     }
 
-    /// The offset and timestamp of the first record at or after `at`, which may be [`EARLIEST`] or [`LATEST`],
-    /// in partitions that this broker leads. The offset is -1 where no record is that new.
+    /// The offset and timestamp of the first record at or after `at`, which may be [`EARLIEST`] or
+    /// [`LATEST`], in partitions that this broker leads. The offset is -1 where no record is that new.
     pub async fn list_offsets(
         self,
         partitions: &[TopicPartition],

@@ -18,8 +18,8 @@ use crate::wire::wire_name;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Admin {
-    /// How far each replica of a compacted topic is compacted. Brokers that don't answer, refuse or don't report it
-    /// (Apache Kafka) are left out.
+    /// How far each replica of a compacted topic is compacted. Brokers that don't respond, reject the request
+    /// or don't report it (Apache Kafka) are left out.
     ///
     /// # Errors
     /// As [`Admin::describe_topic`].
@@ -28,14 +28,14 @@ impl Admin {
         topic: &TopicName,
     ) -> Result<BTreeMap<(PartitionId, BrokerId), CompactionStatus>, ClientError> {
         let partitions = self.describe_topic(topic).await?.partitions;
-        let wanted = DescribableLogDirTopic::default()
+        let entry = DescribableLogDirTopic::default()
             .with_topic(wire_name(topic))
             .with_partitions(partitions.keys().map(|id| id.raw()).collect());
         let request = &DescribeLogDirsRequest::default()
-            .with_topics(Some(vec![wanted]))
+            .with_topics(Some(vec![entry]))
             .with_unknown_tagged_field(STATUS_TAG, Bytes::new());
         let deadline = Instant::now() + TIMEOUT;
-        let ask = |broker| async move {
+        let describe = |broker| async move {
             let connection = timeout_at(deadline, self.broker(broker).connection()).await.ok()?.ok()?;
             Some((broker, connection.call(request, TIMEOUT).await.ok()?))
         };
@@ -43,7 +43,7 @@ impl Admin {
             partitions.values().flat_map(|known| known.replicas.clone()).collect();
         let mut statuses = BTreeMap::new();
         for (broker, response) in
-            futures::future::join_all(brokers.into_iter().map(ask)).await.into_iter().flatten()
+            futures::future::join_all(brokers.into_iter().map(describe)).await.into_iter().flatten()
         {
             for replica in
                 response.results.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions)

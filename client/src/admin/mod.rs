@@ -40,13 +40,11 @@ pub use broker::{BrokerAdmin, EARLIEST, LATEST, Results};
 pub use reassignment::{Election, Outcome, Reassignment};
 pub use transaction::{ActiveProducer, TransactionDescription, TransactionListing, UNFINISHED_STATES};
 
-/// Kafka's number for "a topic's configuration".
+/// Kafka's resource types for configs.
 const TOPIC_RESOURCE: i8 = 2;
-/// Kafka's number for "a broker's configuration".
 const BROKER_RESOURCE: i8 = 4;
-/// Kafka's number for "the default", where a configuration's value comes from.
+/// Kafka's config sources.
 const SOURCE_DEFAULT: i8 = 5;
-/// Kafka's number for "this topic's own".
 const SOURCE_TOPIC: i8 = 1;
 
 /// A topic to be created.
@@ -54,9 +52,9 @@ const SOURCE_TOPIC: i8 = 1;
 pub struct NewTopic {
     /// Its name.
     pub name: TopicName,
-    /// How many partitions; the cluster's default when absent.
+    /// The number of partitions; the cluster's default when absent.
     pub partitions: Option<i32>,
-    /// How many copies; the cluster's default when absent.
+    /// The replication factor; the cluster's default when absent.
     pub replication_factor: Option<i16>,
     /// Configurations that differ from the defaults.
     pub configs: BTreeMap<String, String>,
@@ -65,14 +63,14 @@ pub struct NewTopic {
 /// The resource that a configuration belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigOwner {
-    /// A topic's.
+    /// A topic.
     Topic(TopicName),
-    /// A broker's.
+    /// A broker.
     Broker(BrokerId),
 }
 
 impl ConfigOwner {
-    fn on_the_wire(&self) -> (i8, StrBytes) {
+    fn resource(&self) -> (i8, StrBytes) {
         match self {
             Self::Topic(name) => (TOPIC_RESOURCE, wire_text(name.as_str())),
             Self::Broker(id) => (BROKER_RESOURCE, wire_text(&id.to_string())),
@@ -85,11 +83,11 @@ impl ConfigOwner {
 pub struct ConfigValue {
     /// Its name.
     pub name: String,
-    /// Its value; `None` when the broker keeps it to itself.
+    /// Its value; `None` if it is unset or sensitive.
     pub value: Option<String>,
-    /// Whether it is the default that nobody changed.
+    /// Whether it has its default value.
     pub is_default: bool,
-    /// Whether it was set for this very topic, not for the cluster.
+    /// Whether it is set on the topic itself, not on the cluster.
     pub is_own: bool,
     /// Whether it can't be changed.
     pub read_only: bool,
@@ -98,16 +96,16 @@ pub struct ConfigValue {
 /// A change of one configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigChange {
-    /// To this value.
+    /// Sets a key to a value.
     Set(String, String),
-    /// Back to the default.
+    /// Resets a key to its default.
     Delete(String),
 }
 
 /// A cluster as it describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterDescription {
-    /// Its name.
+    /// The cluster id.
     pub cluster_id: String,
     /// The controller.
     pub controller: BrokerId,
@@ -115,7 +113,7 @@ pub struct ClusterDescription {
     pub brokers: Vec<Node>,
 }
 
-/// Administers a cluster.
+/// Administers a cluster. Any call can fail with `Refused` or a connection error; methods list typical codes.
 #[derive(Clone, Debug)]
 pub struct Admin {
     cluster: Cluster,
@@ -176,18 +174,18 @@ impl Admin {
     /// Creates a topic.
     ///
     /// # Errors
-    /// `Refused` with `TOPIC_ALREADY_EXISTS` and others of Kafka's.
+    /// `Refused` with `TOPIC_ALREADY_EXISTS`.
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), ClientError> {
         let config = |(name, value): (&String, &String)| {
             CreatableTopicConfig::default().with_name(wire_text(name)).with_value(Some(wire_text(value)))
         };
-        let wanted = CreatableTopic::default()
+        let entry = CreatableTopic::default()
             .with_name(wire_name(&topic.name))
             .with_num_partitions(topic.partitions.unwrap_or(-1))
             .with_replication_factor(topic.replication_factor.unwrap_or(-1))
             .with_configs(topic.configs.iter().map(config).collect());
         let request =
-            CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(self.timeout_ms());
+            CreateTopicsRequest::default().with_topics(vec![entry]).with_timeout_ms(self.timeout_ms());
         let what = format!("creating topic '{}'", topic.name);
         let code = |response: &messages::CreateTopicsResponse| {
             first(response.topics.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
@@ -195,15 +193,12 @@ impl Admin {
         self.call(&what, &request, code).await.map(|_| ())
     }
 
-    /// Every topic.
-    ///
-    /// # Errors
-    /// `Unreachable` and its like.
+    /// The metadata of all topics.
     pub async fn list_topics(&self) -> Result<BTreeMap<TopicName, TopicMetadata>, ClientError> {
         Ok(self.cluster.refresh_all().await?.topics.clone())
     }
 
-    /// One topic, as it is now.
+    /// The current metadata of a topic.
     ///
     /// # Errors
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
@@ -221,7 +216,7 @@ impl Admin {
     /// # Errors
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn delete_topic(&self, topic: &TopicName) -> Result<(), ClientError> {
-        // Up to version 5 names stand in a list of their own; the encoder takes the field that the version has.
+        // Up to version 5, topic names have a field of their own.
         let version = self.cluster.any().await?.version_of(ApiKey::DeleteTopics);
         let request = DeleteTopicsRequest::default().with_timeout_ms(self.timeout_ms());
         let request = if version.is_some_and(|version| version >= 6) {
@@ -235,27 +230,24 @@ impl Admin {
         self.call(&format!("deleting topic '{topic}'"), &request, code).await.map(|_| ())
     }
 
-    /// Gives a topic more partitions, `count` in all.
+    /// Raises a topic's number of partitions to `count`.
     ///
     /// # Errors
-    /// `Refused` with `INVALID_PARTITIONS` when it has as many.
+    /// `Refused` with `INVALID_PARTITIONS` if it has that many already.
     pub async fn create_partitions(&self, topic: &TopicName, count: i32) -> Result<(), ClientError> {
-        let wanted = CreatePartitionsTopic::default()
+        let entry = CreatePartitionsTopic::default()
             .with_name(wire_name(topic))
             .with_count(count)
             .with_assignments(None);
         let request =
-            CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(self.timeout_ms());
+            CreatePartitionsRequest::default().with_topics(vec![entry]).with_timeout_ms(self.timeout_ms());
         let code = |response: &messages::CreatePartitionsResponse| {
             first(response.results.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
         };
         self.call(&format!("adding partitions to '{topic}'"), &request, code).await.map(|_| ())
     }
 
-    /// All configurations of a topic or a broker.
-    ///
-    /// # Errors
-    /// `Refused`.
+    /// All configs of a topic or a broker.
     pub async fn describe_configs(&self, owner: &ConfigOwner) -> Result<Vec<ConfigValue>, ClientError> {
         let broker = match owner {
             ConfigOwner::Topic(_) => None,
@@ -276,7 +268,7 @@ impl Admin {
         owner: &ConfigOwner,
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
-        let (kind, name) = owner.on_the_wire();
+        let (kind, name) = owner.resource();
         let what = format!("changing the configuration of '{name}'");
         let change = |change: &ConfigChange| match change {
             ConfigChange::Set(name, value) => AlterableConfig::default()
@@ -299,36 +291,32 @@ impl Admin {
         self.call(&what, &request, code).await.map(|_| ())
     }
 
-    /// Deletes a partition's records before `offset`; gives the first offset that is left.
+    /// Deletes a partition's records before `offset`, and returns the new log start offset.
     ///
     /// # Errors
-    /// `Refused` with `OFFSET_OUT_OF_RANGE` when there are not so many.
+    /// `Refused` with `OFFSET_OUT_OF_RANGE` if `offset` is past the high watermark.
     pub async fn delete_records(
         &self,
         partition: &TopicPartition,
         offset: Offset,
     ) -> Result<Offset, ClientError> {
-        let wanted = DeleteRecordsPartition::default()
+        let entry = DeleteRecordsPartition::default()
             .with_partition_index(partition.partition.raw())
             .with_offset(offset.raw());
-        let topic = DeleteRecordsTopic::default()
-            .with_name(wire_name(&partition.topic))
-            .with_partitions(vec![wanted]);
+        let topic =
+            DeleteRecordsTopic::default().with_name(wire_name(&partition.topic)).with_partitions(vec![entry]);
         let request =
             DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(self.timeout_ms());
         let response = self.broker(self.cluster.leader(partition).await?).call(&request).await?;
         let what = format!("deleting records of {partition}");
-        let Some(answer) = response.topics.iter().flat_map(|topic| &topic.partitions).next() else {
+        let Some(result) = response.topics.iter().flat_map(|topic| &topic.partitions).next() else {
             return Err(ClientError::refused(what, ErrorCode::UNKNOWN_SERVER_ERROR));
         };
-        check(answer.error_code, what)?;
-        Ok(Offset::new(answer.low_watermark))
+        check(result.error_code, what)?;
+        Ok(Offset::new(result.low_watermark))
     }
 
-    /// The cluster's name, controller and brokers.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
+    /// The cluster's id, controller and brokers.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
         let code = |response: &messages::DescribeClusterResponse| {
             (response.error_code, response.error_message.clone())
@@ -360,7 +348,7 @@ impl BrokerAdmin<'_> {
         let resource = DescribeConfigsResource::default().with_configuration_keys(keys);
         let resource = |(kind, name)| resource.clone().with_resource_type(kind).with_resource_name(name);
         let request = DescribeConfigsRequest::default()
-            .with_resources(owners.iter().map(ConfigOwner::on_the_wire).map(resource).collect())
+            .with_resources(owners.iter().map(ConfigOwner::resource).map(resource).collect())
             .with_include_documentation(with_documentation);
         let results = self.call(&request).await?.results.into_iter().map(|found| {
             let (name, error) = (found.resource_name, (found.error_code, found.error_message));
@@ -371,7 +359,7 @@ impl BrokerAdmin<'_> {
     }
 }
 
-/// The code of the one thing that was asked for; an answer without it is an error too.
+/// The error of a request's only item. A response without it is an error too.
 fn first(mut codes: impl Iterator<Item = (i16, Option<StrBytes>)>) -> (i16, Option<StrBytes>) {
     codes.next().unwrap_or((ErrorCode::UNKNOWN_SERVER_ERROR.raw(), None))
 }

@@ -17,9 +17,6 @@ use crate::wire::{check, wire_text};
 
 impl Admin {
     /// All quotas, by entity.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
     pub async fn describe_quotas(
         &self,
     ) -> Result<BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>, ClientError> {
@@ -63,9 +60,6 @@ impl Admin {
     }
 
     /// Sets quotas of an entity, or removes those whose value is `None`.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
     pub async fn alter_quotas(
         &self,
         entity: &ClientEntity,

@@ -17,42 +17,39 @@ use super::{Admin, BrokerAdmin};
 use crate::error::ClientError;
 use crate::wire::{by_topic, check_with, indexes_by_topic, millis, partition_of};
 
-/// Which replica is to lead.
+/// The type of a leader election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
-    /// The preferred one, the first in the list.
+    /// Elects the first replica in the list.
     Preferred,
-    /// Any that lives, where none in sync does: records may be lost.
+    /// Elects any live replica if no in-sync one is alive. Records may be lost.
     Unclean,
 }
 
-/// A partition that moves.
+/// A reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassignment {
     /// All its replicas.
     pub replicas: Vec<BrokerId>,
-    /// Those of them that are new.
+    /// The replicas being added.
     pub adding: Vec<BrokerId>,
-    /// Those that go in the end.
+    /// The replicas being removed.
     pub removing: Vec<BrokerId>,
 }
 
 /// The outcome for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Which.
+    /// The partition.
     pub partition: TopicPartition,
-    /// Kafka's code.
+    /// Its error code.
     pub code: ErrorCode,
-    /// The broker's sentence.
+    /// The broker's error message.
     pub message: Option<String>,
 }
 
 impl Admin {
-    /// Holds elections for `partitions`; each has its own outcome.
-    ///
-    /// # Errors
-    /// `Refused` as a whole, `Unreachable`.
+    /// Elects leaders for `partitions`, with an outcome for each.
     pub async fn elect_leaders(
         &self,
         partitions: &[TopicPartition],
@@ -77,10 +74,7 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Moves partitions to the replicas given, or gives a move up where none are; each has its own outcome.
-    ///
-    /// # Errors
-    /// `Refused` as a whole, `Unreachable`.
+    /// Reassigns partitions to the given replicas, with an outcome for each. `None` cancels a reassignment.
     pub async fn reassign(
         &self,
         moves: &BTreeMap<TopicPartition, Option<Vec<BrokerId>>>,
@@ -110,10 +104,7 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// The partitions that are moving.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
+    /// The reassignments in progress.
     pub async fn reassignments(&self) -> Result<BTreeMap<TopicPartition, Reassignment>, ClientError> {
         self.on_controller(BrokerAdmin::reassignments).await
     }

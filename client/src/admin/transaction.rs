@@ -1,4 +1,4 @@
-//! Transactions as an administrator handles them (KIP-664): what their coordinators and their partitions know, and how to abort one.
+//! Lists, describes and aborts transactions (KIP-664).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,9 +77,6 @@ pub struct ActiveProducer {
 
 impl Admin {
     /// The transactional ids that are in one of these states, or all if none is given. Sorted by id.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
     pub async fn list_transactions(&self, states: &[&str]) -> Result<Vec<TransactionListing>, ClientError> {
         let mut found = BTreeMap::new();
         for listed in self.each_broker(|broker| broker.list_transactions(states, &[])).await?.into_values() {
@@ -105,7 +102,8 @@ impl Admin {
         .await
     }
 
-    /// Fences an id's producer and aborts its ongoing transaction, if it has one. Returns the description from before.
+    /// Fences an id's producer and aborts its ongoing transaction, if it has one. Returns the description
+    /// from before.
     ///
     /// # Errors
     /// As [`Admin::describe_transaction`].
@@ -123,7 +121,7 @@ impl Admin {
         Ok(before)
     }
 
-    /// The producers that these partitions remember.
+    /// The active producers of these partitions.
     ///
     /// # Errors
     /// `UnknownPartition`, `NoLeader`, `Refused`, `Unreachable`.
@@ -144,8 +142,8 @@ impl Admin {
         Ok(producers)
     }
 
-    /// The open transactions in these partitions that no coordinator is going to end. The caller must be allowed to describe all
-    /// transactional ids, or else healthy transactions are reported too.
+    /// The open transactions in these partitions that no coordinator is going to end. The caller must be
+    /// allowed to describe all transactional ids, or else healthy transactions are reported too.
     ///
     /// # Errors
     /// As [`Admin::describe_producers`].
@@ -177,8 +175,8 @@ impl Admin {
         Ok(still_open)
     }
 
-    /// Aborts a hanging transaction in one partition, bypassing the coordinator. A transaction that is not hanging would lose its
-    /// atomicity: use [`Admin::fence_producer`] for that.
+    /// Aborts a hanging transaction in one partition, bypassing the coordinator. A transaction that is not
+    /// hanging would lose its atomicity: use [`Admin::fence_producer`] for that.
     ///
     /// # Errors
     /// As [`Admin::describe_producers`].

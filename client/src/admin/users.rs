@@ -20,9 +20,6 @@ use crate::wire::wire_text;
 
 impl Admin {
     /// The users that have a password, each with the names of its mechanisms.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
     pub async fn list_users(&self) -> Result<BTreeMap<String, Vec<&'static str>>, ClientError> {
         let request = DescribeUserScramCredentialsRequest::default().with_users(None);
         let code = |response: &DescribeUserScramCredentialsResponse| {
@@ -41,7 +38,7 @@ impl Admin {
     /// `Refused`, `Unreachable`. One mechanism may have the new password then; call it again.
     pub async fn set_password(&self, user: &str, password: &str) -> Result<(), ClientError> {
         let iterations = *ITERATIONS.start();
-        // Kafka refuses a request that names a user twice.
+        // Kafka rejects a request that names a user twice.
         for hash in Hash::ALL {
             let salt = nonce().into_bytes();
             let upsertion = ScramCredentialUpsertion::default()
@@ -60,9 +57,6 @@ impl Admin {
     }
 
     /// Deletes a user's credentials, but not its ACLs. Returns whether it had any.
-    ///
-    /// # Errors
-    /// `Refused`, `Unreachable`.
     pub async fn delete_user(&self, user: &str) -> Result<bool, ClientError> {
         let mut existed = false;
         for hash in Hash::ALL {

@@ -1,7 +1,7 @@
 //! SASL on a connection: the first login, and re-authentication before the session ends (KIP-368).
 //!
-//! As in Java's client, the first request after most of the session's lifetime logs in again, so an idle connection
-//! costs nothing. No other request may be sent between the messages of a login.
+//! As in Java's client, the first request after most of the session's lifetime logs in again, so an idle
+//! connection costs nothing. No other request may be sent between the messages of a login.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,9 +15,10 @@ use tokio::time::{Instant, timeout_at};
 use super::Connection;
 use crate::error::ClientError;
 
-/// The share of its lifetime after which a session is renewed; random, so that connections don't renew together.
+/// The share of its lifetime after which a session is renewed; random, so that connections don't renew
+/// together.
 const RENEWAL_SHARE: Range<f64> = 0.7..0.85;
-/// Brokers refuse logins that follow each other more closely.
+/// Brokers reject logins that follow each other more closely.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Keeps the arithmetic on a broker's number in range.
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -36,7 +37,7 @@ struct Renewal<'a>(Option<&'a Connection>);
 impl Drop for Renewal<'_> {
     fn drop(&mut self) {
         if let Some(connection) = self.0 {
-            connection.hang_up("re-authentication was interrupted");
+            connection.disconnect("re-authentication was interrupted");
         }
     }
 }
@@ -68,11 +69,11 @@ impl Connection {
                 .security
                 .settings()
                 .sasl
-                .ok_or_else(|| self.hang_up("the client config has changed"))?;
+                .ok_or_else(|| self.disconnect("the client config has changed"))?;
             let mut renewal = Renewal(Some(self));
             let renewed = Box::pin(self.authenticate(&sasl, deadline)).await;
             *renew_at =
-                renewed.map_err(|error| self.hang_up(&format!("re-authentication failed: {error}")))?;
+                renewed.map_err(|error| self.disconnect(&format!("re-authentication failed: {error}")))?;
             renewal.0.take();
         }
         Ok(Some(renew_at))
@@ -89,12 +90,12 @@ impl Connection {
             let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
             let response = self.call_in_login(&request, deadline).await?;
             let reason = response.error_message.map(|reason| reason.to_string());
-            ErrorCode::new(response.error_code).ok().map_err(|code| self.refusal(sasl, code, reason))?;
+            ErrorCode::new(response.error_code).ok().map_err(|code| self.rejection(sasl, code, reason))?;
             match exchange.step(&response.auth_bytes) {
                 Ok(Some(next)) => message = next,
                 Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),
                 Err(reason) => {
-                    return Err(self.refusal(sasl, ErrorCode::SASL_AUTHENTICATION_FAILED, Some(reason)));
+                    return Err(self.rejection(sasl, ErrorCode::SASL_AUTHENTICATION_FAILED, Some(reason)));
                 }
             }
         }
@@ -110,7 +111,7 @@ impl Connection {
                 true => "this port takes no login: set security.protocol to SSL or PLAINTEXT".to_owned(),
                 false => format!("set sasl.mechanism to one of {}", offered.join(", ")),
             };
-            self.refusal(sasl, code, Some(remedy))
+            self.rejection(sasl, code, Some(remedy))
         })
     }
 
@@ -123,7 +124,7 @@ impl Connection {
         self.enqueue(request, self.agreed::<T>()?, remaining).await?.answer().await
     }
 
-    fn refusal(&self, sasl: &Sasl, code: ErrorCode, message: Option<String>) -> ClientError {
+    fn rejection(&self, sasl: &Sasl, code: ErrorCode, message: Option<String>) -> ClientError {
         let user = sasl.user().map(|user| format!(" as {user:?}")).unwrap_or_default();
         let what = format!("logging in to {}{user} with {}", self.address(), sasl.mechanism().name());
         ClientError::Refused { what, code, message }

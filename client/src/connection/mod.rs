@@ -1,8 +1,9 @@
-//! One socket to one broker: versions agreed on, requests pipelined, answers matched by correlation id.
+//! One socket to one broker: negotiated versions, pipelined requests, and responses matched by correlation
+//! id.
 //!
-//! A broker answers in request order, so a slow request delays later ones. Fetches therefore have their own connection;
-//! see [`Lane`](crate::cluster::Lane). A connection that breaks, or on which an answer is late, fails everything in
-//! flight and is never used again. Called by `cluster`.
+//! A broker responds in request order, so a slow request delays later ones. Fetches therefore have their own
+//! connection; see [`Lane`](crate::cluster::Lane). A connection that breaks, or on which a response is late,
+//! fails everything in flight and is never used again.
 
 mod login;
 mod open;
@@ -27,23 +28,23 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::error::ClientError;
 
-/// The most unanswered requests on one connection. Further ones wait.
+/// The most requests in flight on one connection. Further ones wait.
 const IN_FLIGHT_LIMIT: usize = 64;
 /// Encoded requests that wait for the socket.
 const WRITE_QUEUE: usize = 16;
-/// A broker that takes no bytes for this long is gone.
+/// A broker that reads nothing for this long is considered dead.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Least room in front of a read.
-const READ_ROOM: usize = 16 * 1024;
-/// Most room in front of a read: an announced length costs memory only as its bytes arrive.
-const READ_ROOM_LIMIT: usize = 1024 * 1024;
-/// A connection that nobody used for so long is closed: a minute before brokers do it, and before something on the way
-/// forgets it without a word.
+/// The least buffer space reserved for a read.
+const READ_RESERVE_MIN: usize = 16 * 1024;
+/// The most buffer space reserved for a read, so that a frame costs memory only as its bytes arrive.
+const READ_RESERVE_MAX: usize = 1024 * 1024;
+/// An idle connection is closed a minute before brokers would close it, and before a middlebox drops it
+/// silently.
 const IDLE_LIMIT: Duration = Duration::from_secs(9 * 60);
-/// The first bytes of a TLS alert, which is how Kafka's TLS ports answer a plain request.
+/// The first bytes of a TLS alert, which Kafka's TLS ports send in response to a plaintext request.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
-/// From version 13 on, Produce and Fetch name topics by id alone; names are enough for a client that holds no
-/// identity over a topic's deletion.
+/// From version 13, Produce and Fetch address topics by id only. This client doesn't track ids across a
+/// topic's deletion, so names suffice.
 const LAST_VERSION_WITH_NAMES: i16 = 12;
 
 /// A connection; cheap to share behind an `Arc`.
@@ -62,7 +63,7 @@ struct Shared {
     address: String,
     client_id: String,
     state: Mutex<State>,
-    /// Tells the writer that the reader has ended, and the socket with it.
+    /// Notifies the writer that the reader has ended.
     ended: Notify,
 }
 
@@ -71,14 +72,14 @@ struct State {
     next_correlation: i32,
     waiting: BTreeMap<i32, Waiting>,
     broken: Option<ClientError>,
-    /// When a request was sent last, or an answer came.
+    /// The time of the last request or response.
     used: Instant,
 }
 
-/// A request without its answer. The permit goes with it, so that a caller that gave up frees no place too early.
+/// A request in flight. It holds the permit, so that a cancelled call doesn't free its slot early.
 #[derive(Debug)]
 struct Waiting {
-    answer: oneshot::Sender<Result<Bytes, ClientError>>,
+    response: oneshot::Sender<Result<Bytes, ClientError>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -88,11 +89,11 @@ struct Outgoing {
     written: Option<oneshot::Sender<()>>,
 }
 
-/// A request that is on its way; the answer is asked for with [`Pending::answer`].
+/// A request in flight. [`Pending::answer`] waits for its response.
 #[derive(Debug)]
 pub struct Pending<T> {
     shared: Arc<Shared>,
-    answer: oneshot::Receiver<Result<Bytes, ClientError>>,
+    response: oneshot::Receiver<Result<Bytes, ClientError>>,
     version: i16,
     deadline: Instant,
     timeout: Duration,
@@ -114,8 +115,8 @@ impl Connection {
         });
         let (read_half, write_half) = stream.into_split();
         let (outgoing, queue) = mpsc::channel(WRITE_QUEUE);
-        let reader = tokio::spawn(read_answers(Arc::clone(&shared), read_half, idle_limit)).abort_handle();
-        // The writer ends by itself when the queue's sender is dropped, after what was queued is out.
+        let reader = tokio::spawn(read_responses(Arc::clone(&shared), read_half, idle_limit)).abort_handle();
+        // The writer drains its queue and ends once the sender is dropped.
         tokio::spawn(write_requests(Arc::clone(&shared), write_half, queue));
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_LIMIT));
         Self { shared, outgoing, permits, versions: BTreeMap::new(), reader, session: None }
@@ -126,8 +127,8 @@ impl Connection {
         &self.shared.address
     }
 
-    /// Ends it, and whatever waits for an answer; gives the error that they get.
-    pub(crate) fn hang_up(&self, reason: &str) -> ClientError {
+    /// Closes the connection, and returns the error with which the requests in flight fail.
+    pub(crate) fn disconnect(&self, reason: &str) -> ClientError {
         self.shared.fail(self.shared.disconnected(reason));
         self.shared.broken()
     }
@@ -137,7 +138,7 @@ impl Connection {
         self.shared.state.lock().broken.is_some()
     }
 
-    /// The highest version of `key` that both sides speak.
+    /// The highest version of `key` that both sides support.
     pub fn version_of(&self, key: ApiKey) -> Option<i16> {
         let ours = api::of(key)?.versions;
         let theirs = self.versions.get(&(key as i16))?;
@@ -147,7 +148,7 @@ impl Connection {
         (version >= ours.min && version >= theirs.min).then_some(version)
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
     /// `Unsupported`, `Wire`, `Disconnected`; `Timeout`, after which the connection is broken.
@@ -159,7 +160,7 @@ impl Connection {
         self.begin(request, timeout).await?.answer().await
     }
 
-    /// Asks in a certain version, for what a version decides, and waits; errors as [`call`](Self::call).
+    /// As [`call`](Self::call), in a specific version.
     pub async fn call_at<T: KafkaRequest>(
         &self,
         request: &T,
@@ -169,8 +170,8 @@ impl Connection {
         self.begin_at(request, version, timeout).await?.answer().await
     }
 
-    /// Sends a request, behind all whose `begin` returned earlier; errors as [`call`](Self::call). `timeout`
-    /// counts from now to the answer.
+    /// Sends a request after all whose `begin` returned earlier; errors as [`call`](Self::call). `timeout`
+    /// runs from now until the response.
     pub async fn begin<T: KafkaRequest>(
         &self,
         request: &T,
@@ -209,23 +210,24 @@ impl Connection {
         let deadline = Instant::now() + timeout;
         let late = |_| self.shared.late(timeout);
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
-        let permit = permit.expect("nobody closes the semaphore");
-        let place = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
-        let place = place.map_err(|_| self.shared.broken())?;
-        let (sender, answer) = oneshot::channel();
-        let correlation = self.shared.register(Waiting { answer: sender, _permit: permit })?;
+        let permit = permit.expect("the semaphore is never closed");
+        let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
+        let slot = slot.map_err(|_| self.shared.broken())?;
+        let (sender, response) = oneshot::channel();
+        let correlation = self.shared.register(Waiting { response: sender, _permit: permit })?;
         match encode_request(version, correlation, Some(&self.shared.client_id), request) {
-            Ok(frame) => place.send(Outgoing { frame, written: None }),
+            Ok(frame) => slot.send(Outgoing { frame, written: None }),
             Err(error) => {
                 self.shared.state.lock().waiting.remove(&correlation);
                 return Err(error.into());
             }
         }
         let shared = Arc::clone(&self.shared);
-        Ok(Pending { shared, answer, version, deadline, timeout, request: PhantomData })
+        Ok(Pending { shared, response, version, deadline, timeout, request: PhantomData })
     }
 
-    /// Sends a request that the broker doesn't answer (Produce with `acks=0`); returns when the socket has it.
+    /// Sends a request that has no response (Produce with `acks=0`), and returns once it is written to the
+    /// socket.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -265,9 +267,9 @@ impl Drop for Connection {
 }
 
 impl<T: KafkaRequest> Pending<T> {
-    /// Waits for the answer; errors as [`Connection::call`].
+    /// Waits for the response; errors as [`Connection::call`].
     pub async fn answer(self) -> Result<T::Response, ClientError> {
-        match timeout_at(self.deadline, self.answer).await {
+        match timeout_at(self.deadline, self.response).await {
             Err(_) => {
                 let error = self.shared.late(self.timeout);
                 // All later responses on this socket are stuck behind the missing one.
@@ -312,12 +314,12 @@ impl Shared {
         };
         for (_, waiting) in waiting {
             // The caller may have stopped waiting.
-            let _ = waiting.answer.send(Err(error.clone()));
+            let _ = waiting.response.send(Err(error.clone()));
         }
     }
 
-    /// Marks the connection as broken if nobody has used it for `limit`, or says when that may be so.
-    fn retire(&self, limit: Duration) -> Result<(), Instant> {
+    /// Marks the connection as broken if it has been idle for `limit`, or returns when to check again.
+    fn close_if_idle(&self, limit: Duration) -> Result<(), Instant> {
         let mut state = self.state.lock();
         if !state.waiting.is_empty() {
             return Err(Instant::now() + limit);
@@ -325,7 +327,7 @@ impl Shared {
         if state.used.elapsed() < limit {
             return Err(state.used + limit);
         }
-        let idle = self.disconnected(&format!("nobody used it for {} s", limit.as_secs()));
+        let idle = self.disconnected(&format!("it was idle for {} s", limit.as_secs()));
         state.broken.get_or_insert(idle);
         Ok(())
     }
@@ -339,13 +341,13 @@ impl Shared {
     }
 
     fn late(&self, after: Duration) -> ClientError {
-        ClientError::Timeout { what: format!("an answer from {}", self.address), after }
+        ClientError::Timeout { what: format!("a response from {}", self.address), after }
     }
 }
 
 impl State {
-    fn why_closed(&self) -> &'static str {
-        // Request 0 is ApiVersions, the only one that brokers answer before a login.
+    fn close_reason(&self) -> &'static str {
+        // Request 0 is ApiVersions, the only one that brokers serve before a login.
         match self.waiting.contains_key(&1) {
             true => {
                 "the broker closed it at the first request; if it wants a login, set security.protocol=SASL_SSL"
@@ -362,12 +364,12 @@ impl State {
     }
 }
 
-async fn read_answers(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Duration) {
-    let retired = async {
+async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Duration) {
+    let idle = async {
         let mut at = Instant::now() + idle_limit;
         loop {
             sleep_until(at).await;
-            match shared.retire(idle_limit) {
+            match shared.close_if_idle(idle_limit) {
                 Ok(()) => return,
                 Err(later) => at = later,
             }
@@ -375,10 +377,10 @@ async fn read_answers(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Dur
     };
     let reason = tokio::select! {
         read = read_until_broken(&shared, &mut socket) => match read {
-            Ok(()) => shared.state.lock().why_closed().to_owned(),
+            Ok(()) => shared.state.lock().close_reason().to_owned(),
             Err(reason) => reason,
         },
-        () = retired => "nobody used it".to_owned(),
+        () = idle => "it was idle".to_owned(),
     };
     shared.fail(shared.disconnected(&reason));
     shared.ended.notify_one();
@@ -399,12 +401,12 @@ async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(),
             };
             match waiting {
                 // The caller may have stopped waiting.
-                Some(waiting) => drop(waiting.answer.send(Ok(frame))),
+                Some(waiting) => drop(waiting.response.send(Ok(frame))),
                 None => return Err(format!("an answer to request {correlation}, which is not in flight")),
             }
         }
         let missing = decoder.missing(&buffer).map_err(|error| error.to_string())?;
-        make_room(&mut buffer, missing.min(READ_ROOM_LIMIT), READ_ROOM);
+        make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
         if socket.read_buf(&mut buffer).await.map_err(|error| explain(&error))? == 0 {
             return Ok(());
         }
@@ -418,7 +420,7 @@ async fn write_requests(shared: Arc<Shared>, mut socket: WriteHalf, mut queue: m
     loop {
         let outgoing = tokio::select! {
             outgoing = queue.recv() => outgoing,
-            // Both halves must go for the socket to be closed.
+            // The socket closes only when both halves are dropped.
             () = shared.ended.notified() => return,
         };
         let Some(outgoing) = outgoing else { return };
@@ -435,7 +437,7 @@ async fn write_requests(shared: Arc<Shared>, mut socket: WriteHalf, mut queue: m
                 continue;
             }
             Ok(Err(error)) => explain(&error),
-            Err(_) => format!("it took no bytes for {} s", WRITE_TIMEOUT.as_secs()),
+            Err(_) => format!("it read no bytes for {} s", WRITE_TIMEOUT.as_secs()),
         };
         shared.fail(shared.disconnected(&reason));
         return;
@@ -447,7 +449,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_that_nobody_uses_is_closed() {
+    async fn an_idle_connection_is_closed() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let stream = tokio::net::TcpStream::connect(&address).await.expect("a connection");
@@ -456,6 +458,6 @@ mod tests {
         let mut byte = [0];
         let read = timeout(Duration::from_secs(60), other.read(&mut byte)).await;
         assert_eq!(read.expect("in time").expect("a clean end"), 0);
-        assert!(connection.is_broken(), "the next question gets a new one");
+        assert!(connection.is_broken(), "the next request gets a new one");
     }
 }

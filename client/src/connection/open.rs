@@ -15,19 +15,17 @@ use tokio::time::{Instant, timeout_at};
 use super::{Connection, IDLE_LIMIT};
 use crate::error::ClientError;
 
-/// After so long without a byte the system asks whether the other side is there, which keeps the line known to firewalls
-/// that forget silent ones after a few minutes.
+/// The idle time before TCP keepalive probes start. They stop firewalls from dropping a silent connection.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
-/// Between such questions without an answer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// The version of ApiVersions asked with first; brokers that don't know it say so (KIP-511).
+/// The version of ApiVersions that is tried first. A broker that lacks it returns an error (KIP-511).
 const API_VERSIONS_FIRST: i16 = 3;
 
 impl Connection {
-    /// Connects to `address` (`host:port`) and agrees on versions, all of it before `deadline`.
+    /// Connects to `address` (`host:port`) and negotiates API versions, before `deadline`.
     ///
     /// # Errors
-    /// `Connect` when there's no connection, anything else when the broker's answer isn't one.
+    /// `Connect` if that fails; another error if the broker's response is invalid.
     pub async fn open(address: &str, client_id: &str, deadline: Instant) -> Result<Self, ClientError> {
         Self::open_with_security(address, client_id, &Security::plaintext(), deadline).await
     }
@@ -70,17 +68,17 @@ impl Connection {
         Ok(connection)
     }
 
-    async fn negotiate(&self, patience: Duration) -> Result<BTreeMap<i16, VersionRange>, ClientError> {
+    async fn negotiate(&self, timeout: Duration) -> Result<BTreeMap<i16, VersionRange>, ClientError> {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(StrBytes::from_static_str("loggos"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
-        let mut response = self.call_at(&request, API_VERSIONS_FIRST, patience).await?;
+        let mut response = self.call_at(&request, API_VERSIONS_FIRST, timeout).await?;
         if ErrorCode::new(response.error_code) == ErrorCode::UNSUPPORTED_VERSION {
-            response = self.call_at(&ApiVersionsRequest::default(), 0, patience).await?;
+            response = self.call_at(&ApiVersionsRequest::default(), 0, timeout).await?;
         }
         ErrorCode::new(response.error_code).ok().map_err(|code| match code {
             ErrorCode::SASL_AUTHENTICATION_FAILED => ClientError::login_required(self.address()),
-            _ => ClientError::refused("asking for API versions", code),
+            _ => ClientError::refused("negotiating API versions", code),
         })?;
         let keys = response.api_keys.iter();
         Ok(keys
@@ -97,7 +95,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
-/// No request of the caller's has been sent yet, so no outcome is in doubt.
+/// None of the caller's requests has been sent yet, so no outcome is unknown.
 fn not_connected(address: &str, error: ClientError) -> ClientError {
     let reason = match error {
         ClientError::Timeout { .. } => "it accepts, and answers nothing".to_owned(),

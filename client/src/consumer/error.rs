@@ -1,4 +1,4 @@
-//! Why a consumer of a group can't, by what its owner can do about it.
+//! The errors of group consumers.
 
 use std::sync::Arc;
 
@@ -9,18 +9,18 @@ use thiserror::Error;
 use crate::error::ClientError;
 use loggos_registry::RegistryError;
 
-/// Why a consumer didn't get what it asked for.
+/// A failed consumer operation.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum ConsumerError {
-    /// The brokers' answer, or their silence. [`ClientError::retriable`] says whether asking again may help.
+    /// A request to a broker failed. [`ClientError::retriable`] says whether a retry may help.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The coordinator's answer, or its silence. Retried by itself where it concerns the balance; a commit or a
-    /// rewind may be tried again.
+    /// A request to the coordinator failed. Rebalances retry by themselves; a commit or a rewind may be
+    /// repeated.
     #[error("the group's registry: {0}")]
     Registry(Arc<RegistryError>),
-    /// The group is run in the other way, by brokers or by its members. Use another group, or delete this one.
+    /// The group is of the other kind, broker-run or member-run. Use another group, or delete this one.
     #[error(
         "group '{group}' is run {}; delete the group, or use another one",
         match run_by {
@@ -34,20 +34,20 @@ pub enum ConsumerError {
         /// How it is run.
         run_by: RunBy,
     },
-    /// The group has given this consumer's partitions to others, because it was silent for too long or asked for too
-    /// little. It joins again by itself; what it had in hand is read by others too.
+    /// The group has removed this member, because it was silent or too slow. It rejoins by itself, and other
+    /// members may read its uncommitted records again.
     #[error("this consumer of group '{group}' is a member no more; it joins again")]
     Fenced {
         /// The group.
         group: GroupId,
     },
-    /// This consumer doesn't read that partition now.
+    /// The partition is not assigned to this consumer.
     #[error("{partition} is not read by this consumer at the moment")]
     NotAssigned {
         /// The partition.
         partition: TopicPartition,
     },
-    /// A setting or an argument that can't be; see the text.
+    /// A setting or an argument is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The consumer was closed first.
@@ -62,7 +62,7 @@ impl From<RegistryError> for ConsumerError {
 }
 
 impl ConsumerError {
-    /// Whether the same may succeed later.
+    /// Whether a retry may succeed.
     pub fn retriable(&self) -> bool {
         match self {
             Self::Client(error) => error.retriable(),

@@ -1,5 +1,5 @@
-//! Fetches many partitions from their leaders: one request per leader at a time, with metadata refreshes and back-off.
-//! The caller owns the positions, and says in each round which partitions it wants.
+//! Fetches many partitions from their leaders: one request per leader at a time, with metadata refreshes and
+//! backoff. The caller owns the positions, and says in each round which partitions it wants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,21 +12,21 @@ use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
 use crate::simple::{FetchFrom, SimpleConsumer};
 
-/// The longest wait of a request that omits a partition whose queue is full: the queue may have room soon.
+/// The longest wait of a request that omits a partition whose queue is full, as the queue may drain soon.
 const PARTIAL_WAIT: Duration = Duration::from_millis(50);
 
 /// A partition that the caller reads.
 #[derive(Debug)]
-pub struct Wanted<T> {
+pub struct FetchTarget<T> {
     pub from: FetchFrom,
-    /// The caller has no room for it in this round.
+    /// The caller has no capacity for it in this round.
     pub full: bool,
     /// Comes back with the outcome.
     pub tag: T,
 }
 
 /// The outcome of a request for each of its partitions.
-pub type Outcomes<T, R> = Vec<(Wanted<T>, Result<R, ClientError>)>;
+pub type Outcomes<T, R> = Vec<(FetchTarget<T>, Result<R, ClientError>)>;
 
 #[derive(Debug)]
 enum Response<T, R> {
@@ -69,17 +69,17 @@ impl<T: Send + 'static, R: Send + 'static> Fetcher<T, R> {
         }
     }
 
-    /// Sends a request to each leader that has none in flight, except during a back-off.
-    pub fn send(&mut self, mut wanted: Vec<Wanted<T>>) {
+    /// Sends a request to each leader that has none in flight, except during a backoff.
+    pub fn send(&mut self, mut targets: Vec<FetchTarget<T>>) {
         if self.retry_at.is_some_and(|at| Instant::now() < at) {
             return;
         }
         let metadata = self.consumer.cluster().known();
-        self.rotation = (self.rotation + 1) % wanted.len().max(1);
-        wanted.rotate_left(self.rotation);
-        let mut requests: BTreeMap<BrokerId, Vec<Wanted<T>>> = BTreeMap::new();
+        self.rotation = (self.rotation + 1) % targets.len().max(1);
+        targets.rotate_left(self.rotation);
+        let mut requests: BTreeMap<BrokerId, Vec<FetchTarget<T>>> = BTreeMap::new();
         let mut partial = BTreeSet::new();
-        for one in wanted {
+        for one in targets {
             match metadata.leader(&one.from.partition.topic, one.from.partition.partition) {
                 None => drop(self.stale.insert(one.from.partition.topic)),
                 Some(leader) if self.busy.contains(&leader) => {}
@@ -93,23 +93,24 @@ impl<T: Send + 'static, R: Send + 'static> Fetcher<T, R> {
                 (self.consumer.cluster().clone(), Vec::from_iter(std::mem::take(&mut self.stale)));
             self.in_flight.spawn(async move { Response::Metadata(cluster.refresh(&topics).await.map(drop)) });
         }
-        for (broker, wanted) in requests {
+        for (broker, targets) in requests {
             self.busy.insert(broker);
             let (consumer, decode) = (self.consumer.clone(), self.decode);
             let limit = if partial.contains(&broker) { PARTIAL_WAIT } else { Duration::MAX };
             let max_wait = consumer.config().max_wait.min(limit);
-            let from: Vec<FetchFrom> = wanted.iter().map(|one| one.from.clone()).collect();
+            let from: Vec<FetchFrom> = targets.iter().map(|one| one.from.clone()).collect();
             self.in_flight.spawn(async move {
                 let outcomes: Vec<_> = match consumer.fetch_batches_from(broker, &from, max_wait).await {
                     Ok(all) => all.into_iter().map(|(_, outcome)| outcome.and_then(decode)).collect(),
                     Err(error) => from.iter().map(|_| Err(error.clone())).collect(),
                 };
-                Response::Fetch(broker, wanted.into_iter().zip(outcomes).collect())
+                Response::Fetch(broker, targets.into_iter().zip(outcomes).collect())
             });
         }
     }
 
-    /// Waits until the next round is due. Returns the records and permanent errors that arrived, if any. Cancel-safe.
+    /// Waits until the next round is due. Returns the records and permanent errors that arrived, if any.
+    /// Cancel-safe.
     pub async fn receive(&mut self) -> Outcomes<T, R> {
         let retry_at = self.retry_at.unwrap_or_else(Instant::now);
         tokio::select! {
@@ -132,8 +133,8 @@ impl<T: Send + 'static, R: Send + 'static> Fetcher<T, R> {
     fn fetched(&mut self, broker: BrokerId, mut outcomes: Outcomes<T, R>) -> Outcomes<T, R> {
         self.busy.remove(&broker);
         let mut failed = false;
-        outcomes.retain(|(wanted, outcome)| {
-            let partition = &wanted.from.partition;
+        outcomes.retain(|(target, outcome)| {
+            let partition = &target.from.partition;
             let Some(error) = outcome.as_ref().err().filter(|error| error.retriable_read()) else {
                 return true;
             };
@@ -167,7 +168,7 @@ impl<T: Send + 'static, R: Send + 'static> Fetcher<T, R> {
         }
     }
 
-    /// Whether another broker is known to lead the partition. That one is asked without a back-off.
+    /// Whether another broker is known to lead the partition. It is fetched from without a backoff.
     fn has_moved(&self, broker: BrokerId, partition: &TopicPartition) -> bool {
         let leader = self.consumer.cluster().known().leader(&partition.topic, partition.partition);
         leader.is_some_and(|leader| leader != broker)

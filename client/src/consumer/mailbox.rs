@@ -12,7 +12,7 @@ const CAPACITY: usize = 16;
 /// The period of a timer that is switched off.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The way back for a command's result. The caller may have stopped waiting.
+/// The channel for a command's result. The caller may have stopped waiting.
 pub type Reply<T> = oneshot::Sender<Result<T, ConsumerError>>;
 
 /// Sends commands. Every call fails with `Closed` once the task has ended.

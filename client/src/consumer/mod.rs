@@ -1,5 +1,5 @@
-//! Consumers in groups. Brokers run the groups of [`GroupConsumer`] and [`Membership`] (KIP-848); the members of a
-//! [`ConsumerConnector`]'s group run it themselves (the 2011 API).
+//! Consumers in groups. Brokers run the groups of [`GroupConsumer`] and [`Membership`] (KIP-848); the members
+//! of a [`ConsumerConnector`]'s group run it themselves (the 2011 API).
 //!
 //! | file | job |
 //! |---|---|

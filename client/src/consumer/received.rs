@@ -34,12 +34,12 @@ impl Received {
         &self.record.headers
     }
 
-    /// Its place in its partition.
+    /// Its offset.
     pub const fn offset(&self) -> Offset {
         self.record.offset
     }
 
-    /// When it was made, or appended where the topic says so.
+    /// Its create time, or its log append time if the topic is configured so.
     pub const fn timestamp(&self) -> Timestamp {
         self.record.timestamp
     }

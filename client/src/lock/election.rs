@@ -1,5 +1,5 @@
-//! Leader election: the holder of a lock leads, and its node's data is its address (Burrows 2006 §2.1). kazoo's
-//! elections and locks on the same path take part.
+//! Leader election: the holder of a lock leads, and its node's data is its address (Burrows 2006 §2.1).
+//! kazoo's elections and locks on the same path take part.
 
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ use super::order::{Mode, queue};
 use super::{LockError, LockService};
 use loggos_registry::RegistryError;
 
-/// How long a look at the leader lasts before it is taken anew.
-const LOOK: Duration = Duration::from_secs(3600);
+/// The longest single wait before the leader is read again.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// An election, named by a path.
 #[derive(Clone)]
@@ -33,13 +33,13 @@ impl Election {
         Ok(Self { service, lock })
     }
 
-    /// Stands for election and waits to lead, for at most `patience`. The others find `location`. The returned lock is
-    /// the leadership: pass its sequencer along with every action, and stop at [`Held::lost`].
+    /// Runs for election, and waits up to `timeout` to lead. Other clients can read `location`. The returned
+    /// lock is the leadership: pass its sequencer along with every action, and stop at [`Held::lost`].
     ///
     /// # Errors
     /// Those of [`Lock::acquire`].
-    pub async fn lead(&self, location: &[u8], patience: Duration) -> Result<Held, LockError> {
-        self.lock.acquire(Mode::Exclusive, location, patience).await
+    pub async fn lead(&self, location: &[u8], timeout: Duration) -> Result<Held, LockError> {
+        self.lock.acquire(Mode::Exclusive, location, timeout).await
     }
 
     /// The current leader, according to the connected server.
@@ -59,12 +59,12 @@ impl Election {
         Ok(None)
     }
 
-    /// Waits until somebody other than `known` leads.
+    /// Waits for a leader other than `known`.
     ///
     /// # Errors
-    /// `Timeout` after `patience`; `Registry`.
-    pub async fn next_leader(&self, known: Option<&Leader>, patience: Duration) -> Result<Leader, LockError> {
-        let deadline = Instant::now() + patience;
+    /// `Timeout` after `timeout`; `Registry`.
+    pub async fn next_leader(&self, known: Option<&Leader>, timeout: Duration) -> Result<Leader, LockError> {
+        let deadline = Instant::now() + timeout;
         let session = self.service.session();
         loop {
             let found = self.leader().await?;
@@ -73,13 +73,16 @@ impl Election {
             {
                 return Ok(found);
             }
-            let left = deadline.saturating_duration_since(Instant::now()).min(LOOK);
+            let left = deadline.saturating_duration_since(Instant::now()).min(WAIT_MAX);
             let waited = match known {
                 Some(known) => session.wait_gone(&known.path, left).await,
                 None => {
                     session.create_container(self.lock.path()).await?;
-                    let somebody = |names: &[String]| !queue(names).is_empty();
-                    session.wait_children(self.lock.path(), Instant::now() + left, somebody).await.map(|_| ())
+                    let has_contender = |names: &[String]| !queue(names).is_empty();
+                    session
+                        .wait_children(self.lock.path(), Instant::now() + left, has_contender)
+                        .await
+                        .map(|_| ())
                 }
             };
             match waited {

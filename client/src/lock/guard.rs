@@ -1,5 +1,5 @@
-//! A check that knows of a holder's end without asking: it watches the holder's node, and counts as long as its own
-//! lease is safe (Burrows 2006 §2.4, the server's own session).
+//! Checks a sequencer without a request: it watches the holder's node, and is valid while its own lease is
+//! safe (Burrows 2006 §2.4, the server's own session).
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -8,7 +8,7 @@ use super::holder::watch_node;
 use super::sequencer::Sequencer;
 use super::{LockError, LockService};
 
-/// Watches over one sequencer.
+/// Watches one sequencer's holder.
 pub struct Guard {
     service: LockService,
     sequencer: Sequencer,
@@ -18,7 +18,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Begins to watch. `None` if the holder is one no more already.
+    /// Starts watching. `None` if the holder has lost the lock already.
     ///
     /// # Errors
     /// `Registry`.
@@ -35,13 +35,13 @@ impl Guard {
         Ok(Some(Self { service: service.clone(), sequencer, generation, gone, watching }))
     }
 
-    /// Whether the holder's node still stands, as far as we know, and our lease is safe, so that we would know. An
-    /// event may be on its way: pair it with [`Highest`](super::Highest) where that matters.
+    /// Whether the holder's node exists as far as we know, and our lease is safe. An event may be in flight:
+    /// pair it with [`Highest`](super::Highest) where that matters.
     pub fn holds(&self) -> bool {
         self.service.is_safe(self.generation) && !*self.gone.borrow()
     }
 
-    /// The sequencer that it watches over.
+    /// The watched sequencer.
     pub const fn sequencer(&self) -> &Sequencer {
         &self.sequencer
     }

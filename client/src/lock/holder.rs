@@ -1,4 +1,4 @@
-//! Acquiring, holding, losing and giving back a lock.
+//! Acquiring, holding, losing and releasing a lock.
 
 use std::time::{Duration, Instant};
 
@@ -19,14 +19,14 @@ const SEQUENCER_REST: usize = 112;
 pub(super) const PATH_MAX: usize = TEXT_MAX - SEQUENCER_REST;
 /// Pause before a broken connection is tried again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// A node is watched for so long at a time.
+/// The longest single wait on a node's watch.
 const WATCH: Duration = Duration::from_secs(3600);
-/// Giving a lock back is waited for this long, and goes on in the background.
-pub(super) const RELEASE_PATIENCE: Duration = Duration::from_secs(15);
-/// The ensemble may take this long to answer what was asked before the patience was over.
-const LAST_ANSWER: Duration = Duration::from_secs(1);
+/// How long a release is awaited. It then continues in the background.
+pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The extra time for the response to a request that was sent just before the deadline.
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// How long a failed acquisition waits for its node to be deleted.
-const WITHDRAW_PATIENCE: Duration = Duration::from_secs(1);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lock, named by a path.
 #[derive(Clone)]
@@ -48,25 +48,19 @@ impl Lock {
         &self.path
     }
 
-    /// Takes the lock, alone or with others; waits for at most `patience`. `identifier` is for those who ask who
-    /// holds it.
+    /// Acquires the lock, waiting up to `timeout`. `identifier` shows other clients who holds it.
     ///
     /// # Errors
-    /// `Timeout`; `SessionLost`, after which a new attempt is worth it; what the ensemble says.
-    pub async fn acquire(
-        &self,
-        mode: Mode,
-        identifier: &[u8],
-        patience: Duration,
-    ) -> Result<Held, LockError> {
-        let deadline = Instant::now() + patience;
+    /// `Timeout`; `SessionLost`, after which a new attempt may succeed; `Registry`.
+    pub async fn acquire(&self, mode: Mode, identifier: &[u8], timeout: Duration) -> Result<Held, LockError> {
+        let deadline = Instant::now() + timeout;
         let (session, generation) = (self.service.session(), self.service.view().generation);
         let token = Uuid::new_v4().simple().to_string();
         // The guard exists before anything is sent, so dropping this future also leaves the queue.
         let mut queued = OwnedNode::below(session, &self.path, &token);
         let contender = Contender { lock: self, mode, token, identifier };
-        // A call sent just before the deadline may still be answered, but a silent ensemble is not waited for.
-        let taking = tokio::time::timeout(patience + LAST_ANSWER, contender.acquire(deadline, generation));
+        // A call sent just before the deadline may still succeed, but a silent ensemble is not waited for.
+        let taking = tokio::time::timeout(timeout + RESPONSE_GRACE, contender.acquire(deadline, generation));
         match taking.await.unwrap_or(Err(LockError::Timeout)) {
             Ok(sequencer) => {
                 let held = Held::new(self.service.clone(), sequencer, generation);
@@ -74,7 +68,7 @@ impl Lock {
                 Ok(held)
             }
             Err(error) => {
-                queued.delete(WITHDRAW_PATIENCE).await;
+                queued.delete(WITHDRAW_TIMEOUT).await;
                 Err(error)
             }
         }
@@ -85,19 +79,20 @@ impl Lock {
 struct Contender<'a> {
     lock: &'a Lock,
     mode: Mode,
-    /// The prefix of our node's name, by which we find it if the answer to its creation is lost.
+    /// The prefix of our node's name, which finds it if the response to its creation is lost.
     token: String,
     identifier: &'a [u8],
 }
 
 impl Contender<'_> {
-    /// Tries until it is our turn, through broken connections, as long as the session lives.
+    /// Retries through broken connections while the session is alive.
     async fn acquire(&self, deadline: Instant, generation: u64) -> Result<Sequencer, LockError> {
         let mut taken = self.take(deadline).await;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match taken {
-                // The connection broke, or the client library gave the session up: it may well live on.
+                // The connection broke, or the client library abandoned the session, which may still be
+                // alive.
                 Err(LockError::Registry(error)) if error.retriable() && !left.is_zero() => {
                     tokio::time::sleep(RETRY_PAUSE.min(left)).await;
                     if !self.lock.service.wait_safe(generation, left).await {
@@ -105,7 +100,7 @@ impl Contender<'_> {
                     }
                     taken = self.take_again(deadline).await;
                 }
-                settled => return settled,
+                result => return result,
             }
         }
     }
@@ -116,7 +111,7 @@ impl Contender<'_> {
         self.wait(own, deadline).await
     }
 
-    /// Goes on where an attempt that broke has left off.
+    /// Resumes an interrupted attempt.
     async fn take_again(&self, deadline: Instant) -> Result<Sequencer, LockError> {
         // Our earlier create has been applied by now or never will be. A lagging server must not hide it.
         let names = self.lock.service.session().latest_children(&self.lock.path).await?;
@@ -126,12 +121,12 @@ impl Contender<'_> {
         }
     }
 
-    /// Waits for those before us.
+    /// Waits for the contenders ahead of us.
     async fn wait(&self, own: String, deadline: Instant) -> Result<Sequencer, LockError> {
         let (session, path) = (self.lock.service.session(), self.lock.path.as_str());
         loop {
             let names = session.children(path).await?;
-            // Somebody removed our node: we begin anew, at the end.
+            // Our node was deleted, so the retry queues up again.
             let Ok(before) = predecessor(&names, &own) else { return Err(RegistryError::Lost.into()) };
             let Some(before) = before else { break };
             let left = deadline.saturating_duration_since(Instant::now());
@@ -154,24 +149,24 @@ impl Contender<'_> {
     async fn queue_up(&self) -> Result<String, LockError> {
         let (session, path) = (self.lock.service.session(), self.lock.path.as_str());
         let prefix = format!("{path}/{}{}", self.token, self.mode.mark());
-        let made = match session.create_passing(&prefix, self.identifier, true).await {
-            // The lock's node isn't there, or went with its last contender.
+        let created = match session.create_passing(&prefix, self.identifier, true).await {
+            // The container node is absent, or was deleted with its last contender.
             Err(RegistryError::Absent) => {
                 session.create_container(path).await?;
                 session.create_passing(&prefix, self.identifier, true).await?
             }
-            made => made?,
+            created => created?,
         };
-        Ok(made[path.len() + 1..].to_owned())
+        Ok(created[path.len() + 1..].to_owned())
     }
 }
 
-/// A lock that is held, until it is given back, or lost. Dropped, it is given back in the background.
+/// A held lock, until it is released or lost. Dropping it releases it in the background.
 pub struct Held {
     service: LockService,
     sequencer: Sequencer,
     generation: u64,
-    /// Whether the holder's node has gone.
+    /// Whether the holder's node was deleted.
     gone: watch::Receiver<bool>,
     watching: JoinHandle<()>,
     node: OwnedNode,
@@ -191,8 +186,8 @@ impl Held {
         &self.sequencer
     }
 
-    /// Whether the lock is ours for sure: the lease is safe, and nobody removed our node. The answer may be outdated a
-    /// moment later; only checking the sequencer is safe against that.
+    /// Whether the lease is safe and our node exists. The result may be outdated a moment later; only
+    /// checking the sequencer is safe against that.
     pub fn is_held(&self) -> bool {
         self.service.is_safe(self.generation) && !*self.gone.borrow()
     }
@@ -203,17 +198,18 @@ impl Held {
         let generation = self.generation;
         let expired =
             lease.wait_for(|view| view.generation != generation || view.state == LeaseState::Expired);
-        // A channel that has ended says as much.
+        // A closed channel also means that the lock is lost.
         tokio::select! {
             _ = expired => {}
             _ = gone.wait_for(|gone| *gone) => {}
         }
     }
 
-    /// Gives the lock back, and waits until others can have it; where the ensemble doesn't answer for long, that comes later.
+    /// Releases the lock, and waits for that. If the ensemble is silent for long, the release continues in
+    /// the background.
     pub async fn release(mut self) {
         self.watching.abort();
-        self.node.delete(RELEASE_PATIENCE).await;
+        self.node.delete(RELEASE_TIMEOUT).await;
     }
 }
 
@@ -223,12 +219,12 @@ impl Drop for Held {
     }
 }
 
-/// Tells when a node has gone.
+/// Signals when a node is deleted.
 pub(super) async fn watch_node(session: Session, path: String, sender: watch::Sender<bool>) {
     loop {
         match session.wait_gone(&path, WATCH).await {
             Ok(()) => {
-                // Nobody may listen any more.
+                // The receivers may be gone.
                 let _ = sender.send(true);
                 return;
             }

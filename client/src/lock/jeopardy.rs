@@ -1,7 +1,7 @@
 //! The states of a lock service's lease: safe, in jeopardy, expired (Burrows 2006 §2.8, figure 2). Pure.
 //!
-//! A session whose lease has run out is in jeopardy. It becomes safe again with a renewal, and expires when the
-//! ensemble says so or the grace period has passed.
+//! A session whose lease has run out is in jeopardy. It becomes safe again with a renewal, and expires when
+//! the ensemble says so or the grace period has passed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use loggos_registry::lease::{Lease, Moment};
 
 /// The clock rates of two machines differ by at most one part in this many.
 const RATE_BOUND: u32 = 100;
-/// A ZooKeeper follower reports its active sessions to the leader at least this often per session time-out.
+/// A ZooKeeper follower reports its active sessions to the leader at least this often per session timeout.
 pub const ZOOKEEPER_REPORTS: u32 = 4;
 
 /// How far a session can be trusted.
@@ -73,8 +73,8 @@ impl GracedLease {
     }
 }
 
-/// The send times of recent answered probes. A follower reports activity to the leader with a delay, so an answer only
-/// proves that the leader knows of an *earlier* probe.
+/// The send times of recent successful probes. A follower reports activity to the leader with a delay, so a
+/// response only proves that the leader knows of an *earlier* probe.
 #[derive(Debug)]
 pub struct Probes(VecDeque<Moment>);
 
@@ -84,8 +84,8 @@ impl Probes {
         Self(VecDeque::from([began]))
     }
 
-    /// Adds an answered probe, and returns the newest earlier one that is at least `delay` older.
-    pub fn answered(&mut self, sent: Moment, delay: Duration) -> Moment {
+    /// Adds a successful probe, and returns the newest earlier one that is at least `delay` older.
+    pub fn succeeded(&mut self, sent: Moment, delay: Duration) -> Moment {
         while self.0.get(1).is_some_and(|next| next.plus(delay) <= sent) {
             self.0.pop_front();
         }
@@ -113,7 +113,7 @@ mod tests {
         let mut lease = GracedLease::new(ms(1000), ms(5000), moment(100));
         assert_eq!(lease.state(moment(1089)), (LeaseState::Safe, Some(moment(1090))));
         assert_eq!(lease.state(moment(1090)), (LeaseState::Jeopardy, Some(moment(6090))));
-        // An answer to an old probe proves nothing now.
+        // A response to an old probe proves nothing now.
         lease.renew(moment(150));
         assert_eq!(lease.state(moment(1200)).0, LeaseState::Jeopardy);
         lease.renew(moment(1150));
@@ -131,17 +131,17 @@ mod tests {
     }
 
     proptest! {
-        /// Safe means that the ensemble heard of us less than a time-out ago, by any
+        /// Safe means that the ensemble heard of us less than a timeout ago, by any
         /// clock that is right to one in a hundred.
         #[test]
         fn safe_is_always_true(steps in prop::collection::vec((1u64..400, any::<bool>()), 1..60)) {
             let timeout = ms(1000);
             let mut lease = GracedLease::new(timeout, ms(2000), moment(0));
             let (mut now, mut heard) = (0, 0);
-            for (pause, answered) in steps {
+            for (pause, succeeded) in steps {
                 let sent = now;
                 now += pause;
-                if answered {
+                if succeeded {
                     // Heard at the earliest when it was sent.
                     heard = sent;
                     lease.renew(moment(sent));
@@ -153,10 +153,11 @@ mod tests {
             }
         }
 
-        /// A ZooKeeper's follower tells the leader of its sessions when it is asked, every half tick, and dies at the worst
-        /// moment: right behind an answer. As long as the lease is safe the leader hasn't ended the session.
+        /// A ZooKeeper follower reports its sessions when the leader pings it, every half tick, and dies at
+        /// the worst moment: right after a response. While the lease is safe, the leader hasn't expired the
+        /// session.
         #[test]
-        fn a_zookeepers_leader_knows_late_whom_a_follower_heard(
+        fn the_lease_allows_for_a_zookeeper_followers_late_report(
             tick in 100u64..3000,
             ticks in 2u64..12,
             phase in 0u64..1500,
@@ -168,17 +169,17 @@ mod tests {
             let mut sent = 0;
             let mut heard = vec![0];
             for pause in pauses {
-                // The last question is answered before the next one is sent, and at once.
+                // Each probe gets its response at once.
                 sent += pause.min(timeout / 2);
                 heard.push(sent);
-                lease.renew(probes.answered(moment(sent), ms(timeout) / ZOOKEEPER_REPORTS));
+                lease.renew(probes.succeeded(moment(sent), ms(timeout) / ZOOKEEPER_REPORTS));
             }
-            // The leader asked last before the answer; what the follower had heard by then counts from that moment.
+            // What the follower had heard by the leader's last ping counts from that ping.
             let half = tick / 2;
-            let asked = (0..).map(|n| phase % half + n * half).take_while(|at| *at <= sent);
+            let pings = (0..).map(|n| phase % half + n * half).take_while(|at| *at <= sent);
             let mut deadline = timeout;
             let mut previous = 0;
-            for at in asked {
+            for at in pings {
                 if heard.iter().any(|heard| (previous..=at).contains(heard)) {
                     deadline = at + timeout;
                 }

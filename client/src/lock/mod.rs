@@ -1,5 +1,5 @@
-//! Chubby's services on the coordinator's tree (Burrows 2006): locks, semaphores, elections, sequencers, and a lease
-//! that says how far a session can be trusted.
+//! Chubby's services on the coordinator's tree (Burrows 2006): locks, semaphores, elections, sequencers, and
+//! a lease that says how far a session can be trusted.
 //!
 //! | file | job |
 //! |---|---|
@@ -11,12 +11,11 @@
 //! | `semaphore`, `election` | counting semaphores and leader election |
 //! | `sequencer`, `guard` | fencing tokens, checked by comparison (pure) or by a watch |
 //!
-//! Locks are advisory and coarse: they conflict with other acquisitions of the same lock, never with reads or writes of
-//! the node that they name. The nodes are kazoo's, so that its locks, semaphores and elections take part, on our
-//! ensemble or any ZooKeeper. A lock alone can't exclude: a holder may be paused between its look at the lease and what
-//! it does then. An action that needs exclusion carries a [`Sequencer`], which the resource checks.
-//!
-//! Called by applications and tools; nothing of Kafka's wire is known here.
+//! Locks are advisory and coarse: they conflict with other acquisitions of the same lock, never with reads or
+//! writes of the node that they name. The nodes are kazoo's, so that its locks, semaphores and elections take
+//! part, on our ensemble or any ZooKeeper. A lock alone can't exclude: a holder may be paused between
+//! checking the lease and acting. An action that needs exclusion carries a [`Sequencer`], which the resource
+//! checks.
 
 mod election;
 mod guard;
@@ -44,13 +43,13 @@ pub use sequencer::{Highest, Sequencer, SequencerError};
 
 use loggos_registry::{RegistryError, RegistrySecurity, Session, SessionOptions};
 
-/// Why there is no lock.
+/// A failed lock operation.
 #[derive(Debug, Error)]
 pub enum LockError {
-    /// The ensemble said no, or can't be reached.
+    /// A request to the ensemble failed.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// Somebody else had it all the time.
+    /// Another client held the lock until the timeout.
     #[error("the lock was not free in time")]
     Timeout,
     /// The session ended while we waited; a new one can try again.
@@ -64,12 +63,12 @@ pub enum LockError {
         /// The most that it may take.
         most: usize,
     },
-    /// Others use this semaphore with another number of places.
-    #[error("this semaphore has {found} places, not {wanted}")]
+    /// Other clients use this semaphore with a different number of permits.
+    #[error("this semaphore has {found} permits, not {wanted}")]
     Places {
-        /// As its node says.
+        /// The stored number.
         found: usize,
-        /// As was asked for.
+        /// The requested number.
         wanted: usize,
     },
 }
@@ -77,13 +76,13 @@ pub enum LockError {
 /// Options of a lock service. Every field has a default, Chubby's where it had one.
 #[derive(Clone, Debug)]
 pub struct LockOptions {
-    /// How long the ensemble waits for a sign of us: the lease.
+    /// The session timeout, which is the length of the lease.
     pub session_timeout: Duration,
-    /// How long a session without contact may still be saved: nobody is told that it is lost before. (Whether it
-    /// can be saved is the ensemble's business.)
+    /// How long a disconnected session stays in jeopardy before it counts as expired. The ensemble decides
+    /// whether it can still be resumed.
     pub grace: Duration,
-    /// Lock-delay: how long our locks stay taken when our session expires; a minute at most. Loggos' own ensemble
-    /// alone does it.
+    /// Lock-delay: how long our locks stay taken after our session expires, at most a minute. Only Loggos'
+    /// coordinator supports it.
     pub linger: Duration,
 }
 
@@ -97,7 +96,7 @@ impl Default for LockOptions {
     }
 }
 
-/// A session with its lease. Clones are the same.
+/// A session with its lease. Clones share both.
 #[derive(Clone)]
 pub struct LockService {
     session: Session,
@@ -130,19 +129,19 @@ impl LockService {
         Ok(Self { session, monitor })
     }
 
-    /// The session underneath.
+    /// The underlying session.
     pub const fn session(&self) -> &Session {
         &self.session
     }
 
-    /// The lease's state, and each change of it: in jeopardy, an application stops what only a holder may do; safe
-    /// again, it goes on; expired, its locks are lost. A receiver that is kept learns of a suspension with
-    /// the next probe; a new call, like [`Held::is_held`], checks the clock at once.
+    /// Watches the lease's state. In jeopardy, stop all work that needs a lock; once safe again, continue;
+    /// once expired, the locks are lost. A kept receiver learns of a suspension with the next probe; a new
+    /// call, like [`Held::is_held`], checks the clock at once.
     pub fn lease(&self) -> watch::Receiver<LeaseView> {
         self.monitor.subscribe()
     }
 
-    /// A lock, named by a path. Its node is made when it is first taken.
+    /// A lock, named by a path. Its node is created on the first acquisition.
     ///
     /// # Errors
     /// `PathTooLong`.
@@ -150,12 +149,12 @@ impl LockService {
         Lock::new(self.clone(), path)
     }
 
-    /// A semaphore of so many places.
+    /// A semaphore with this many permits.
     ///
     /// # Errors
     /// `PathTooLong`.
-    pub fn semaphore(&self, path: &str, places: usize) -> Result<Semaphore, LockError> {
-        Semaphore::new(self.clone(), path, places)
+    pub fn semaphore(&self, path: &str, permits: usize) -> Result<Semaphore, LockError> {
+        Semaphore::new(self.clone(), path, permits)
     }
 
     /// An election.
@@ -175,12 +174,12 @@ impl LockService {
         self.view() == LeaseView { generation, state: LeaseState::Safe }
     }
 
-    /// Waits until the lease is safe, at most for `left`; false if the session is another one than `generation`.
+    /// Waits up to `left` for the lease to be safe; false if the session is no longer that of `generation`.
     async fn wait_safe(&self, generation: u64, left: Duration) -> bool {
         let mut lease = self.monitor.subscribe();
-        let settled = lease.wait_for(|view| view.generation != generation || view.state == LeaseState::Safe);
-        // Too late is as good as any answer: the caller looks at its deadline.
-        let _ = tokio::time::timeout(left, settled).await;
+        let decided = lease.wait_for(|view| view.generation != generation || view.state == LeaseState::Safe);
+        // A timeout is left to the caller, which checks its deadline.
+        let _ = tokio::time::timeout(left, decided).await;
         self.view().generation == generation
     }
 }

@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 
 use super::jeopardy::{GracedLease, LeaseState, LeaseView, Probes, ZOOKEEPER_REPORTS};
 
-/// The shortest pause between probes. A Loggos follower has reported the previous probe to its leader by then.
+/// The shortest pause between probes. A Loggos follower has reported the previous probe to its leader by
+/// then.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// The task's handle. Dropping it stops the task.
@@ -58,7 +59,8 @@ impl Monitor {
         Self { current, _task: task }
     }
 
-    /// Subscribes to the state. It is checked against the clock first: the task may not have run since a suspension.
+    /// Subscribes to the state. It is checked against the clock first: the task may not have run since a
+    /// suspension.
     pub fn subscribe(&self) -> watch::Receiver<LeaseView> {
         let mut current = self.current.lock();
         current.publish();
@@ -89,7 +91,7 @@ async fn renew(
 ) {
     loop {
         if let Ok(Some((sent, _))) = publishing(current, keep_alive.probe(id)).await {
-            current.lock().lease.renew(probes.answered(sent, delay));
+            current.lock().lease.renew(probes.succeeded(sent, delay));
         }
         publishing(current, keep_alive.pause(PAUSE_MIN)).await;
     }
@@ -106,8 +108,8 @@ async fn publishing<T>(current: &Mutex<Current>, work: impl Future<Output = T>) 
     }
 }
 
-/// Sets the lock-delay, which only Loggos' coordinator has. Returns how late this kind of ensemble reports a probe to
-/// its leader, beyond `PAUSE_MIN`.
+/// Sets the lock-delay, which only Loggos' coordinator has. Returns how late this kind of ensemble reports a
+/// probe to its leader, beyond `PAUSE_MIN`.
 async fn configure(session: &Session, linger: Duration) -> Duration {
     match session.set_linger(linger).await {
         Ok(()) => return Duration::ZERO,

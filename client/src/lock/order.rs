@@ -1,15 +1,15 @@
-//! Names of contenders, and who waits for whom. Pure.
+//! The names of contenders, and their order. Pure.
 //!
-//! A contender's node is `<32 hexadecimal digits>__lock__<10 digits>`, or `__rlock__` for a shared one: kazoo's names
-//! (its plain `Lock` sees no shared ones; `WriteLock` does). The final digits give the order of arrival. Other names
-//! are ignored. Called by `holder` and `election`.
+//! A contender's node is `<32 hexadecimal digits>__lock__<10 digits>`, or `__rlock__` for a shared one:
+//! kazoo's names (its plain `Lock` sees no shared ones; `WriteLock` does). The final digits give the order of
+//! arrival. Other names are ignored.
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mode {
-    /// By one alone.
+    /// By one holder.
     Exclusive,
-    /// By many, as long as nobody holds it alone.
+    /// By many holders, while none is exclusive.
     Shared,
 }
 
@@ -23,7 +23,7 @@ impl Mode {
     }
 }
 
-/// A contender: how, and as what number.
+/// A contender's mode and sequence number.
 fn contender(name: &str) -> Option<(Mode, i64)> {
     [Mode::Exclusive, Mode::Shared].into_iter().find_map(|mode| {
         let (_, number) = name.rsplit_once(mode.mark())?;
@@ -41,8 +41,8 @@ pub(super) fn queue(names: &[String]) -> Vec<(&str, Mode)> {
     queue.into_iter().map(|(_, name, mode)| (name, mode)).collect()
 }
 
-/// The contender that `own` waits for: the last earlier one with a conflicting mode. `Ok(None)`: it holds the lock;
-/// `Err`: it isn't there.
+/// The contender that `own` waits for: the last earlier one with a conflicting mode. `Ok(None)` if it holds
+/// the lock.
 pub(super) fn predecessor<'a>(names: &'a [String], own: &str) -> Result<Option<&'a str>, Gone> {
     let queue = queue(names);
     let at = queue.iter().position(|(name, _)| *name == own).ok_or(Gone)?;

@@ -1,9 +1,8 @@
-//! Guaranteed deletion of this client's nodes.
+//! Guaranteed deletion of this client's nodes, as in Curator.
 //!
-//! An ephemeral node goes with its session, and a session outlives its connections. If a broken connection prevents its
-//! deletion, it blocks all later contenders for as long as the process lives. Removal goes on in the background until
-//! the node is known to be gone, or the session is another one (Curator's guaranteed deletes). That holds for a future
-//! that nobody waits for any more as well. Called by `holder` and `semaphore`.
+//! A session outlives its connections, so an ephemeral node whose deletion was lost would block all later
+//! contenders while the process runs. Deletion therefore continues in the background, also after a cancelled
+//! future, until the node is gone or the session has changed.
 
 use std::time::Duration;
 
@@ -11,9 +10,8 @@ use tokio::runtime::Handle;
 
 use loggos_registry::{RegistryError, Session};
 
-/// Pause before the first further attempt; the next ones wait twice as long each.
+/// The first retry backoff. It doubles each time.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The longest pause.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The nodes to delete, which may not exist.
@@ -21,8 +19,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 enum Target {
     /// The node at this path.
     At(String),
-    /// The children whose names begin with this token. The ensemble chooses the rest of the name, which is unknown if
-    /// its answer is lost.
+    /// The children whose names begin with this token. The ensemble chooses the rest of the name, which is
+    /// unknown if its response is lost.
     Below(String, String),
 }
 
@@ -44,23 +42,23 @@ impl OwnedNode {
         Self { session: session.clone(), target: Some(target) }
     }
 
-    /// Somebody else sees to it from now on.
+    /// Hands the responsibility for the node to another owner.
     pub fn disarm(mut self) {
         self.target = None;
     }
 
-    /// Removes it, and waits for that for so long at most; true if it is gone.
-    pub async fn delete(&mut self, patience: Duration) -> bool {
+    /// Deletes the node, waiting up to `timeout`; true if it is gone.
+    pub async fn delete(&mut self, timeout: Duration) -> bool {
         let Some(target) = self.target.take() else { return true };
-        // A task of its own: it goes on when nobody waits for it any more.
+        // A separate task continues if the caller stops waiting.
         let leaving = tokio::spawn(remove(self.session.clone(), target));
-        matches!(tokio::time::timeout(patience, leaving).await, Ok(Ok(true)))
+        matches!(tokio::time::timeout(timeout, leaving).await, Ok(Ok(true)))
     }
 }
 
 impl Drop for OwnedNode {
     fn drop(&mut self) {
-        // Without a runtime there is nobody to do it: the session's end will.
+        // Without a runtime, the node is deleted when the session ends.
         if let Some(target) = self.target.take()
             && let Ok(runtime) = Handle::try_current()
         {
@@ -69,7 +67,7 @@ impl Drop for OwnedNode {
     }
 }
 
-/// Whether it is gone in the end: the ensemble may forbid it.
+/// Returns false if the ensemble denies the deletion.
 async fn remove(session: Session, target: Target) -> bool {
     // Our nodes belong to this session or to an earlier one.
     let generation = *session.generation().borrow();
@@ -77,7 +75,9 @@ async fn remove(session: Session, target: Target) -> bool {
     loop {
         match attempt(&session, &target).await {
             Ok(()) | Err(RegistryError::Expired) => return true,
-            Err(error) if error.retriable() => tracing::debug!(%error, ?target, "not given back yet"),
+            Err(error) if error.retriable() => {
+                tracing::debug!(%error, ?target, "failed to delete a lock node; retrying")
+            }
             Err(error) => {
                 tracing::warn!(%error, ?target, "failed to delete a lock node; it stays until the session ends");
                 return false;

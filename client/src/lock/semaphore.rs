@@ -1,11 +1,11 @@
-//! A number of places, each taken by one. The nodes are kazoo's: `<path>` stores the number of places and has one child
-//! per holder. Contenders queue at the lock `<path>-__lock__`, so only one watches the places.
+//! A counting semaphore with kazoo's nodes: `<path>` stores the number of permits, and has one child per
+//! holder. Contenders queue at the lock `<path>-__lock__`, so only one of them watches the children.
 
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::holder::{Lock, RELEASE_PATIENCE, RETRY_PAUSE};
+use super::holder::{Lock, RELEASE_TIMEOUT, RETRY_PAUSE};
 use super::order::Mode;
 use super::owned_node::OwnedNode;
 use super::{LockError, LockService};
@@ -17,23 +17,23 @@ pub struct Semaphore {
     service: LockService,
     path: String,
     lock: Lock,
-    places: usize,
+    permits: usize,
 }
 
 impl Semaphore {
-    pub(super) fn new(service: LockService, path: &str, places: usize) -> Result<Self, LockError> {
+    pub(super) fn new(service: LockService, path: &str, permits: usize) -> Result<Self, LockError> {
         let lock = Lock::new(service.clone(), &format!("{path}-{}", Mode::Exclusive.mark()))?;
-        Ok(Self { service, path: path.to_owned(), lock, places })
+        Ok(Self { service, path: path.to_owned(), lock, permits })
     }
 
-    /// Takes a place; waits for at most `patience`.
+    /// Acquires a permit, waiting up to `timeout`.
     ///
     /// # Errors
-    /// `Timeout`; `Places` if others count otherwise; `SessionLost`; what the ensemble says.
-    pub async fn acquire(&self, identifier: &[u8], patience: Duration) -> Result<Place, LockError> {
-        let deadline = Instant::now() + patience;
+    /// `Timeout`; `Places` if other clients use a different number of permits; `SessionLost`; `Registry`.
+    pub async fn acquire(&self, identifier: &[u8], timeout: Duration) -> Result<Place, LockError> {
+        let deadline = Instant::now() + timeout;
         self.check_capacity().await?;
-        let turn = self.lock.acquire(Mode::Exclusive, identifier, patience).await?;
+        let turn = self.lock.acquire(Mode::Exclusive, identifier, timeout).await?;
         let taken = self.take(identifier, deadline).await;
         turn.release().await;
         taken
@@ -42,14 +42,14 @@ impl Semaphore {
     async fn take(&self, identifier: &[u8], deadline: Instant) -> Result<Place, LockError> {
         let (session, generation) = (self.service.session(), self.service.view().generation);
         let path = format!("{}/{}", self.path, Uuid::new_v4().simple());
-        // Before it is made: whatever becomes of the answer, or of this future, no place is lost.
-        let place =
+        // The guard exists before the node, so neither a lost response nor a dropped future leaks a permit.
+        let permit =
             Place { service: self.service.clone(), node: OwnedNode::at(session, path.clone()), generation };
-        // Whether it may have been made already, and only the answer was lost.
+        // Whether an earlier attempt may have created it, with the response lost.
         let mut maybe_created = false;
         loop {
             let error = match self.take_free(&path, identifier, deadline, maybe_created).await {
-                Ok(()) => return Ok(place),
+                Ok(()) => return Ok(permit),
                 Err(error) => error,
             };
             let left = deadline.saturating_duration_since(Instant::now());
@@ -66,7 +66,7 @@ impl Semaphore {
         }
     }
 
-    /// Makes our node when a place is free; when in doubt, if it isn't there.
+    /// Creates our node once a permit is free, unless an earlier attempt has.
     async fn take_free(
         &self,
         path: &str,
@@ -78,30 +78,30 @@ impl Semaphore {
         if maybe_created && session.get_latest(path).await?.is_some() {
             return Ok(());
         }
-        session.wait_children(&self.path, deadline, |taken| taken.len() < self.places).await?;
+        session.wait_children(&self.path, deadline, |taken| taken.len() < self.permits).await?;
         session.create_passing(path, identifier, false).await.map(|_| ())
     }
 
-    /// All count the same number of places.
+    /// Checks that all clients use the same number of permits.
     async fn check_capacity(&self) -> Result<(), LockError> {
         let session = self.service.session();
-        let wanted = self.places.to_string();
+        let count = self.permits.to_string();
         let found = session.get(&self.path).await?;
         if found.is_none() {
             session.create_container(&format!("{}-{}", self.path, Mode::Exclusive.mark())).await?;
-            session.create_if_absent(&self.path, wanted.as_bytes()).await?;
+            session.create_if_absent(&self.path, count.as_bytes()).await?;
         }
         let found = session.get(&self.path).await?.ok_or(RegistryError::Absent)?;
-        // As kazoo: what is no number is none of ours.
+        // As in kazoo, data that is not a number is ignored.
         let found = std::str::from_utf8(&found.data).ok().and_then(|text| text.parse().ok());
         match found {
-            Some(found) if found != self.places => Err(LockError::Places { found, wanted: self.places }),
+            Some(found) if found != self.permits => Err(LockError::Places { found, wanted: self.permits }),
             _ => Ok(()),
         }
     }
 }
 
-/// A place that is taken, until it is given back. Dropped, it is given back in the background.
+/// A semaphore's permit. Dropping it releases it in the background.
 pub struct Place {
     service: LockService,
     node: OwnedNode,
@@ -109,16 +109,17 @@ pub struct Place {
 }
 
 impl Place {
-    /// Whether it is ours for sure: the lease is safe.
+    /// Whether the lease is safe, so that the permit is still ours.
     pub fn is_held(&self) -> bool {
         self.service.is_safe(self.generation)
     }
 
-    /// Gives it back, and waits until others can have it.
+    /// Releases the permit, and waits for that.
     ///
     /// # Errors
-    /// `Registry`: the ensemble doesn't answer, and it is given back as soon as it does; or it forbids it.
+    /// `Registry` if the ensemble denies it, or is silent; in that case the release continues in the
+    /// background.
     pub async fn release(mut self) -> Result<(), LockError> {
-        if self.node.delete(RELEASE_PATIENCE).await { Ok(()) } else { Err(RegistryError::Timeout.into()) }
+        if self.node.delete(RELEASE_TIMEOUT).await { Ok(()) } else { Err(RegistryError::Timeout.into()) }
     }
 }

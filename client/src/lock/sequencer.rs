@@ -1,10 +1,10 @@
-//! Sequencers (Burrows 2006 §2.4): what a lock's holder shows to whatever it changes, and the check there.
-//! Pure.
+//! Sequencers (Burrows 2006 §2.4): the fencing tokens that a lock's holder passes to a resource, and the
+//! check there. Pure.
 //!
-//! The generation is the zxid that created the holder's node. Holders of an exclusive lock take it in the order of
-//! their creation, so it grows from holder to holder, also when the lock's node was removed and made again. The
-//! protected resource stores the [`Highest`] generation with its data and refuses lower ones. That needs no network,
-//! and is safe however long a holder was paused. (Burrows' other checks are [`Guard`](super::Guard), and
+//! The generation is the zxid that created the holder's node. Exclusive holders acquire the lock in creation
+//! order, so it grows from holder to holder, even if the lock's node was recreated. The protected resource
+//! stores the [`Highest`] generation with its data and rejects lower ones. That needs no network, and is safe
+//! however long a holder was paused. (Burrows' other checks are [`Guard`](super::Guard), and
 //! [`Sequencer::check`] for changes of the tree itself.)
 
 use std::collections::BTreeMap;
@@ -37,13 +37,13 @@ pub struct Sequencer {
     pub session: i64,
 }
 
-/// Why a sequencer is refused.
+/// Why a sequencer is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SequencerError {
-    /// It isn't one.
+    /// The text is not a sequencer.
     #[error("this is no sequencer")]
     Malformed,
-    /// Somebody else has held the lock since.
+    /// A newer holder has had the lock since.
     #[error("a newer holder of {lock} was here: generation {seen}, not {shown}")]
     Stale {
         /// The lock.
@@ -61,7 +61,7 @@ impl Sequencer {
         format!("{}/{}", self.lock, self.holder)
     }
 
-    /// The part of a change of the tree that fails when the holder is one no more: the change and the check are one.
+    /// The operation that fails a `multi` once the holder has lost the lock.
     pub fn check(&self) -> Op {
         // Any version: a holder's name is never used twice.
         Op::Check { path: self.path(), version: -1 }
@@ -107,19 +107,18 @@ impl FromStr for Sequencer {
     }
 }
 
-/// The highest generations that were seen of some locks: kept, and made durable, with the data that they guard.
+/// The highest generations seen for some locks. Store it durably with the data that they guard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Highest {
-    /// Of each lock: of exclusive holders, and of any.
+    /// For each lock: the highest of exclusive holders, and of all.
     seen: BTreeMap<String, (Zxid, Zxid)>,
 }
 
 impl Highest {
-    /// Admits what a holder does, unless a newer one that it can't share with was here. An admitted generation is
-    /// remembered.
+    /// Admits a holder's action and records its generation, unless a newer conflicting holder was seen.
     ///
     /// # Errors
-    /// `Stale`; nothing may be done then, and nothing helps.
+    /// `Stale`: the action must not be performed, and a retry can't succeed.
     pub fn admit(&mut self, shown: &Sequencer) -> Result<(), SequencerError> {
         let none = Zxid::new(0);
         let (exclusive, any) = self.seen.get(&shown.lock).copied().unwrap_or((none, none));
@@ -147,7 +146,7 @@ impl Highest {
         self.seen.iter().map(line).collect()
     }
 
-    /// Reads it back.
+    /// Parses the result of [`to_text`](Self::to_text).
     ///
     /// # Errors
     /// `Malformed`: then nothing may be admitted at all.
@@ -175,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_holders_are_refused_and_readers_do_not_fence_readers() {
+    fn stale_holders_are_rejected_and_readers_do_not_fence_readers() {
         use Mode::{Exclusive, Shared};
         let mut highest = Highest::default();
         for (mode, generation, good) in [
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_are_none_are_refused() {
+    fn malformed_sequencers_are_rejected() {
         let good = sequencer(Mode::Shared, 77).to_string();
         assert_eq!(good.parse(), Ok(sequencer(Mode::Shared, 77)));
         assert!(good.len() <= TEXT_MAX);
@@ -217,7 +216,7 @@ mod tests {
             let _ = Highest::from_text(&text);
         }
 
-        /// Of exclusive holders none is admitted behind one that came later.
+        /// No exclusive holder is admitted after a newer one.
         #[test]
         fn admitted_generations_never_fall(generations in prop::collection::vec(1i64..50, 1..40)) {
             let mut highest = Highest::default();

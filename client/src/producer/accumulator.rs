@@ -1,24 +1,25 @@
 //! Collects records into batches, and decides when each is sent, retried or failed. Pure.
 //!
-//! Each partition has one open batch that grows and a queue of closed ones, oldest first. A batch stays in the queue
-//! until its records are resolved; in flight, its bytes are with the sender, who gives them back for a retry.
-//! Order is kept by two rules: a batch that is tried again goes only at the head of the queue, and a producer whose
-//! records are not numbered has one batch per partition in flight.
+//! Each partition has one open batch and a queue of closed ones, oldest first. A batch stays in the queue
+//! until its records are resolved; in flight, its bytes are with the sender, which returns them for a retry.
+//! Two rules keep the order: a retry is sent only from the head of the queue, and a producer without
+//! idempotence has one batch per partition in flight.
 //!
-//! Brokers tell a repetition among a producer's last five batches alone. So at most five are sent from the oldest
-//! unanswered one on, including those answered since: a stalled leader may have written it, and it is sent again to the
-//! new leader.
+//! Brokers detect duplicates only among a producer's last five batches. So at most five are sent from the
+//! oldest unacknowledged one on, including those acknowledged since: a stalled leader may have written it,
+//! and it is sent again to the new leader.
 //!
-//! Numbered (idempotent) batches keep their sequence over retries, so that the broker tells a repetition. When the
-//! broker has lost count, or a batch leaves the queue without having been written, the partition starts over:
-//! nothing in flight, the next producer epoch, sequences from 0. A batch that may have been written under the old
-//! epoch is not sent under the new one: it fails with `OutcomeUnknown`, rather than being written twice.
+//! Idempotent batches keep their sequence numbers over retries. After a sequence error, or when a batch
+//! leaves the queue unwritten, the partition starts over once nothing is in flight: the next producer epoch,
+//! sequences from 0. A batch that may have been written in the old epoch fails with `OutcomeUnknown` instead
+//! of being written twice.
 //!
-//! A transactional producer can't choose its epoch. Its first failure fails all records, until [`Accumulator::restart`].
+//! A transactional producer can't choose its epoch. Its first failure fails all records, until
+//! [`Accumulator::restart`].
 //!
-//! A batch that is larger than its topic allows comes back as two halves; only a single record is too large for good.
+//! A batch that is too large for its topic is split in half; only a single record fails for its size.
 //!
-//! Times are durations since any fixed moment. Called by `producer` (push) and `sender` (all else).
+//! Times are durations since any fixed moment.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -49,24 +50,24 @@ pub struct Settings {
     pub buffer_bytes: usize,
     /// Batches of one partition in flight.
     pub in_flight: usize,
-    /// Whether records are numbered.
+    /// Whether batches carry sequence numbers.
     pub idempotent: bool,
     /// Whether they belong to transactions.
     pub transactional: bool,
     /// How long a record may stay here.
     pub delivery_timeout: Duration,
-    /// After a failed attempt.
+    /// The first pause after a failed attempt.
     pub backoff: Duration,
     /// The longest that `backoff` grows to.
     pub backoff_max: Duration,
 }
 
-/// Why a record was not taken; the waiter is given back.
+/// Why a record was not accepted. The waiter is returned.
 #[derive(Debug)]
 pub enum Rejected<W> {
-    /// No room; try again when some is freed.
+    /// The buffer is full; retry when space is freed.
     Full(W),
-    /// Never.
+    /// The record exceeds the size limit.
     TooLarge(W, ClientError),
     /// The transaction has failed.
     Failed(ClientError),
@@ -77,7 +78,7 @@ pub enum Rejected<W> {
 pub struct Pushed {
     /// The record's number, counted over all partitions.
     pub number: u64,
-    /// Whether the senders have something new to look at: a batch that is full, or one that just began.
+    /// Whether to wake the senders, because a batch was opened or filled.
     pub wake: bool,
 }
 
@@ -85,7 +86,7 @@ pub struct Pushed {
 #[derive(Debug)]
 pub struct Drained<W> {
     /// Batches to be sent in one request, one per partition.
-    pub sendings: Vec<OutgoingBatch>,
+    pub outgoing_batches: Vec<OutgoingBatch>,
     /// Records that will not be sent any more.
     pub failed: Vec<(W, ClientError)>,
 }
@@ -95,21 +96,21 @@ pub struct Drained<W> {
 pub struct Accumulator<W> {
     settings: Settings,
     queues: BTreeMap<TopicPartition, BatchQueue<W>>,
-    /// Queues whose batches are all written. They keep their sequences here, where the senders don't scan them.
+    /// Queues whose batches are all written. They keep their sequences here, where the senders don't scan
+    /// them.
     idle: BTreeMap<TopicPartition, BatchQueue<W>>,
     identity: Option<(ProducerId, ProducerEpoch)>,
     used: usize,
     pushed: u64,
     flush_to: u64,
-    /// Somebody waits for room: open batches don't linger.
-    pressed: bool,
+    /// A caller waits for buffer space, so open batches don't linger.
+    is_exhausted: bool,
     batches: u64,
     /// Why the transaction has failed.
     failure: Option<ClientError>,
 }
 
 impl<W> Accumulator<W> {
-    /// An empty one.
     pub const fn new(settings: Settings) -> Self {
         Self {
             settings,
@@ -119,18 +120,19 @@ impl<W> Accumulator<W> {
             used: 0,
             pushed: 0,
             flush_to: 0,
-            pressed: false,
+            is_exhausted: false,
             batches: 0,
             failure: None,
         }
     }
 
-    /// The numbers that an idempotent producer was given; nothing is sent before.
+    /// Sets the producer id and epoch. An idempotent producer sends nothing before.
     pub const fn set_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));
     }
 
-    /// Begins a transactional producer's next epoch, with sequences from 0. All earlier records must be resolved.
+    /// Begins a transactional producer's next epoch, with sequences from 0. All earlier records must be
+    /// resolved.
     pub fn restart(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         assert!(self.is_resolved_to(self.pushed), "a record of the last epoch is unresolved");
         (self.queues, self.idle, self.failure) = Default::default();
@@ -142,32 +144,29 @@ impl<W> Accumulator<W> {
         self.failure.as_ref()
     }
 
-    /// Fails the transaction, with all records that are not in flight. The others follow unless they are written.
+    /// Fails the transaction, with all records that are not in flight. The others follow unless they are
+    /// written.
     pub fn fail_transaction(&mut self, why: ClientError) -> Vec<(W, ClientError)> {
         let why = self.failure.get_or_insert(why).clone();
-        self.give_up(&why)
+        self.fail_all(&why)
     }
 
-    /// Whether records are numbered.
     pub const fn is_idempotent(&self) -> bool {
         self.settings.idempotent
     }
 
-    /// Numbers records no more; only before the first batch was sent, for brokers that can't.
-    pub const fn give_up_idempotence(&mut self) {
+    /// Disables idempotence, for brokers without it. Allowed only before the first batch is sent.
+    pub const fn disable_idempotence(&mut self) {
         self.settings.idempotent = false;
         self.settings.in_flight = 1;
     }
 
-    /// Whether an idempotent producer still lacks its numbers.
+    /// Whether an idempotent producer still lacks its producer id.
     pub const fn lacks_identity(&self) -> bool {
         self.settings.idempotent && self.identity.is_none()
     }
 
-    /// Takes a record; with an offset, for topics whose producers give them, it goes there or nowhere.
-    ///
-    /// # Errors
-    /// See [`Rejected`].
+    /// Appends a record. With a given offset, it is written at that offset or not at all.
     pub fn push(
         &mut self,
         now: Duration,
@@ -187,10 +186,10 @@ impl<W> Accumulator<W> {
         }
         // A record larger than the whole buffer goes through alone.
         if self.used > 0 && self.used + alone > self.settings.buffer_bytes {
-            self.pressed = true;
+            self.is_exhausted = true;
             return Err(Rejected::Full(waiter));
         }
-        self.pressed = false;
+        self.is_exhausted = false;
         let queue = match self.queues.get_mut(partition) {
             Some(queue) => queue,
             None => self
@@ -221,8 +220,8 @@ impl<W> Accumulator<W> {
         BatchOptions { compression, level, transactional, ..BatchOptions::default() }
     }
 
-    /// Batches for one broker: those of partitions that it `leads`, one each, up to `max_bytes` together but one
-    /// at least. `cursor` remembers where the last drain ended, so that no partition is starved.
+    /// Takes one batch from each partition that a broker `leads`, up to `max_bytes` in all but at least one.
+    /// `cursor` holds where the last drain ended, so that no partition is starved.
     pub fn drain(
         &mut self,
         now: Duration,
@@ -230,22 +229,22 @@ impl<W> Accumulator<W> {
         max_bytes: usize,
         cursor: &mut Option<TopicPartition>,
     ) -> Drained<W> {
-        let mut drained = Drained { sendings: Vec::new(), failed: Vec::new() };
+        let mut drained = Drained { outgoing_batches: Vec::new(), failed: Vec::new() };
         if self.lacks_identity() {
             return drained;
         }
         let mut total = 0;
         for partition in self.ready(now, leads, max_bytes, cursor.as_ref()) {
-            let queue = self.queues.get_mut(&partition).expect("found ripe just now");
+            let queue = self.queues.get_mut(&partition).expect("found ready just now");
             if queue.restart {
                 let failed = queue.start_over(&partition);
                 self.used -= failed.iter().map(|entry| entry.bytes).sum::<usize>();
                 drained.failed.extend(failed.into_iter().flat_map(Entry::into_failed));
             }
             let producer = if self.settings.idempotent { self.identity } else { None };
-            if let Some(sending) = queue.take(&partition, producer) {
-                total += sending.bytes;
-                drained.sendings.push(sending);
+            if let Some(outgoing) = queue.take(&partition, producer) {
+                total += outgoing.bytes;
+                drained.outgoing_batches.push(outgoing);
                 *cursor = Some(partition);
             }
             if total >= max_bytes {
@@ -255,7 +254,7 @@ impl<W> Accumulator<W> {
         drained
     }
 
-    /// Partitions with something to send, from behind the cursor around to it.
+    /// The partitions with something to send, in round-robin order after the cursor.
     fn ready(
         &self,
         now: Duration,
@@ -263,7 +262,7 @@ impl<W> Accumulator<W> {
         max_bytes: usize,
         cursor: Option<&TopicPartition>,
     ) -> Vec<TopicPartition> {
-        let (behind, before) = match cursor {
+        let (after, before) = match cursor {
             None => (self.queues.range::<TopicPartition, _>(..), None),
             Some(at) => (
                 self.queues.range::<TopicPartition, _>((Bound::Excluded(at), Bound::Unbounded)),
@@ -272,7 +271,7 @@ impl<W> Accumulator<W> {
         };
         let mut total = 0;
         let mut found = Vec::new();
-        for (partition, queue) in behind.chain(before.into_iter().flatten()) {
+        for (partition, queue) in after.chain(before.into_iter().flatten()) {
             let Some(bytes) = self.sendable(queue, now) else { continue };
             if !leads(partition) {
                 continue;
@@ -286,7 +285,7 @@ impl<W> Accumulator<W> {
         found
     }
 
-    /// The size of the batch that `batch_queue` may send now.
+    /// The size of the batch that `queue` may send now.
     fn sendable(&self, queue: &BatchQueue<W>, now: Duration) -> Option<usize> {
         let in_flight = queue.in_flight();
         let limit = if queue.proven || !self.settings.idempotent { self.settings.in_flight } else { 1 };
@@ -295,16 +294,16 @@ impl<W> Accumulator<W> {
             return None;
         }
         match queue.first_waiting() {
-            Some((place, entry)) => (entry.attempts == 0 || place == 0).then_some(entry.bytes),
+            Some((index, entry)) => (entry.attempts == 0 || index == 0).then_some(entry.bytes),
             None => queue.open.as_ref().filter(|open| self.is_ready(open, now)).map(|open| open.bytes),
         }
     }
 
     fn is_ready(&self, open: &Entry<W>, now: Duration) -> bool {
-        self.pressed || open.first_record <= self.flush_to || now >= open.created + self.settings.linger
+        self.is_exhausted || open.first_record <= self.flush_to || now >= open.created + self.settings.linger
     }
 
-    /// When something may have to be sent that isn't yet, later than `now`.
+    /// The next time after `now` at which a batch may become ready.
     pub fn next_wake(&self, now: Duration) -> Option<Duration> {
         let linger = self.settings.linger;
         let times = self.queues.values().flat_map(|queue| {
@@ -315,7 +314,8 @@ impl<W> Accumulator<W> {
         times.flatten().filter(|&time| time > now).min()
     }
 
-    /// A batch was written at `base` (unknown when negative): its waiters, each with its record's offset.
+    /// Resolves a batch that was written at `base` (negative if unknown). Returns each waiter with its
+    /// record's offset.
     pub fn acknowledged(&mut self, partition: &TopicPartition, batch: u64, base: Offset) -> Vec<(W, Offset)> {
         let Some(queue) = self.queues.get_mut(partition) else { return Vec::new() };
         let Some(entry) = queue.written(batch) else { return Vec::new() };
@@ -325,50 +325,45 @@ impl<W> Accumulator<W> {
             self.idle.extend(self.queues.remove_entry(partition));
         }
         self.used -= entry.bytes;
-        let offset = |place: usize| {
+        let offset = |index: usize| {
             let given =
-                entry.offsets.get(place).zip(entry.base).map(|(offset, start)| offset.raw() - start.raw());
-            if base < Offset::ZERO { base } else { base.plus(given.unwrap_or(place as i64)) }
+                entry.offsets.get(index).zip(entry.base).map(|(offset, start)| offset.raw() - start.raw());
+            if base < Offset::ZERO { base } else { base.plus(given.unwrap_or(index as i64)) }
         };
-        entry.waiters.into_iter().enumerate().map(|(place, waiter)| (waiter, offset(place))).collect()
+        entry.waiters.into_iter().enumerate().map(|(index, waiter)| (waiter, offset(index))).collect()
     }
 
-    /// A batch was not written, or nobody knows: it waits for another try, or its waiters are given back.
+    /// Handles a failed attempt: the batch is queued for a retry, or its waiters are returned.
     pub fn failed(
         &mut self,
         now: Duration,
-        sending: OutgoingBatch,
+        outgoing: OutgoingBatch,
         failure: Failure,
     ) -> Vec<(W, ClientError)> {
         if !self.settings.transactional {
-            return self.give_back(now, sending, failure);
+            return self.requeue(now, outgoing, failure);
         }
-        let (partition, error) = (sending.partition.clone(), failure.error().clone());
-        let mut failed = self.give_back(now, sending, failure);
+        let (partition, error) = (outgoing.partition.clone(), failure.error().clone());
+        let mut failed = self.requeue(now, outgoing, failure);
         if self.failure.is_some() || self.queues.get(&partition).is_some_and(|queue| queue.restart) {
             failed.extend(self.fail_transaction(error));
         }
         failed
     }
 
-    fn give_back(
-        &mut self,
-        now: Duration,
-        sending: OutgoingBatch,
-        failure: Failure,
-    ) -> Vec<(W, ClientError)> {
+    fn requeue(&mut self, now: Duration, outgoing: OutgoingBatch, failure: Failure) -> Vec<(W, ClientError)> {
         let options = self.batch_options();
-        let Some(queue) = self.queues.get_mut(&sending.partition) else { return Vec::new() };
+        let Some(queue) = self.queues.get_mut(&outgoing.partition) else { return Vec::new() };
         if matches!(failure, Failure::TooLarge(_)) {
             self.batches += 1;
-            if let Some(bytes) = queue.split(&sending, options, self.batches) {
-                self.used = self.used - sending.bytes + bytes;
+            if let Some(bytes) = queue.split(&outgoing, options, self.batches) {
+                self.used = self.used - outgoing.bytes + bytes;
                 return Vec::new();
             }
         }
         let idempotent = self.settings.idempotent;
         let is_moved = matches!(failure, Failure::Moved(_));
-        match queue.give_back(sending, failure, idempotent) {
+        match queue.requeue(outgoing, failure, idempotent) {
             Some(entry) => {
                 self.used -= entry.bytes;
                 entry.into_failed()
@@ -386,7 +381,7 @@ impl<W> Accumulator<W> {
         }
     }
 
-    /// Gives up on records that are here for too long and not in flight.
+    /// Fails the records that have passed the delivery timeout and are not in flight.
     pub fn expire(&mut self, now: Duration) -> Vec<(W, ClientError)> {
         let after = self.settings.delivery_timeout;
         let mut expired = Vec::new();
@@ -406,8 +401,8 @@ impl<W> Accumulator<W> {
         expired
     }
 
-    /// Gives up on all records that are not in flight.
-    pub fn give_up(&mut self, why: &ClientError) -> Vec<(W, ClientError)> {
+    /// Fails all records that are not in flight.
+    pub fn fail_all(&mut self, why: &ClientError) -> Vec<(W, ClientError)> {
         let mut failed = Vec::new();
         for queue in self.queues.values_mut() {
             for entry in queue.expire(Duration::MAX, Duration::ZERO) {
@@ -418,14 +413,14 @@ impl<W> Accumulator<W> {
         failed
     }
 
-    /// Asks that everything taken so far be sent without lingering; the number to wait for with
+    /// Ends the linger of all records so far. Returns the number to wait for with
     /// [`is_resolved_to`](Self::is_resolved_to).
     pub const fn flush(&mut self) -> u64 {
         self.flush_to = self.pushed;
         self.flush_to
     }
 
-    /// Whether each record up to number `to` is written or given up.
+    /// Whether each record up to number `to` is written or failed.
     pub fn is_resolved_to(&self, to: u64) -> bool {
         self.queues.values().all(|queue| queue.oldest_record().is_none_or(|oldest| oldest > to))
     }
@@ -441,7 +436,7 @@ impl<W> Accumulator<W> {
         self.queues.values().find_map(BatchQueue::last_error)
     }
 
-    /// Bytes of records that are neither written nor given up.
+    /// The bytes of unresolved records.
     pub const fn used(&self) -> usize {
         self.used
     }

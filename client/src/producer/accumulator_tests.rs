@@ -1,4 +1,4 @@
-//! The accumulator against a broker that loses answers, refuses, forgets and remembers.
+//! The accumulator against a broker that loses responses and producer state, and rejects batches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,7 +45,8 @@ fn push(
     accumulator.push(now, (&at(partition), None), &record, value).map(|_| ())
 }
 
-/// A leader's log, and what it remembers of the one producer: epoch, next sequence, and the last five batches.
+/// A leader's log, and what it remembers of the one producer: epoch, next sequence, and the last five
+/// batches.
 #[derive(Default)]
 struct BrokerLog {
     values: Vec<u64>,
@@ -55,8 +56,8 @@ struct BrokerLog {
 }
 
 impl BrokerLog {
-    fn append(&mut self, sending: &OutgoingBatch) -> Result<Offset, ErrorCode> {
-        let batch = sending.sealed().expect("the test seals");
+    fn append(&mut self, outgoing: &OutgoingBatch) -> Result<Offset, ErrorCode> {
+        let batch = outgoing.sealed().expect("the test seals");
         batch.check_crc().expect("a good checksum");
         let header = &batch.header;
         if header.has_producer() {
@@ -86,8 +87,8 @@ impl BrokerLog {
         Ok(base)
     }
 
-    /// Loses count of the producer: only a new epoch helps.
-    fn forget(&mut self) {
+    /// Loses the producer's state, so that only a new epoch helps.
+    fn lose_state(&mut self) {
         self.recent.clear();
         self.next = Some(i32::MAX);
     }
@@ -97,13 +98,13 @@ impl BrokerLog {
 enum Step {
     Push(i32),
     Drain,
-    Answer,
-    LoseAnswer,
+    Respond,
+    LoseResponse,
     LoseRequest,
     NotLeader,
     Moved,
     TooLarge,
-    ForgetProducer(i32),
+    LoseProducerState(i32),
     Pass(u64),
 }
 
@@ -111,13 +112,13 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         10 => (0..3).prop_map(Step::Push),
         6 => Just(Step::Drain),
-        6 => Just(Step::Answer),
-        1 => Just(Step::LoseAnswer),
+        6 => Just(Step::Respond),
+        1 => Just(Step::LoseResponse),
         1 => Just(Step::LoseRequest),
         1 => Just(Step::NotLeader),
         1 => Just(Step::Moved),
         1 => Just(Step::TooLarge),
-        1 => (0..3).prop_map(Step::ForgetProducer),
+        1 => (0..3).prop_map(Step::LoseProducerState),
         3 => (1u64..8).prop_map(Step::Pass),
     ]
 }
@@ -151,7 +152,7 @@ impl World {
 
     fn drain(&mut self) {
         let drained = self.accumulator.drain(self.now, &|_| true, 10_000, &mut self.cursor);
-        self.wire.extend(drained.sendings.into_iter().map(OutgoingBatch::seal));
+        self.wire.extend(drained.outgoing_batches.into_iter().map(OutgoingBatch::seal));
         self.note_failed(drained.failed);
     }
 
@@ -161,54 +162,54 @@ impl World {
         }
     }
 
-    /// The broker takes the oldest request; `lost` is whether its answer gets lost.
-    fn answer(&mut self, lost: bool) {
+    /// The broker serves the oldest request; `lost` is whether its response is lost.
+    fn respond(&mut self, lost: bool) {
         if self.wire.is_empty() {
             return;
         }
-        let sending = self.wire.remove(0);
-        let outcome = self.logs.get_mut(&sending.partition).expect("three logs").append(&sending);
+        let outgoing = self.wire.remove(0);
+        let outcome = self.logs.get_mut(&outgoing.partition).expect("three logs").append(&outgoing);
         match outcome {
-            _ if lost => self.fail(sending, Failure::Retry(disconnected())),
+            _ if lost => self.fail(outgoing, Failure::Retry(disconnected())),
             Ok(base) => {
-                let written = self.accumulator.acknowledged(&sending.partition, sending.batch, base);
+                let written = self.accumulator.acknowledged(&outgoing.partition, outgoing.batch, base);
                 for (value, offset) in written {
                     assert!(self.acknowledged.insert(value, offset).is_none(), "resolved once");
                 }
             }
-            Err(code) => self.fail(sending, Failure::Sequence(ClientError::refused("writing", code))),
+            Err(code) => self.fail(outgoing, Failure::Sequence(ClientError::refused("writing", code))),
         }
     }
 
-    fn fail(&mut self, sending: OutgoingBatch, failure: Failure) {
-        let failed = self.accumulator.failed(self.now, sending, failure);
+    fn fail(&mut self, outgoing: OutgoingBatch, failure: Failure) {
+        let failed = self.accumulator.failed(self.now, outgoing, failure);
         self.note_failed(failed);
     }
 
-    fn refuse(&mut self, failure: Failure) {
+    fn reject(&mut self, failure: Failure) {
         if !self.wire.is_empty() {
-            let sending = self.wire.remove(0);
-            self.fail(sending, failure);
+            let outgoing = self.wire.remove(0);
+            self.fail(outgoing, failure);
         }
     }
 
     fn step(&mut self, step: Step, value: u64) {
         match step {
             Step::Push(partition) => {
-                push(&mut self.accumulator, self.now, partition, value).expect("there is room");
+                push(&mut self.accumulator, self.now, partition, value).expect("buffer space");
                 self.pushed.entry(at(partition)).or_default().push(value);
             }
             Step::Drain => self.drain(),
-            Step::Answer => self.answer(false),
-            Step::LoseAnswer => self.answer(true),
-            Step::LoseRequest => self.refuse(Failure::Retry(disconnected())),
-            Step::NotLeader => self.refuse(Failure::Retry(not_leader())),
-            Step::Moved => self.refuse(Failure::Moved(not_leader())),
+            Step::Respond => self.respond(false),
+            Step::LoseResponse => self.respond(true),
+            Step::LoseRequest => self.reject(Failure::Retry(disconnected())),
+            Step::NotLeader => self.reject(Failure::Retry(not_leader())),
+            Step::Moved => self.reject(Failure::Moved(not_leader())),
             Step::TooLarge => {
-                self.refuse(Failure::TooLarge(ClientError::refused("writing", ErrorCode::MESSAGE_TOO_LARGE)));
+                self.reject(Failure::TooLarge(ClientError::refused("writing", ErrorCode::MESSAGE_TOO_LARGE)));
             }
-            Step::ForgetProducer(partition) => {
-                self.logs.get_mut(&at(partition)).expect("three logs").forget();
+            Step::LoseProducerState(partition) => {
+                self.logs.get_mut(&at(partition)).expect("three logs").lose_state();
             }
             Step::Pass(millis) => self.now += MILLI * u32::try_from(millis).expect("small"),
         }
@@ -221,7 +222,7 @@ impl World {
                 return;
             }
             self.drain();
-            self.answer(false);
+            self.respond(false);
             self.now += MILLI;
         }
         panic!("never done");
@@ -229,7 +230,7 @@ impl World {
 }
 
 fn disconnected() -> ClientError {
-    ClientError::Disconnected { address: "b".to_owned(), reason: "cut".to_owned() }
+    ClientError::Disconnected { address: "b".to_owned(), reason: "reset".to_owned() }
 }
 
 fn not_leader() -> ClientError {
@@ -240,7 +241,7 @@ fn not_leader() -> ClientError {
 fn a_moved_batch_goes_to_its_new_leader_at_once() {
     let mut world = World::new(true);
     let sent_again = |world: &mut World, failure| {
-        world.refuse(failure);
+        world.reject(failure);
         world.drain();
         !world.wire.is_empty()
     };
@@ -248,28 +249,28 @@ fn a_moved_batch_goes_to_its_new_leader_at_once() {
     world.step(Step::Pass(5), 0);
     world.drain();
     assert!(sent_again(&mut world, Failure::Moved(not_leader())));
-    assert!(!sent_again(&mut world, Failure::Retry(not_leader())), "whoever leads it may not know it yet");
+    assert!(!sent_again(&mut world, Failure::Retry(not_leader())), "the new leader may not know yet");
 }
 
 #[test]
-fn a_batch_that_a_silent_leader_has_is_told_as_a_repetition_by_the_next_one() {
+fn the_next_leader_detects_a_stalled_leaders_batch_as_a_duplicate() {
     let mut world = World::new(true);
     world.step(Step::Push(0), 0);
     world.step(Step::Pass(5), 0);
     world.drain();
-    world.answer(false);
+    world.respond(false);
     let send = |world: &mut World, value| {
         world.step(Step::Push(0), value);
         world.step(Step::Pass(5), 0);
         world.drain();
     };
-    // Written and replicated; the leader then stalls, and its successor answers the next requests.
+    // Written and replicated; the leader then stalls, and its successor serves the next requests.
     send(&mut world, 1);
     let silent = world.wire.remove(0);
     world.logs.get_mut(&at(0)).expect("three logs").append(&silent).expect("written");
     for value in 2..20 {
         send(&mut world, value);
-        world.answer(false);
+        world.respond(false);
     }
     assert_eq!(world.acknowledged.len(), 5, "no more than a broker remembers");
     world.fail(silent, Failure::Retry(disconnected()));
@@ -282,7 +283,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn numbered_records_are_written_in_order_once_and_each_is_resolved(
+    fn idempotent_records_are_written_in_order_once_and_each_is_resolved(
         steps in proptest::collection::vec(step(), 0..300),
     ) {
         let mut world = World::new(true);
@@ -305,7 +306,7 @@ proptest! {
                 }
             }
         }
-        prop_assert_eq!(world.accumulator.used(), 0, "all room is given back");
+        prop_assert_eq!(world.accumulator.used(), 0, "all buffer space is freed");
     }
 
     #[test]
@@ -314,7 +315,7 @@ proptest! {
     ) {
         let mut world = World::new(false);
         for (value, &step) in steps.iter().enumerate() {
-            let fatal = matches!(step, Step::TooLarge | Step::ForgetProducer(_));
+            let fatal = matches!(step, Step::TooLarge | Step::LoseProducerState(_));
             world.step(if fatal { Step::Drain } else { step }, value as u64);
         }
         world.finish();
@@ -335,7 +336,7 @@ proptest! {
 #[test]
 fn batches_go_when_full_or_when_they_lingered_or_when_flushed() {
     let mut world = World::new(true);
-    push(&mut world.accumulator, MILLI, 0, 1).expect("room");
+    push(&mut world.accumulator, MILLI, 0, 1).expect("buffer space");
     world.now = 2 * MILLI;
     world.drain();
     assert!(world.wire.is_empty(), "it lingers");
@@ -344,18 +345,18 @@ fn batches_go_when_full_or_when_they_lingered_or_when_flushed() {
     world.drain();
     assert_eq!(world.wire.len(), 1);
     for value in 2..6 {
-        push(&mut world.accumulator, world.now, 1, value).expect("room");
+        push(&mut world.accumulator, world.now, 1, value).expect("buffer space");
     }
     world.drain();
     assert_eq!(world.wire.len(), 2, "a full batch doesn't linger");
-    push(&mut world.accumulator, world.now, 2, 9).expect("room");
+    push(&mut world.accumulator, world.now, 2, 9).expect("buffer space");
     let to = world.accumulator.flush();
     world.finish();
     assert!(world.accumulator.is_resolved_to(to));
 }
 
 #[test]
-fn a_full_buffer_pushes_back_and_an_old_record_is_given_up() {
+fn a_full_buffer_pushes_back_and_an_old_record_expires() {
     let mut accumulator = Accumulator::new(Settings { buffer_bytes: 250, ..settings(false) });
     let mut taken = 0;
     while push(&mut accumulator, Duration::ZERO, 0, taken).is_ok() {
@@ -369,8 +370,8 @@ fn a_full_buffer_pushes_back_and_an_old_record_is_given_up() {
     assert_eq!(accumulator.used(), 0);
     let huge = vec![0; 2_000];
     let record = RecordView { value: Some(&huge), ..RecordView::default() };
-    let refused = accumulator.push(Duration::ZERO, (&at(0), None), &record, 1);
-    assert!(matches!(refused, Err(Rejected::TooLarge(1, ClientError::RecordTooLarge { limit: 1_000, .. }))));
+    let rejected = accumulator.push(Duration::ZERO, (&at(0), None), &record, 1);
+    assert!(matches!(rejected, Err(Rejected::TooLarge(1, ClientError::RecordTooLarge { limit: 1_000, .. }))));
 }
 
 #[test]
@@ -378,21 +379,21 @@ fn a_batch_says_at_which_offset_it_goes_and_holds_no_gap() {
     let mut accumulator = Accumulator::new(settings(false));
     for offset in [7, 8, 10, 11] {
         let record = RecordView { value: Some(b"x"), ..RecordView::default() };
-        let place =
+        let target =
             (&at(0), Some(super::batch_queue::GivenOffset { offset: Offset::new(offset), skipped: 0 }));
-        accumulator.push(Duration::ZERO, place, &record, offset.unsigned_abs()).expect("room");
+        accumulator.push(Duration::ZERO, target, &record, offset.unsigned_abs()).expect("buffer space");
     }
     accumulator.flush();
     let mut bases = Vec::new();
     for _ in 0..2 {
         let drained = accumulator.drain(Duration::ZERO, &|_| true, 1_000, &mut None);
-        let sending = drained.sendings.into_iter().next().expect("a batch").seal();
-        let header = &sending.sealed().expect("sealed").header;
+        let outgoing = drained.outgoing_batches.into_iter().next().expect("a batch").seal();
+        let header = &outgoing.sealed().expect("sealed").header;
         bases.push((header.base_offset.raw(), header.record_count));
         // A retry keeps it.
-        accumulator.failed(Duration::ZERO, sending, Failure::Retry(disconnected()));
+        accumulator.failed(Duration::ZERO, outgoing, Failure::Retry(disconnected()));
         let drained = accumulator.drain(100 * MILLI, &|_| true, 1_000, &mut None);
-        let again = drained.sendings.into_iter().next().expect("the batch again").seal();
+        let again = drained.outgoing_batches.into_iter().next().expect("the batch again").seal();
         assert_eq!(again.sealed().expect("sealed").header.base_offset, Offset::new(bases[bases.len() - 1].0));
         accumulator.acknowledged(&at(0), again.batch, Offset::new(bases[bases.len() - 1].0));
     }
@@ -404,7 +405,7 @@ fn a_transaction_fails_as_a_whole_and_keeps_its_epoch() {
     let mut accumulator =
         Accumulator::new(Settings { transactional: true, linger: Duration::ZERO, ..settings(true) });
     let drain = |accumulator: &mut Accumulator<u64>| {
-        accumulator.drain(MILLI, &|_| true, usize::MAX, &mut None).sendings
+        accumulator.drain(MILLI, &|_| true, usize::MAX, &mut None).outgoing_batches
     };
     accumulator.restart(ProducerId::new(7), ProducerEpoch::new(3));
     (0..2).for_each(|partition| {
@@ -425,8 +426,8 @@ fn a_transaction_fails_as_a_whole_and_keeps_its_epoch() {
 
     accumulator.restart(ProducerId::new(7), ProducerEpoch::new(4));
     assert!(push(&mut accumulator, Duration::ZERO, 0, 4).is_ok());
-    let sending = drain(&mut accumulator).remove(0).seal();
-    let header = &sending.sealed().expect("sealed").header;
+    let outgoing = drain(&mut accumulator).remove(0).seal();
+    let header = &outgoing.sealed().expect("sealed").header;
     assert_eq!(
         (header.is_transactional(), header.producer_epoch.raw(), header.base_sequence.raw()),
         (true, 4, 0)

@@ -1,5 +1,5 @@
-//! One partition's batches, oldest first: the open one, those that wait, those in flight. The rules that hold
-//! between them stand in `accumulator`, which is the only caller. Pure.
+//! One partition's batches, oldest first: in flight, waiting and open. `accumulator` states the rules for
+//! them. Pure.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,14 +16,13 @@ enum Body {
     Sealed(Batch),
 }
 
-/// A batch on its way: to be sealed outside the accumulator's lock, and given back if it must be tried again.
+/// A batch in flight. It is sealed outside the accumulator's lock, and returned for a retry.
 #[derive(Debug)]
 pub struct OutgoingBatch {
-    /// Where it goes.
     pub partition: TopicPartition,
-    /// Its number.
+    /// Its id in the accumulator.
     pub batch: u64,
-    /// About how large it is.
+    /// Its approximate size.
     pub bytes: usize,
     body: Body,
     producer: Option<BatchProducer>,
@@ -31,7 +30,7 @@ pub struct OutgoingBatch {
 }
 
 impl OutgoingBatch {
-    /// Compresses and numbers the batch, if that isn't done yet.
+    /// Compresses the batch and stamps its producer fields, unless that is done.
     #[must_use]
     pub fn seal(self) -> Self {
         let mut batch = match self.body {
@@ -70,7 +69,8 @@ pub struct GivenOffset {
 }
 
 impl GivenOffset {
-    /// The most offsets that a batch skips. They use up sequence numbers, of which a broker tells 2^30 apart.
+    /// The most offsets that a batch skips. They use up sequence numbers, of which a broker distinguishes
+    /// 2^30.
     pub const SKIPPED_MAX: i32 = 100_000_000;
 
     /// Where the partition must end before the record.
@@ -82,15 +82,15 @@ impl GivenOffset {
 /// How an attempt failed.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// It may succeed later. The error knows whether it may have succeeded already.
+    /// A retry may succeed. The error says whether this attempt may have succeeded too.
     Retry(ClientError),
-    /// It may succeed at once, with another leader.
+    /// A retry with the new leader may succeed at once.
     Moved(ClientError),
-    /// The broker's count of the producer's records is not ours.
+    /// The broker expects another sequence number or epoch.
     Sequence(ClientError),
-    /// The topic takes no batch of this size; nothing of it was written.
+    /// The batch is too large for the topic, and none of it was written.
     TooLarge(ClientError),
-    /// It never will.
+    /// No retry can succeed.
     Fatal(ClientError),
 }
 
@@ -120,7 +120,7 @@ pub(super) struct Entry<W> {
     pub(super) created: Duration,
     pub(super) first_record: u64,
     pub(super) attempts: u32,
-    /// An attempt may have been carried out.
+    /// An earlier attempt may have been written.
     ambiguous: bool,
     sequence: Option<Sequence>,
     /// The offset at which the batch must begin.
@@ -160,7 +160,8 @@ impl<W> Entry<W> {
         }
     }
 
-    /// Appends a record to an open batch; the bytes that it took, the header's with the first.
+    /// Appends a record to an open batch. Returns the bytes added, which for the first record include the
+    /// header.
     pub(super) fn push(&mut self, record: &RecordView<'_>, at: Option<GivenOffset>, waiter: W) -> usize {
         let before = if self.count == 0 { 0 } else { self.bytes };
         let builder = self.builder().expect("the open batch has its builder");
@@ -190,7 +191,7 @@ impl<W> Entry<W> {
     }
 }
 
-/// A partition.
+/// One partition's batches and sequence state.
 #[derive(Debug)]
 pub(super) struct BatchQueue<W> {
     pub(super) open: Option<Entry<W>>,
@@ -200,14 +201,14 @@ pub(super) struct BatchQueue<W> {
     pub(super) not_before: Duration,
     /// The sequences start over in the next epoch, as soon as nothing is in flight.
     pub(super) restart: bool,
-    /// A batch of this epoch was written. Before, a leader that knows nothing of the producer takes any sequence
-    /// for the first: a second batch in flight could be written in front of the first one.
+    /// A batch of this epoch was written. Until then a leader without producer state accepts any sequence, so
+    /// a second batch in flight could be written before the first.
     pub(super) proven: bool,
-    /// Batches that were written while an older one was unanswered, as after a leader stalled; and the newest of them,
-    /// by its first record.
+    /// The number of batches written while an older one was in flight, as after a leader stalled; and the
+    /// first record of the newest.
     overtakers: usize,
     newest_overtaker: u64,
-    /// The size at which batches are closed, once the topic has refused a larger one.
+    /// The size at which batches are closed, once the topic has rejected a larger one.
     batch_bytes: Option<usize>,
 }
 
@@ -229,13 +230,13 @@ impl<W> Default for BatchQueue<W> {
 }
 
 impl<W> BatchQueue<W> {
-    /// The size at which a batch is closed, which is `usual`ly that.
-    pub(super) fn batch_bytes(&self, usual: usize) -> usize {
-        self.batch_bytes.unwrap_or(usual)
+    /// The size at which a batch is closed.
+    pub(super) fn batch_bytes(&self, configured: usize) -> usize {
+        self.batch_bytes.unwrap_or(configured)
     }
 
-    /// Closes the open batch if `record` would make it larger than `limit`, or has another offset than the one that
-    /// would come next in it; whether it did.
+    /// Closes the open batch if `record` would exceed `limit` or doesn't have its next offset. Returns
+    /// whether it did.
     pub(super) fn close_unless_fits(
         &mut self,
         record: &RecordView<'_>,
@@ -261,8 +262,8 @@ impl<W> BatchQueue<W> {
         self.closed.iter().filter(|entry| entry.body.is_none()).count()
     }
 
-    /// Batches from the oldest one without an answer on that a broker has or may have written: brokers tell a
-    /// repetition among the last few alone, so that those which overtook it count as well as those in flight.
+    /// The batches that a broker may have written since the oldest one in flight. Brokers detect duplicates
+    /// only among the last few, so batches that overtook it count too.
     pub(super) fn window(&self) -> usize {
         self.in_flight() + self.overtakers
     }
@@ -277,8 +278,8 @@ impl<W> BatchQueue<W> {
         self.closed.iter().enumerate().find(|(_, entry)| entry.body.is_some())
     }
 
-    /// Takes the first batch that isn't in flight, numbering it if it has no number yet. Without a number left
-    /// nothing is taken: 32767 epochs of one partition are used up.
+    /// Takes the first batch that isn't in flight, and assigns its sequence number if it has none. `None`
+    /// also once the partition's 32767 epochs are used up.
     pub(super) fn take(
         &mut self,
         partition: &TopicPartition,
@@ -311,40 +312,40 @@ impl<W> BatchQueue<W> {
         })
     }
 
-    /// Takes a batch out of the queue that was written.
+    /// Removes a batch that was written.
     pub(super) fn written(&mut self, batch: u64) -> Option<Entry<W>> {
-        let place = self.closed.iter().position(|entry| entry.number == batch)?;
-        if place > 0 {
+        let index = self.closed.iter().position(|entry| entry.number == batch)?;
+        if index > 0 {
             self.overtakers += 1;
-            self.newest_overtaker = self.newest_overtaker.max(self.closed[place].first_record);
+            self.newest_overtaker = self.newest_overtaker.max(self.closed[index].first_record);
         }
-        let entry = self.closed.remove(place);
+        let entry = self.closed.remove(index);
         self.count_overtakers();
         entry
     }
 
-    /// Puts a batch back in its place after `failure`, or takes it out of the queue for good and gives it.
-    pub(super) fn give_back(
+    /// Requeues a batch after `failure`, or removes and returns it if it can't be retried.
+    pub(super) fn requeue(
         &mut self,
-        sending: OutgoingBatch,
+        outgoing: OutgoingBatch,
         failure: Failure,
         idempotent: bool,
     ) -> Option<Entry<W>> {
-        let place = self.closed.iter().position(|entry| entry.number == sending.batch)?;
-        let entry = &mut self.closed[place];
+        let index = self.closed.iter().position(|entry| entry.number == outgoing.batch)?;
+        let entry = &mut self.closed[index];
         let (error, again) = match failure {
             Failure::Retry(error) | Failure::Moved(error) => (error, true),
-            // Behind another batch it says only that the other one isn't written yet.
-            Failure::Sequence(error) if place > 0 || self.restart => (error, true),
+            // After another batch, this only means that the other one isn't written yet.
+            Failure::Sequence(error) if index > 0 || self.restart => (error, true),
             Failure::Sequence(error) => {
                 self.restart = true;
                 let again = !entry.ambiguous;
                 let reason = error.to_string();
-                let unknown = ClientError::OutcomeUnknown { partition: sending.partition.clone(), reason };
+                let unknown = ClientError::OutcomeUnknown { partition: outgoing.partition.clone(), reason };
                 (if again { error } else { unknown }, again)
             }
             Failure::Fatal(error) | Failure::TooLarge(error) => {
-                // The sequences behind it would leave a gap where it was.
+                // The later sequence numbers would leave a gap.
                 self.restart = idempotent;
                 (error, false)
             }
@@ -353,27 +354,27 @@ impl<W> BatchQueue<W> {
         entry.ambiguous |= error.outcome_unknown();
         entry.last = Some(error);
         if again {
-            entry.body = Some(sending.body);
+            entry.body = Some(outgoing.body);
             return None;
         }
-        let entry = self.closed.remove(place);
+        let entry = self.closed.remove(index);
         self.count_overtakers();
         entry
     }
 
-    /// Puts a batch that is too large for its topic back as two halves, in its place and under its sequence numbers, so
-    /// that what was sent behind it follows them. The second half goes by the number `second`. Gives the bytes of both;
-    /// nothing for a single record, which has no halves.
+    /// Replaces a batch that is too large with its two halves, which keep its position and sequence numbers
+    /// so that later batches still follow. The second half gets the id `second`. Returns the bytes of both;
+    /// `None` for a single record.
     pub(super) fn split(
         &mut self,
-        sending: &OutgoingBatch,
+        outgoing: &OutgoingBatch,
         options: BatchOptions,
         second: u64,
     ) -> Option<usize> {
-        let place = self.closed.iter().position(|entry| entry.number == sending.batch)?;
-        let records: Vec<Record> = records(sending.sealed()?).ok()?.collect::<Result<_, _>>().ok()?;
+        let index = self.closed.iter().position(|entry| entry.number == outgoing.batch)?;
+        let records: Vec<Record> = records(outgoing.sealed()?).ok()?.collect::<Result<_, _>>().ok()?;
         let half = records.len() / 2;
-        let entry = &mut self.closed[place];
+        let entry = &mut self.closed[index];
         if half == 0 || records.len() != entry.waiters.len() {
             return None;
         }
@@ -401,11 +402,12 @@ impl<W> BatchQueue<W> {
         rest.ambiguous = entry.ambiguous;
         (entry.bytes, entry.count, entry.attempts) = (front.len(), count, 0);
         entry.body = Some(Body::Open(front));
-        self.closed.insert(place + 1, rest);
+        self.closed.insert(index + 1, rest);
         Some(bytes)
     }
 
-    /// Starts the sequences over in the next epoch. Gives the batches that may have been written in the old one.
+    /// Restarts the sequences in the next epoch. Returns the batches that may have been written in the old
+    /// one.
     pub(super) fn start_over(&mut self, partition: &TopicPartition) -> Vec<Entry<W>> {
         self.restart = false;
         self.proven = false;
@@ -420,7 +422,7 @@ impl<W> BatchQueue<W> {
         }
         let error = |entry: &Entry<W>| ClientError::OutcomeUnknown {
             partition: partition.clone(),
-            reason: entry.last.as_ref().map_or_else(|| "no answer came".to_owned(), ToString::to_string),
+            reason: entry.last.as_ref().map_or_else(|| "no response came".to_owned(), ToString::to_string),
         };
         unknown
             .into_iter()
@@ -429,16 +431,16 @@ impl<W> BatchQueue<W> {
             .collect()
     }
 
-    /// Takes out what is older than `after` and not in flight.
+    /// Removes the batches that are older than `after` and not in flight.
     pub(super) fn expire(&mut self, now: Duration, after: Duration) -> Vec<Entry<W>> {
         let is_late = |entry: &Entry<W>| now >= entry.created + after;
         if self.open.as_ref().is_some_and(is_late) {
             self.close();
         }
         let mut expired = Vec::new();
-        while let Some(place) = self.closed.iter().position(|entry| entry.body.is_some() && is_late(entry)) {
-            let Some(entry) = self.closed.remove(place) else { break };
-            // A number that was used and perhaps not written: what follows it would leave a gap.
+        while let Some(index) = self.closed.iter().position(|entry| entry.body.is_some() && is_late(entry)) {
+            let Some(entry) = self.closed.remove(index) else { break };
+            // A sequence number that was used but perhaps not written would leave a gap.
             self.restart |= entry.sequence.is_some();
             expired.push(entry);
         }

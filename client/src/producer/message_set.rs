@@ -1,5 +1,4 @@
-//! The 2011 shape of producing: a set of messages for a topic, sent to the partition that a key, chance or the caller
-//! decides.
+//! The producer API of the 2011 Kafka paper: a set of messages for a topic, with a choice of partitioner.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,12 +14,12 @@ use crate::message::Message;
 /// How a set's partitions are chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Partitioner {
-    /// Each message by its key; those without one fill one partition's batch after the other.
+    /// Each message by its key; those without one use the sticky partitioner.
     #[default]
     ByKey,
-    /// The set as a whole goes to a partition that chance picks.
+    /// The whole set goes to one random partition.
     Random,
-    /// To this one.
+    /// The whole set goes to this partition.
     Fixed(PartitionId),
 }
 
@@ -37,7 +36,7 @@ impl MessageSet {
         Self { messages: messages.into_iter().collect(), partitioner: Partitioner::default() }
     }
 
-    /// The same with another choice of partitions.
+    /// Sets the partitioner.
     #[must_use]
     pub const fn with_partitioner(mut self, partitioner: Partitioner) -> Self {
         self.partitioner = partitioner;
@@ -67,7 +66,7 @@ impl FromIterator<Message> for MessageSet {
     }
 }
 
-/// A set that is queued: the future of where its messages were written, in order.
+/// The future of a queued set's partitions and offsets, in order.
 #[derive(Debug)]
 #[must_use = "a message may fail after it was queued"]
 pub struct SetDelivery {
@@ -83,11 +82,11 @@ impl Future for SetDelivery {
 }
 
 impl Producer {
-    /// Queues a set of messages, or one, for `topic`; what it gives is the future of their offsets. Waits only while
-    /// the topic is unknown or the buffer full.
+    /// Queues a set of messages, or one, and returns the future of their offsets. Waits only while the topic
+    /// is unknown or the buffer is full.
     ///
     /// # Errors
-    /// Those of [`queue`](Self::queue); messages before the one that failed are on their way.
+    /// Those of [`queue`](Self::queue); the messages before the failed one stay queued.
     pub async fn send(
         &self,
         topic: impl Into<TopicName>,

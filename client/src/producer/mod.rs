@@ -5,7 +5,7 @@
 //! | `partitioner` | which partition |
 //! | `message_set` | sets of messages, as in 2011 |
 //! | `accumulator`, `batch_queue` | which batch, and which batch when |
-//! | `sender` | requests and answers, one task per broker, one over them all |
+//! | `sender` | requests and responses: one task per broker, and a supervisor |
 //!
 //! One caller's records for one partition are written in the order of the calls.
 
@@ -46,7 +46,7 @@ pub use self::message_set::{MessageSet, Partitioner, SetDelivery};
 pub use self::partitioner::{murmur2, of_key};
 pub(crate) use self::sender::Transactional;
 
-/// Added to the time that a flush may take at most, for the answers to the last requests.
+/// Added to a flush's timeout, for the responses to the last requests.
 const FLUSH_GRACE: Duration = Duration::from_secs(5);
 
 /// Where a record was written.
@@ -54,11 +54,11 @@ const FLUSH_GRACE: Duration = Duration::from_secs(5);
 pub struct RecordMeta {
     /// The partition.
     pub partition: PartitionId,
-    /// The offset; -1 when the broker didn't say, as with `Acks::None`.
+    /// The offset; -1 if the broker didn't report it, as with `Acks::None`.
     pub offset: Offset,
 }
 
-/// A record that is queued: the future of where it was written. Dropping it doesn't stop the record.
+/// The future of a queued record's partition and offset. Dropping it doesn't cancel the record.
 #[derive(Debug)]
 #[must_use = "a record may fail after it was queued"]
 pub struct Delivery {
@@ -66,8 +66,8 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// The outcome, if it is there; the delivery must not be used after that. Polling is no substitute: tokio reports
-    /// "pending" once a task has taken 128 outcomes without yielding.
+    /// The outcome, if it is ready; the delivery must not be used after that. Polling is no substitute: tokio
+    /// reports "pending" once a task has taken 128 outcomes without yielding.
     pub fn try_outcome(&mut self) -> Option<Result<RecordMeta, ClientError>> {
         match self.outcome.try_recv() {
             Err(oneshot::error::TryRecvError::Empty) => None,
@@ -84,7 +84,8 @@ impl Future for Delivery {
     }
 }
 
-/// Sends records to topics. Shared by reference; dropping it drops what is not yet written, see [`Producer::close`].
+/// Sends records to topics. Shared by reference; dropping it drops what is not yet written, see
+/// [`Producer::close`].
 #[derive(Debug)]
 pub struct Producer {
     shared: Arc<Shared>,
@@ -109,7 +110,7 @@ struct Partitions {
 }
 
 impl Producer {
-    /// A producer of its own cluster; nothing is connected before the first record. Must be called within a tokio
+    /// A producer with its own cluster, which connects at the first record. Must be called within a tokio
     /// runtime, whose tasks do the sending.
     pub fn new(config: ProducerConfig) -> Self {
         Self::with_security(config, Security::plaintext())
@@ -151,7 +152,7 @@ impl Producer {
         Self { shared, routing: Mutex::new(routing), closed: AtomicBool::new(false), supervisor }
     }
 
-    /// The cluster, for questions about topics.
+    /// The cluster, for metadata lookups.
     pub fn cluster(&self) -> &Cluster {
         &self.shared.cluster
     }
@@ -159,11 +160,11 @@ impl Producer {
     /// Why queued records are still waiting, if an attempt to send them has failed.
     pub fn last_error(&self) -> Option<String> {
         let of_batch = self.shared.accumulator.lock().last_error().map(ToString::to_string);
-        of_batch.or_else(|| self.shared.trouble.lock().clone())
+        of_batch.or_else(|| self.shared.last_failure.lock().clone())
     }
 
-    /// Sends one record, waits until it is written, and returns its partition and offset. For throughput, queue many
-    /// records with [`send`](Self::send) or [`queue`](Self::queue) before waiting.
+    /// Sends one record, waits until it is written, and returns its partition and offset. For throughput,
+    /// queue many records with [`send`](Self::send) or [`queue`](Self::queue) before waiting.
     ///
     /// # Errors
     /// Those of [`send_and_wait`](Self::send_and_wait).
@@ -175,12 +176,12 @@ impl Producer {
         self.send_and_wait(&topic.into(), None, message).await
     }
 
-    /// Queues `message` for `partition`, or for the one that its key or the turn decides. Waits only while the
-    /// topic is unknown or the buffer full; what it gives is the future of the offset.
+    /// Queues `message` for `partition`, or for the one that the partitioner chooses, and returns the future
+    /// of its offset. Waits only while the topic is unknown or the buffer is full.
     ///
     /// # Errors
-    /// `Closed`, `RecordTooLarge`, `UnknownPartition`, `Undelivered` when there was no room within `max_block`, and
-    /// what [`Cluster::topic`] says.
+    /// `Closed`, `RecordTooLarge`, `UnknownPartition`; `Undelivered` if the buffer stays full for
+    /// `max_block`; those of [`Cluster::topic`].
     pub async fn queue(
         &self,
         topic: &TopicName,
@@ -190,8 +191,8 @@ impl Producer {
         self.queue_if(topic, (partition, None), message.borrow()).await
     }
 
-    /// The same for a topic with `loggos.append.offsets=given`: the record gets this offset, or is refused with
-    /// `INVALID_RECORD` as another one comes next there.
+    /// As [`queue`](Self::queue), for a topic with `loggos.append.offsets=given`. The record gets this
+    /// offset, or is rejected with `INVALID_RECORD` if the partition's next offset differs.
     ///
     /// # Errors
     /// Those of [`queue`](Self::queue).
@@ -207,9 +208,9 @@ impl Producer {
     /// The longest gap that [`queue_after_gap`](Self::queue_after_gap) leaves.
     pub const GAP_MAX: i64 = GivenOffset::SKIPPED_MAX as i64;
 
-    /// As [`queue_at`](Self::queue_at), for a partition that ends at `gap.start`: the record gets the offset `gap.end`,
-    /// and those before it stay without a record. The record is refused with `INVALID_RECORD` if the gap exceeds
-    /// [`GAP_MAX`](Self::GAP_MAX), and by brokers of version 0.1.0.
+    /// As [`queue_at`](Self::queue_at), for a partition that ends at `gap.start`: the record gets the offset
+    /// `gap.end`, and those before it stay without a record. The record is rejected with `INVALID_RECORD` if
+    /// the gap exceeds [`GAP_MAX`](Self::GAP_MAX), and by brokers of version 0.1.0.
     ///
     /// # Errors
     /// Those of [`queue`](Self::queue).
@@ -237,7 +238,7 @@ impl Producer {
         let deadline = Instant::now() + max_block;
         let partition = match self.route(topic, partition, message) {
             Some(partition) => partition,
-            None => self.learn_and_route(topic, partition, message, deadline).await?,
+            None => self.refresh_and_route(topic, partition, message, deadline).await?,
         };
         let target = TopicPartition { topic: topic.clone(), partition };
         let (sender, outcome) = oneshot::channel();
@@ -247,7 +248,7 @@ impl Producer {
         };
         loop {
             let mut freed = std::pin::pin!(self.shared.freed.notified());
-            // Registered before the attempt, so that room that is made in between isn't missed.
+            // Registered before the attempt, so that space freed in between isn't missed.
             freed.as_mut().enable();
             waiter = match self.push((&target, at), message, waiter)? {
                 None => return Ok(Delivery { outcome }),
@@ -261,7 +262,7 @@ impl Producer {
         }
     }
 
-    /// [`queue`](Self::queue), and the wait for the offset.
+    /// Calls [`queue`](Self::queue), and waits for the offset.
     ///
     /// # Errors
     /// Those of `queue`, and why the record wasn't written.
@@ -274,7 +275,7 @@ impl Producer {
         self.queue(topic, partition, message).await?.await
     }
 
-    /// Queues a record; gives the waiter back when there's no room.
+    /// Queues a record. Returns the waiter if the buffer is full.
     fn push(
         &self,
         target: (&TopicPartition, Option<GivenOffset>),
@@ -286,7 +287,7 @@ impl Producer {
         match pushed {
             Ok(pushed) => {
                 if pushed.number == 1 {
-                    self.shared.attention.notify_one();
+                    self.shared.wake_supervisor.notify_one();
                 }
                 if pushed.wake {
                     self.shared.wake();
@@ -321,7 +322,7 @@ impl Producer {
         }
     }
 
-    async fn learn_and_route(
+    async fn refresh_and_route(
         &self,
         topic: &TopicName,
         partition: Option<PartitionId>,
@@ -331,27 +332,27 @@ impl Producer {
         self.shared.cluster.topic_until(topic, deadline).await?;
         let mut routed = self.route(topic, partition, message);
         if routed.is_none() {
-            // The topic may have grown since it was looked at.
+            // The topic may have gained partitions since the last refresh.
             self.shared.cluster.refresh(std::slice::from_ref(topic)).await?;
             routed = self.route(topic, partition, message);
         }
-        self.shared.attention.notify_one();
-        let asked = partition.unwrap_or(PartitionId::new(0));
+        self.shared.wake_supervisor.notify_one();
+        let requested = partition.unwrap_or(PartitionId::new(0));
         routed.ok_or_else(|| ClientError::UnknownPartition {
-            partition: TopicPartition { topic: topic.clone(), partition: asked },
+            partition: TopicPartition { topic: topic.clone(), partition: requested },
         })
     }
 
-    /// Sends everything that was queued before this call, and waits until each record is written or given up;
-    /// which of them it was, each [`Delivery`] says.
+    /// Sends everything that was queued before this call, and waits until each record is written or has
+    /// failed. Each [`Delivery`] says which.
     ///
     /// # Errors
-    /// `Timeout`, after the delivery timeout and a request's, which says that a broker is stuck.
+    /// `Timeout` after the delivery timeout plus the request timeout, which means that a broker is stuck.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let to = self.shared.accumulator.lock().flush();
         self.shared.wake();
         let config = &self.shared.config;
-        let patience = config.delivery_timeout + config.cluster.request_timeout + FLUSH_GRACE;
+        let max_wait = config.delivery_timeout + config.cluster.request_timeout + FLUSH_GRACE;
         let resolved = async {
             loop {
                 let mut resolved = std::pin::pin!(self.shared.freed.notified());
@@ -362,12 +363,12 @@ impl Producer {
                 resolved.await;
             }
         };
-        timeout(patience, resolved)
+        timeout(max_wait, resolved)
             .await
-            .map_err(|_| ClientError::Timeout { what: "a flush".to_owned(), after: patience })
+            .map_err(|_| ClientError::Timeout { what: "a flush".to_owned(), after: max_wait })
     }
 
-    /// Takes no more records, and flushes those that it has; errors as [`flush`](Self::flush).
+    /// Accepts no more records, and flushes the queued ones; errors as [`flush`](Self::flush).
     pub async fn close(&self) -> Result<(), ClientError> {
         self.closed.store(true, Ordering::Release);
         let flushed = self.flush().await;
@@ -388,7 +389,7 @@ impl Producer {
         match self.route(topic, fixed, message) {
             Some(partition) => Ok(partition),
             None => {
-                self.learn_and_route(topic, fixed, message, Instant::now() + self.shared.config.max_block)
+                self.refresh_and_route(topic, fixed, message, Instant::now() + self.shared.config.max_block)
                     .await
             }
         }

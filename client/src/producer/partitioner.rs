@@ -1,7 +1,7 @@
-//! Which partition a record goes to, when its sender doesn't say (pure).
+//! Chooses a record's partition when the caller doesn't. Pure.
 //!
-//! With a key: Java's murmur2 of it, so that all clients agree. Without: one partition at a time, the next one
-//! after a batch's worth of bytes (KIP-794), which makes full batches. Called by the producer.
+//! With a key it is Java's murmur2 hash, so that all clients agree. Without one it sticks to a partition for
+//! a batch's worth of bytes (KIP-794), which makes full batches.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ pub fn murmur2(key: &[u8]) -> u32 {
         word ^= word >> 24;
         hash = hash.wrapping_mul(MIX) ^ word.wrapping_mul(MIX);
     }
-    for (place, byte) in tail.iter().enumerate() {
-        hash ^= u32::from(*byte) << (8 * place);
+    for (index, byte) in tail.iter().enumerate() {
+        hash ^= u32::from(*byte) << (8 * index);
     }
     if !tail.is_empty() {
         hash = hash.wrapping_mul(MIX);
@@ -57,16 +57,16 @@ impl Sticky {
         Self { switch_after, topics: BTreeMap::new() }
     }
 
-    /// A partition of `available` (ascending) for a record of `bytes`; `chance` decides where a topic begins.
-    /// `None` when nothing is available.
+    /// A partition of `available` (ascending) for a record of `bytes`; `random` picks a topic's first one.
+    /// `None` if none is available.
     pub fn choose(
         &mut self,
         topic: &TopicName,
         available: &[PartitionId],
         bytes: usize,
-        chance: usize,
+        random: usize,
     ) -> Option<PartitionId> {
-        let first = *available.get(chance % available.len().max(1))?;
+        let first = *available.get(random % available.len().max(1))?;
         let switch_after = self.switch_after;
         let current = match self.topics.get_mut(topic) {
             Some(current) => current,
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn keyless_records_go_round_in_lumps() {
+    fn keyless_records_stick_to_each_partition_in_turn() {
         let mut sticky = Sticky::new(10);
         let topic = TopicName::from("t");
         let all: Vec<PartitionId> = (0..3).map(PartitionId::new).collect();

@@ -1,7 +1,5 @@
-//! Requests and answers of the producer: a task per broker sends what is ripe for it and settles what it answers,
-//! one more over them all finds leaders, gets the producer its numbers, and gives up what is too old.
-//!
-//! Called by `producer`, which starts [`supervise`]; ends with it.
+//! The producer's tasks. One per broker sends the ready batches and handles the responses. A supervisor
+//! refreshes metadata, gets the producer id and expires old records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,9 +30,9 @@ use crate::failover::FAILOVER_CHECK;
 use crate::metadata::LeaderHint;
 use crate::wire::{by_topic, millis, wire_text};
 
-/// How often the supervisor looks for what is too old.
+/// How often the supervisor checks for expired records.
 const SUPERVISOR_TICK: Duration = Duration::from_millis(100);
-/// A worker without anything to wait for looks again after this time.
+/// How often an idle worker wakes up.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// Receives a record's outcome.
@@ -55,16 +53,16 @@ pub(super) struct Shared {
     pub(super) config: ProducerConfig,
     transactional: Option<Transactional>,
     pub(super) accumulator: Mutex<Accumulator<Waiter>>,
-    /// Told when records were resolved.
+    /// Notified when records are resolved.
     pub(super) freed: Notify,
-    /// Told when the supervisor is needed at once.
-    pub(super) attention: Notify,
-    /// Counts the reasons for workers to look again.
+    /// Wakes the supervisor.
+    pub(super) wake_supervisor: Notify,
+    /// Wakes the workers.
     signal: watch::Sender<u64>,
     started: Instant,
     stale: Mutex<BTreeSet<TopicName>>,
-    /// Why nothing can be sent, when that isn't any batch's fault.
-    pub(super) trouble: Mutex<Option<String>>,
+    /// The last error that belongs to no batch, such as a failed metadata refresh.
+    pub(super) last_failure: Mutex<Option<String>>,
 }
 
 impl Shared {
@@ -80,11 +78,11 @@ impl Shared {
             transactional,
             accumulator: Mutex::new(Accumulator::new(settings)),
             freed: Notify::new(),
-            attention: Notify::new(),
+            wake_supervisor: Notify::new(),
             signal: watch::Sender::new(0),
             started: Instant::now(),
             stale: Mutex::default(),
-            trouble: Mutex::default(),
+            last_failure: Mutex::default(),
         }
     }
 
@@ -92,14 +90,14 @@ impl Shared {
         self.started.elapsed()
     }
 
-    /// Makes all workers look again.
+    /// Wakes all workers.
     pub(super) fn wake(&self) {
         self.signal.send_modify(|reasons| *reasons = reasons.wrapping_add(1));
     }
 
     fn mark_stale(&self, topic: &TopicName) {
         self.stale.lock().insert(topic.clone());
-        self.attention.notify_one();
+        self.wake_supervisor.notify_one();
     }
 
     pub(super) fn fail(&self, failed: Vec<(Waiter, ClientError)>) {
@@ -125,100 +123,100 @@ impl Shared {
         let (drained, next) = {
             let mut accumulator = self.accumulator.lock();
             let drained = accumulator.drain(now, &leads, self.config.max_request_bytes, cursor);
-            let next = if drained.sendings.is_empty() { accumulator.next_wake(now) } else { None };
+            let next = if drained.outgoing_batches.is_empty() { accumulator.next_wake(now) } else { None };
             (drained, next)
         };
         self.fail(drained.failed);
-        (drained.sendings, next.map(|at| at.saturating_sub(now)))
+        (drained.outgoing_batches, next.map(|at| at.saturating_sub(now)))
     }
 
-    fn acknowledge(&self, sending: &OutgoingBatch, base: Offset) {
-        let written = self.accumulator.lock().acknowledged(&sending.partition, sending.batch, base);
-        let partition = sending.partition.partition;
+    fn acknowledge(&self, outgoing: &OutgoingBatch, base: Offset) {
+        let written = self.accumulator.lock().acknowledged(&outgoing.partition, outgoing.batch, base);
+        let partition = outgoing.partition.partition;
         for (waiter, offset) in written {
             // The caller may have dropped its `Delivery`.
             let _ = waiter.send(Ok(RecordMeta { partition, offset }));
         }
     }
 
-    fn give_back(&self, sending: OutgoingBatch, error: ClientError) {
+    fn fail_batch(&self, outgoing: OutgoingBatch, error: ClientError) {
         if error.stale_metadata() {
-            self.mark_stale(&sending.partition.topic);
+            self.mark_stale(&outgoing.partition.topic);
         }
-        tracing::debug!(partition = %sending.partition, %error, "a batch was not written");
+        tracing::debug!(partition = %outgoing.partition, %error, "a batch was not written");
         let failure = classify(error, self.accumulator.lock().is_idempotent());
-        self.requeue(sending, failure);
+        self.requeue(outgoing, failure);
     }
 
-    fn requeue(&self, sending: OutgoingBatch, failure: Failure) {
-        let failed = self.accumulator.lock().failed(self.now(), sending, failure);
+    fn requeue(&self, outgoing: OutgoingBatch, failure: Failure) {
+        let failed = self.accumulator.lock().failed(self.now(), outgoing, failure);
         self.fail(failed);
     }
 
-    /// Takes what an answer says of other leaders; the partitions of which that was news.
-    fn take_hints<'a>(&self, response: &'a ProduceResponse) -> BTreeSet<(&'a str, i32)> {
-        self.cluster.take_hints(response.responses.iter().flat_map(|topic| {
-            topic.partition_responses.iter().map(|answer| LeaderHint {
+    /// Applies a response's leader hints, and returns the partitions whose leader has changed.
+    fn apply_hints<'a>(&self, response: &'a ProduceResponse) -> BTreeSet<(&'a str, i32)> {
+        self.cluster.apply_hints(response.responses.iter().flat_map(|topic| {
+            topic.partition_responses.iter().map(|result| LeaderHint {
                 topic: topic.name.as_str(),
-                partition: answer.index,
-                leader: answer.current_leader.leader_id.0,
-                epoch: answer.current_leader.leader_epoch,
+                partition: result.index,
+                leader: result.current_leader.leader_id.0,
+                epoch: result.current_leader.leader_epoch,
             })
         }))
     }
 
-    /// Gives all of a request's batches back.
-    fn give_all_back(&self, sendings: Vec<OutgoingBatch>, error: &ClientError) {
-        for sending in sendings {
-            self.give_back(sending, error.clone());
+    /// Fails all batches of a request.
+    fn fail_batches(&self, outgoing_batches: Vec<OutgoingBatch>, error: &ClientError) {
+        for outgoing in outgoing_batches {
+            self.fail_batch(outgoing, error.clone());
         }
         self.wake();
     }
 
-    /// Resolves a request's batches by its answer.
+    /// Resolves a request's batches by its response.
     fn complete(
         &self,
         broker: BrokerId,
-        sendings: Vec<OutgoingBatch>,
-        answer: Result<ProduceResponse, ClientError>,
+        outgoing_batches: Vec<OutgoingBatch>,
+        result: Result<ProduceResponse, ClientError>,
     ) {
-        let response = match answer {
+        let response = match result {
             Ok(response) => response,
-            Err(error) => return self.give_all_back(sendings, &error),
+            Err(error) => return self.fail_batches(outgoing_batches, &error),
         };
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for topic in &response.responses {
-            answers.extend(
+            responses.extend(
                 topic
                     .partition_responses
                     .iter()
                     .map(|partition| ((topic.name.as_str(), partition.index), partition)),
             );
         }
-        let moved = self.take_hints(&response);
+        let moved = self.apply_hints(&response);
         let known = self.cluster.known();
-        for sending in sendings {
-            let at = (sending.partition.topic.as_str(), sending.partition.partition.raw());
-            match answers.get(&at) {
-                Some(answer) if is_written(answer) => {
-                    self.acknowledge(&sending, Offset::new(answer.base_offset))
+        for outgoing in outgoing_batches {
+            let at = (outgoing.partition.topic.as_str(), outgoing.partition.partition.raw());
+            match responses.get(&at) {
+                Some(result) if is_written(result) => {
+                    self.acknowledge(&outgoing, Offset::new(result.base_offset))
                 }
-                Some(answer) => {
-                    let error = refusal(&sending.partition, answer);
-                    // An earlier answer may have named the new leader already.
-                    let leader = known.leader(&sending.partition.topic, sending.partition.partition);
+                Some(result) => {
+                    let error = rejection(&outgoing.partition, result);
+                    // An earlier response may have named the new leader already.
+                    let leader = known.leader(&outgoing.partition.topic, outgoing.partition.partition);
                     if moved.contains(&at)
                         || (error.stale_metadata() && leader.is_some_and(|id| id != broker))
                     {
-                        self.requeue(sending, Failure::Moved(error));
+                        self.requeue(outgoing, Failure::Moved(error));
                     } else {
-                        self.give_back(sending, error);
+                        self.fail_batch(outgoing, error);
                     }
                 }
                 None => {
-                    let reason = "its answer leaves the partition out".to_owned();
+                    let reason = "its response omits the partition".to_owned();
                     let address = "the leader".to_owned();
-                    self.give_back(sending, ClientError::Disconnected { address, reason });
+                    self.fail_batch(outgoing, ClientError::Disconnected { address, reason });
                 }
             }
         }
@@ -227,33 +225,33 @@ impl Shared {
     }
 
     fn expire(&self) {
-        let trouble = self.trouble.lock().clone();
+        let last_failure = self.last_failure.lock().clone();
         let mut expired = self.accumulator.lock().expire(self.now());
         for (_, error) in &mut expired {
             if let ClientError::Undelivered { last: last @ None, .. } = error {
-                last.clone_from(&trouble);
+                last.clone_from(&last_failure);
             }
         }
         self.fail(expired);
     }
 }
 
-fn is_written(answer: &PartitionProduceResponse) -> bool {
-    let code = ErrorCode::new(answer.error_code);
-    // The broker has the records, and has forgotten where.
+fn is_written(result: &PartitionProduceResponse) -> bool {
+    let code = ErrorCode::new(result.error_code);
+    // A duplicate means that the broker has the records, but no longer knows their offset.
     code.is_none() || code == ErrorCode::DUPLICATE_SEQUENCE_NUMBER
 }
 
-fn refusal(partition: &TopicPartition, answer: &PartitionProduceResponse) -> ClientError {
+fn rejection(partition: &TopicPartition, result: &PartitionProduceResponse) -> ClientError {
     ClientError::Refused {
         what: format!("writing to {partition}"),
-        code: ErrorCode::new(answer.error_code),
-        message: answer.error_message.as_ref().map(ToString::to_string),
+        code: ErrorCode::new(result.error_code),
+        message: result.error_message.as_ref().map(ToString::to_string),
     }
 }
 
 fn classify(error: ClientError, idempotent: bool) -> Failure {
-    let lost_count = matches!(
+    let is_sequence_error = matches!(
         error.code(),
         Some(
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -265,7 +263,7 @@ fn classify(error: ClientError, idempotent: bool) -> Failure {
         matches!(error.code(), Some(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE));
     if too_large {
         Failure::TooLarge(error)
-    } else if lost_count && idempotent {
+    } else if is_sequence_error && idempotent {
         Failure::Sequence(error)
     } else if error.retriable() || error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS) {
         Failure::Retry(error)
@@ -286,18 +284,18 @@ pub(super) async fn supervise(shared: Arc<Shared>) {
             }
         }
         let outcome = match init_producer_id(&shared).await {
-            Ok(()) => renew_metadata(&shared).await,
+            Ok(()) => refresh_metadata(&shared).await,
             Err(error) => {
                 if !error.retriable() {
-                    // The broker will never number these records; nothing of them is in flight.
-                    let failed = shared.accumulator.lock().give_up(&error);
+                    // The broker will never grant a producer id, and nothing is in flight.
+                    let failed = shared.accumulator.lock().fail_all(&error);
                     shared.fail(failed);
                 }
                 Err(error)
             }
         };
         failures = if outcome.is_ok() { 0 } else { failures + 1 };
-        *shared.trouble.lock() = outcome.err().map(|error| error.to_string());
+        *shared.last_failure.lock() = outcome.err().map(|error| error.to_string());
         shared.expire();
         for &broker in shared.cluster.known().brokers.keys() {
             if working.insert(broker) {
@@ -308,14 +306,14 @@ pub(super) async fn supervise(shared: Arc<Shared>) {
             sleep(shared.cluster.backoff(failures)).await;
         } else {
             tokio::select! {
-                () = shared.attention.notified() => {}
+                () = shared.wake_supervisor.notified() => {}
                 () = sleep(SUPERVISOR_TICK) => {}
             }
         }
     }
 }
 
-/// Asks for the producer's numbers once the first record is there.
+/// Requests a producer id once the first record is queued.
 async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
     let needed = {
         let accumulator = shared.accumulator.lock();
@@ -338,22 +336,22 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
                 broker = address,
                 "the broker does not support idempotence; continuing without it, so retries may duplicate records"
             );
-            shared.accumulator.lock().give_up_idempotence();
+            shared.accumulator.lock().disable_idempotence();
             shared.wake();
             return Ok(());
         }
         Err(error) => return Err(error),
     };
     let code = ErrorCode::new(response.error_code);
-    code.ok().map_err(|code| ClientError::refused("asking for a producer id", code))?;
+    code.ok().map_err(|code| ClientError::refused("requesting a producer id", code))?;
     let (id, epoch) = (ProducerId::new(response.producer_id.0), ProducerEpoch::new(response.producer_epoch));
     shared.accumulator.lock().set_identity(id, epoch);
     shared.wake();
     Ok(())
 }
 
-/// Asks about topics whose leaders turned out to be others, and about those with records but no leader.
-async fn renew_metadata(shared: &Shared) -> Result<(), ClientError> {
+/// Refreshes the topics with stale leaders, and those with records but no leader.
+async fn refresh_metadata(shared: &Shared) -> Result<(), ClientError> {
     let mut topics = std::mem::take(&mut *shared.stale.lock());
     let metadata = shared.cluster.known();
     {
@@ -363,7 +361,7 @@ async fn renew_metadata(shared: &Shared) -> Result<(), ClientError> {
         topics.extend(leaderless.map(|at| at.topic.clone()));
     }
     if topics.is_empty() {
-        return shared.cluster.renew_old().await;
+        return shared.cluster.refresh_expired().await;
     }
     let topics: Vec<TopicName> = topics.into_iter().collect();
     let refreshed = shared.cluster.refresh(&topics).await;
@@ -374,40 +372,40 @@ async fn renew_metadata(shared: &Shared) -> Result<(), ClientError> {
     refreshed.map(|_| ())
 }
 
-/// Requests whose answers one broker owes.
+/// The requests in flight to one broker.
 #[derive(Default)]
-struct Unanswered {
-    answers: FuturesUnordered<BoxFuture<'static, ()>>,
+struct InFlight {
+    responses: FuturesUnordered<BoxFuture<'static, ()>>,
     /// Their topics.
     topics: BTreeSet<TopicName>,
     connection: Option<Arc<Connection>>,
-    /// When to ask whether the broker still leads.
+    /// When to check whether the broker still leads.
     failover: Option<Instant>,
 }
 
-impl Unanswered {
+impl InFlight {
     fn add(
         &mut self,
         connection: Arc<Connection>,
         topics: BTreeSet<TopicName>,
-        answer: BoxFuture<'static, ()>,
+        completion: BoxFuture<'static, ()>,
     ) {
-        self.answers.push(answer);
+        self.responses.push(completion);
         self.topics.extend(topics);
         self.connection = Some(connection);
         self.failover.get_or_insert_with(|| Instant::now() + FAILOVER_CHECK);
     }
 
-    /// One has come.
-    fn heard(&mut self) {
-        self.failover = (!self.answers.is_empty()).then(|| Instant::now() + FAILOVER_CHECK);
-        if self.answers.is_empty() {
-            // A connection lives no longer than it is of use.
+    /// A response has arrived.
+    fn note_response(&mut self) {
+        self.failover = (!self.responses.is_empty()).then(|| Instant::now() + FAILOVER_CHECK);
+        if self.responses.is_empty() {
+            // Don't keep an unused connection alive.
             (self.topics, self.connection) = (BTreeSet::new(), None);
         }
     }
 
-    /// The topics of the broker's unanswered requests, if it is time to check their leaders.
+    /// The topics of the requests in flight, if it is time to check their leaders.
     fn recheck(&mut self) -> Option<&BTreeSet<TopicName>> {
         self.failover.filter(|at| *at <= Instant::now())?;
         self.failover = Some(Instant::now() + FAILOVER_CHECK);
@@ -418,83 +416,84 @@ impl Unanswered {
 /// Serves one broker until it leaves the cluster.
 async fn work(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
     let mut signal = shared.signal.subscribe();
-    let mut unanswered = Unanswered::default();
+    let mut in_flight = InFlight::default();
     let mut cursor = None;
     loop {
         signal.borrow_and_update();
         let is_known = shared.cluster.known().brokers.contains_key(&broker);
-        if let Some(connection) = unanswered.connection.as_ref().filter(|_| !is_known) {
-            // Its partitions have other leaders, and a stalled broker may never answer.
-            connection.hang_up("it has left the cluster");
+        if let Some(connection) = in_flight.connection.as_ref().filter(|_| !is_known) {
+            // Its partitions have other leaders, and a stalled broker may never respond.
+            connection.disconnect("it has left the cluster");
         }
-        unanswered.recheck().into_iter().flatten().for_each(|topic| shared.mark_stale(topic));
+        in_flight.recheck().into_iter().flatten().for_each(|topic| shared.mark_stale(topic));
         let mut wake =
-            unanswered.failover.map_or(IDLE_TICK, |at| at.saturating_duration_since(Instant::now()));
-        if unanswered.answers.len() < shared.config.max_in_flight {
-            let (sendings, next) = shared.drain(broker, &mut cursor);
-            if !sendings.is_empty() {
-                dispatch(&shared, broker, sendings, &mut unanswered).await;
+            in_flight.failover.map_or(IDLE_TICK, |at| at.saturating_duration_since(Instant::now()));
+        if in_flight.responses.len() < shared.config.max_in_flight {
+            let (outgoing_batches, next) = shared.drain(broker, &mut cursor);
+            if !outgoing_batches.is_empty() {
+                dispatch(&shared, broker, outgoing_batches, &mut in_flight).await;
                 continue;
             }
             wake = next.unwrap_or(IDLE_TICK).min(wake);
-            if unanswered.answers.is_empty() && !is_known {
+            if in_flight.responses.is_empty() && !is_known {
                 return broker;
             }
         }
         tokio::select! {
-            Some(()) = unanswered.answers.next() => unanswered.heard(),
+            Some(()) = in_flight.responses.next() => in_flight.note_response(),
             changed = signal.changed() => if changed.is_err() { return broker },
             () = sleep(wake) => {}
         }
     }
 }
 
-/// Sends one request, whose answer is owed then, unless it is settled already.
+/// Sends one request, and adds it to `in_flight` unless it is resolved at once.
 async fn dispatch(
     shared: &Arc<Shared>,
     broker: BrokerId,
-    sendings: Vec<OutgoingBatch>,
-    unanswered: &mut Unanswered,
+    outgoing_batches: Vec<OutgoingBatch>,
+    in_flight: &mut InFlight,
 ) {
-    let patience = shared.config.cluster.request_timeout;
+    let timeout = shared.config.cluster.request_timeout;
     let connection = match shared.cluster.connection(broker, Lane::Produce).await {
         Ok(connection) => connection,
-        Err(error) => return shared.give_all_back(sendings, &error),
+        Err(error) => return shared.fail_batches(outgoing_batches, &error),
     };
-    let sendings: Vec<OutgoingBatch> = sendings.into_iter().map(OutgoingBatch::seal).collect();
+    let outgoing_batches: Vec<OutgoingBatch> =
+        outgoing_batches.into_iter().map(OutgoingBatch::seal).collect();
     let transactional = shared.transactional.as_ref();
-    let request = request_of(&shared.config, &sendings)
+    let request = request_of(&shared.config, &outgoing_batches)
         .with_transactional_id(transactional.map(|one| wire_text(one.id.as_str()).into()));
     if shared.config.acks == Acks::None {
-        match connection.send_only(&request, patience).await {
+        match connection.send_only(&request, timeout).await {
             Ok(()) => {
-                sendings.iter().for_each(|sending| shared.acknowledge(sending, Offset::new(-1)));
+                outgoing_batches.iter().for_each(|outgoing| shared.acknowledge(outgoing, Offset::new(-1)));
                 shared.freed.notify_waiters();
             }
-            Err(error) => shared.give_all_back(sendings, &error),
+            Err(error) => shared.fail_batches(outgoing_batches, &error),
         }
         return;
     }
     match connection
-        .begin_up_to(&request, transactional.map_or(i16::MAX, |one| one.produce_version), patience)
+        .begin_up_to(&request, transactional.map_or(i16::MAX, |one| one.produce_version), timeout)
         .await
     {
         Ok(pending) => {
             let (shared, held) = (Arc::clone(shared), Arc::clone(&connection));
-            let topics = sendings.iter().map(|sending| sending.partition.topic.clone()).collect();
-            let answer = async move {
-                let answer = pending.answer().await;
-                // The connection must live as long as its answers are waited for.
+            let topics = outgoing_batches.iter().map(|outgoing| outgoing.partition.topic.clone()).collect();
+            let completion = async move {
+                let response = pending.answer().await;
+                // The connection must outlive the wait for its responses.
                 drop(held);
-                shared.complete(broker, sendings, answer);
+                shared.complete(broker, outgoing_batches, response);
             };
-            unanswered.add(connection, topics, Box::pin(answer));
+            in_flight.add(connection, topics, Box::pin(completion));
         }
-        Err(error) => shared.give_all_back(sendings, &unsent(error)),
+        Err(error) => shared.fail_batches(outgoing_batches, &unsent(error)),
     }
 }
 
-/// An error before anything was written: unlike a lost answer, it leaves no doubt.
+/// Maps an error from before the request was sent to one whose outcome is certain.
 fn unsent(error: ClientError) -> ClientError {
     match error {
         ClientError::Disconnected { address, reason } => ClientError::Connect { address, reason },
@@ -506,12 +505,12 @@ fn unsent(error: ClientError) -> ClientError {
     }
 }
 
-fn request_of(config: &ProducerConfig, sendings: &[OutgoingBatch]) -> ProduceRequest {
-    let entries = sendings.iter().map(|sending| {
+fn request_of(config: &ProducerConfig, outgoing_batches: &[OutgoingBatch]) -> ProduceRequest {
+    let entries = outgoing_batches.iter().map(|outgoing| {
         let data = PartitionProduceData::default()
-            .with_index(sending.partition.partition.raw())
-            .with_records(sending.sealed().map(loggos_protocol::batch::Batch::to_bytes));
-        (&sending.partition, data)
+            .with_index(outgoing.partition.partition.raw())
+            .with_records(outgoing.sealed().map(loggos_protocol::batch::Batch::to_bytes));
+        (&outgoing.partition, data)
     });
     let topic =
         |name, partitions| TopicProduceData::default().with_name(name).with_partition_data(partitions);

@@ -14,7 +14,8 @@ pub enum TransactionError {
     /// The transaction can't be committed. Call `abort`, after which the producer can be used again.
     #[error("{0}; abort the transaction")]
     Abort(ClientError),
-    /// Give up: the producer is fenced, or lacks a permission or a valid config. A new one with the same id ends its transaction.
+    /// Give up: the producer is fenced, or lacks a permission or a valid config. A new one with the same id
+    /// ends its transaction.
     #[error("{0}; the producer can't go on")]
     Fatal(ClientError),
     /// The outcome of the last `commit` is not known, and no other call is possible before it is repeated.

@@ -1,4 +1,5 @@
-//! Consume, transform and produce, exactly once: each batch of input is one transaction with its output and its offsets.
+//! Consume, transform and produce, exactly once: each batch of input is one transaction with its output and
+//! its offsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,11 +38,12 @@ impl Output {
     }
 }
 
-/// Turns a group's input into output exactly once. It sends the offsets, commits, aborts, rewinds, and delays a rebalance until its
-/// transaction has ended. See the [crate's manual](crate#transactions) for an example.
+/// Turns a group's input into output exactly once. It sends the offsets, commits, aborts, rewinds, and delays
+/// a rebalance until its transaction has ended. See the [crate's manual](crate#transactions) for an example.
 #[derive(Debug)]
 pub struct Pipeline {
-    /// The most input records in a transaction. They must be transformed within the producer's `timeout`. Default: 1000.
+    /// The most input records in a transaction. They must be transformed within the producer's `timeout`.
+    /// Default: 1000.
     pub max_records: usize,
     consumer: TransactionalConsumer,
     producer: TransactionalProducer,
@@ -79,14 +81,16 @@ impl Pipeline {
         Ok(Self { max_records: 1000, consumer, producer, turn, unfinished: None })
     }
 
-    /// Transforms the next batch of input in one transaction, and returns how many records it has committed. Call it in a loop.
+    /// Transforms the next batch of input in one transaction, and returns how many records it has committed.
+    /// Call it in a loop.
     ///
-    /// It returns 0 if there was no input, or after a failure that passes, such as a rebalance or an outage. The next call recovers, as
-    /// it does after a cancelled one. So `transform` may see a record more than once, but its output is committed once.
+    /// It returns 0 if there was no input, or after a transient failure such as a rebalance or an outage. The
+    /// next call recovers, as it does after a cancelled one. So `transform` may see a record more than once,
+    /// but its output is committed once.
     ///
     /// # Errors
-    /// The error of `transform`, and the failures that a retry would repeat. Unless the producer's error is `Fatal`, the next call reads
-    /// the same batch again.
+    /// The error of `transform`, and the failures that a retry would repeat. Unless the producer's error is
+    /// `Fatal`, the next call reads the same batch again.
     pub async fn process<F, O, E>(&mut self, transform: impl FnMut(Received) -> F) -> Result<usize, E>
     where
         F: Future<Output = Result<O, E>>,
@@ -98,8 +102,8 @@ impl Pipeline {
             Err(failure) => failure,
         };
         let error: E = match failure {
-            Failure::Consumer(error) if is_passing_for_consumer(&error) => return Ok(pause(&error).await),
-            Failure::Producer(error) if is_passing(&error) => return Ok(pause(&error).await),
+            Failure::Consumer(error) if is_transient_for_consumer(&error) => return Ok(pause(&error).await),
+            Failure::Producer(error) if is_transient(&error) => return Ok(pause(&error).await),
             Failure::Transform(error) => error,
             Failure::Consumer(error) => error.into(),
             Failure::Producer(error) => error.into(),
@@ -112,7 +116,8 @@ impl Pipeline {
     /// Ends an unfinished transaction, and leaves the group.
     ///
     /// # Errors
-    /// The producer's or the consumer's. The brokers then end the transaction and the membership after their timeouts.
+    /// The producer's or the consumer's. The brokers then end the transaction and the membership after their
+    /// timeouts.
     pub async fn close(mut self) -> Result<(), crate::AnyError> {
         let ended = self.end_transaction().await;
         self.unfinished = None;
@@ -174,24 +179,24 @@ async fn pause(error: &(impl std::error::Error + Sync)) -> usize {
     0
 }
 
-fn is_passing_for_consumer(error: &ConsumerError) -> bool {
+fn is_transient_for_consumer(error: &ConsumerError) -> bool {
     match error {
-        ConsumerError::Client(error) => is_passing_cause(error),
+        ConsumerError::Client(error) => is_transient_cause(error),
         error => error.retriable() || matches!(error, ConsumerError::NotAssigned { .. }),
     }
 }
 
-fn is_passing(error: &TransactionError) -> bool {
+fn is_transient(error: &TransactionError) -> bool {
     match error {
         TransactionError::Retry(_) | TransactionError::CommitPending => true,
-        TransactionError::Abort(cause) => is_passing_cause(cause),
+        TransactionError::Abort(cause) => is_transient_cause(cause),
         TransactionError::Fatal(_) => false,
     }
 }
 
 /// Whether an outage, a timeout or a rebalance is the cause.
-fn is_passing_cause(error: &ClientError) -> bool {
-    let passing = [
+fn is_transient_cause(error: &ClientError) -> bool {
+    let transient = [
         ErrorCode::CONCURRENT_TRANSACTIONS,
         ErrorCode::FENCED_MEMBER_EPOCH,
         ErrorCode::ILLEGAL_GENERATION,
@@ -208,5 +213,5 @@ fn is_passing_cause(error: &ClientError) -> bool {
         || is_unwritten
         || is_fenced(error)
         || is_rejected(error)
-        || error.code().is_some_and(|code| passing.contains(&code))
+        || error.code().is_some_and(|code| transient.contains(&code))
 }

@@ -1,4 +1,5 @@
-//! The states of a transactional producer. Each call sets its state before it waits, so that any call can be cancelled.
+//! The states of a transactional producer. Each call sets its state before it waits, so that any call can be
+//! cancelled.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -24,7 +25,8 @@ use crate::producer::{Delivery, Producer, Transactional};
 pub struct TransactionalConfig {
     /// Unique among running producers, and the same after a restart.
     pub id: TransactionalId,
-    /// Batching and timeouts. `acks` and `idempotence` are ignored, and `max_block` also bounds the retries at coordinators.
+    /// Batching and timeouts. `acks` and `idempotence` are ignored, and `max_block` also bounds the retries
+    /// at coordinators.
     pub producer: ProducerConfig,
     /// Brokers abort a transaction that is open for longer. Default: 60 s.
     pub timeout: Duration,
@@ -58,8 +60,9 @@ enum State {
     Fatal(ClientError),
 }
 
-/// Writes records and a group's offsets in transactions. One begins with the first `send` or `send_offsets`, and ends with `commit` or
-/// `abort`. After any failure or cancellation it is committed whole or not at all. A dropped producer's transaction times out.
+/// Writes records and a group's offsets in transactions. One begins with the first `send` or `send_offsets`,
+/// and ends with `commit` or `abort`. After any failure or cancellation it is committed whole or not at all.
+/// A dropped producer's transaction times out.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), loggos_client::TransactionError> {
@@ -117,12 +120,13 @@ impl TransactionalProducer {
         Ok(Self { records, coordinators, state: State::Idle, added: BTreeSet::new() })
     }
 
-    /// The cluster, for questions about topics.
+    /// The cluster, for metadata lookups.
     pub fn cluster(&self) -> &Cluster {
         self.records.cluster()
     }
 
-    /// Adds a record to the transaction, in the partition that its key decides. `commit` waits for it, and fails if it does.
+    /// Adds a record to the transaction, in the partition that its key decides. `commit` waits for it, and
+    /// fails if it does.
     ///
     /// # Errors
     /// `Abort`, `Fatal`, `CommitPending`.
@@ -134,7 +138,8 @@ impl TransactionalProducer {
         self.queue(&topic.into(), None, message).await.map(drop)
     }
 
-    /// As [`send`](Self::send), with an optional partition. Returns the future of the record's offset, which need not be awaited.
+    /// As [`send`](Self::send), with an optional partition. Returns the future of the record's offset, which
+    /// need not be awaited.
     ///
     /// # Errors
     /// `Abort`, `Fatal`, `CommitPending`.
@@ -273,7 +278,8 @@ impl TransactionalProducer {
             return ended;
         }
         match ended {
-            // The transaction may have timed out or never begun. If the producer is fenced, the bump fails too.
+            // The transaction may have timed out or never begun. If the producer is fenced, the bump fails
+            // too.
             Err(error) if !is_fenced(&error) && !is_rejected(&error) => Err(error),
             _ => self.coordinators.init().await,
         }
@@ -287,7 +293,8 @@ impl TransactionalProducer {
         }
     }
 
-    /// Fails the transaction. A timeout and a newer producer cause the same errors, and only an abort tells them apart.
+    /// Fails the transaction. A timeout and a newer producer cause the same errors, and only an abort
+    /// distinguishes them.
     async fn fail(&mut self, error: ClientError) -> TransactionError {
         let is_permanent = matches!(
             error.code(),

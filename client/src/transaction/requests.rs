@@ -1,4 +1,5 @@
-//! A transactional producer's requests to the coordinators of its id and of groups. Each is retried until `max_block` has passed.
+//! A transactional producer's requests to the coordinators of its id and of groups. Each is retried until
+//! `max_block` has passed.
 
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ impl Protocol {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(wire_text("loggos"))
             .with_client_software_version(wire_text(env!("CARGO_PKG_VERSION")));
-        let features = cluster.ask_any(&request, Some(FEATURES_VERSION)).await?.finalized_features;
+        let features = cluster.call_any(&request, Some(FEATURES_VERSION)).await?.finalized_features;
         let is_v2 = features
             .iter()
             .any(|feature| feature.name.as_str() == "transaction.version" && feature.max_version_level >= 2);
@@ -222,7 +223,7 @@ impl Coordinators {
             };
             let mut pause = MARKERS_PAUSE;
             if error.retriable() {
-                link.forget();
+                link.invalidate();
                 failures += 1;
                 pause = cluster.backoff(failures);
             }

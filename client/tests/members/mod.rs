@@ -1,4 +1,4 @@
-//! Members of the stub's group: what they commit and when, what they let go of, and what ends them.
+//! Members of the stub's group: what they commit and when, what they release, and what ends them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,9 +42,9 @@ pub async fn broker(partitions: i32, records: u64, shares: &[&[i32]]) -> Arc<Stu
     let producer = producer(&stub, ProducerConfig { batch_bytes: 150, ..ProducerConfig::default() });
     for (number, partition) in (0..records).zip((0..partitions).cycle()) {
         let message = Message::of(number.to_be_bytes().to_vec());
-        let place = Some(PartitionId::new(partition));
+        let target = Some(PartitionId::new(partition));
         // The flush waits for it.
-        drop(producer.queue(&topic(), place, message).await.expect("queued"));
+        drop(producer.queue(&topic(), target, message).await.expect("queued"));
     }
     producer.flush().await.expect("written");
     stub.group.lock().assign(shares);
@@ -80,7 +80,7 @@ fn code(error: &ConsumerError) -> Option<ErrorCode> {
 }
 
 #[tokio::test]
-async fn delivered_records_are_committed_once_more_are_asked_for() {
+async fn delivered_records_are_committed_once_more_are_requested() {
     let stub = broker(2, 100, &[&[0, 1]]).await;
     let mut consumer = member(&stub, Some(Duration::from_millis(10))).await;
     let mut seen = BTreeSet::new();
@@ -115,15 +115,15 @@ async fn a_revoked_partition_is_stopped_and_committed_before_it_is_released() {
     let mut second = member(&stub, LATER).await;
     eventually("it is shared", || numbers(&first) == [0] && numbers(&second) == [1]).await;
     let events = stub.group.lock().events.clone();
-    let at = |wanted: Event| events.iter().position(|event| *event == wanted).expect("it took place");
+    let at = |expected: Event| events.iter().position(|event| *event == expected).expect("it happened");
     let commits = |event: &&Event| matches!(event, Event::Committed(0, 1, _));
     let Some(Event::Committed(_, _, committed)) = events.iter().rev().find(commits) else {
         panic!("nothing is committed: {events:?}")
     };
-    assert!(at(Event::Committed(0, 1, *committed)) < at(Event::LetGo(0, 1)), "{events:?}");
-    assert!(at(Event::LetGo(0, 1)) < at(Event::Given(1, 1)), "{events:?}");
-    assert!((done - 1..=done).contains(committed), "what was asked beyond counts: {committed} of {done}");
-    assert_eq!(next(&mut second).await.offset().raw(), *committed, "the heir goes on there");
+    assert!(at(Event::Committed(0, 1, *committed)) < at(Event::Released(0, 1)), "{events:?}");
+    assert!(at(Event::Released(0, 1)) < at(Event::Assigned(1, 1)), "{events:?}");
+    assert!((done - 1..=done).contains(committed), "only processed records count: {committed} of {done}");
+    assert_eq!(next(&mut second).await.offset().raw(), *committed, "the next owner continues there");
     while let Ok(Some(Ok(record))) = timeout(Duration::from_millis(100), first.next()).await {
         assert_eq!(record.partition, partition(0), "nothing comes of what was taken away");
     }
@@ -138,21 +138,21 @@ async fn a_partition_is_held_until_its_offset_is_committed_though_that_fails_at_
     }
     {
         let mut group = stub.group.lock();
-        group.commit_refusals = [ErrorCode::NOT_COORDINATOR, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS].into();
+        group.commit_errors = [ErrorCode::NOT_COORDINATOR, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS].into();
         group.assign(&[&[0], &[1]]);
     }
     let mut second = member(&stub, LATER).await;
     eventually("it is shared", || numbers(&first) == [0] && numbers(&second) == [1]).await;
     let events = stub.group.lock().events.clone();
     let committed = events.iter().position(|event| matches!(event, Event::Committed(0, 1, _)));
-    let let_go = events.iter().position(|event| *event == Event::LetGo(0, 1));
-    assert!(committed.is_some() && committed < let_go, "{events:?}");
-    let heir = next(&mut second).await;
-    assert_eq!(Some(&heir.offset().raw()), stub.group.lock().offsets.get(&1), "nothing comes twice");
+    let released = events.iter().position(|event| *event == Event::Released(0, 1));
+    assert!(committed.is_some() && committed < released, "{events:?}");
+    let successor = next(&mut second).await;
+    assert_eq!(Some(&successor.offset().raw()), stub.group.lock().offsets.get(&1), "nothing comes twice");
 }
 
 #[tokio::test]
-async fn a_member_that_reads_something_else_takes_back_what_it_read() {
+async fn a_new_subscription_clears_the_other_kind() {
     let stub = broker(1, 1, &[&[0]]).await;
     let consumer = GroupConsumer::new(config(&stub, LATER));
     let names = |names: &[&str]| Some(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());
@@ -175,7 +175,7 @@ async fn committed_offsets_can_be_read_before_joining() {
     let stub = broker(1, 10, &[&[0]]).await;
     stub.group.lock().offsets = [(0, 7)].into();
     let consumer = GroupConsumer::new(config(&stub, LATER));
-    let committed = consumer.committed(BTreeSet::from([partition(0)])).await.expect("told");
+    let committed = consumer.committed(BTreeSet::from([partition(0)])).await.expect("fetched");
     assert_eq!(committed, [(partition(0), Offset::new(7))].into());
 }
 
@@ -199,18 +199,18 @@ async fn a_fenced_member_drops_its_partitions_and_resumes_at_the_committed_offse
             consumer.commit().await.expect("committed");
         }
     }
-    stub.group.lock().refusals.push_back(ErrorCode::FENCED_MEMBER_EPOCH);
+    stub.group.lock().heartbeat_errors.push_back(ErrorCode::FENCED_MEMBER_EPOCH);
     let joined = || stub.group.lock().events.iter().filter(|event| **event == Event::Joined(0)).count();
     eventually("it has joined again", || joined() == 2).await;
     eventually("it has its partition", || consumer.position(&partition(0)) == Some(Offset::new(5))).await;
     assert_eq!(next(&mut consumer).await.offset().raw(), 5);
-    stub.group.lock().commit_refusals.push_back(ErrorCode::UNKNOWN_MEMBER_ID);
-    let refused = consumer.commit().await.expect_err("not a member");
-    assert!(matches!(refused, ConsumerError::Fenced { .. }), "{refused}");
+    stub.group.lock().commit_errors.push_back(ErrorCode::UNKNOWN_MEMBER_ID);
+    let rejected = consumer.commit().await.expect_err("not a member");
+    assert!(matches!(rejected, ConsumerError::Fenced { .. }), "{rejected}");
 }
 
 #[tokio::test]
-async fn a_static_member_that_comes_back_has_its_partitions_and_nobody_else_has_its_name() {
+async fn a_returning_static_member_keeps_its_partitions_and_its_instance_id() {
     let stub = broker(2, 60, &[&[0], &[1]]).await;
     let instance = || GroupConsumer::with_instance(config(&stub, LATER), "the only one");
     let mut first = subscribed(instance()).await;
@@ -225,46 +225,46 @@ async fn a_static_member_that_comes_back_has_its_partitions_and_nobody_else_has_
     assert_eq!(next(&mut again).await.offset().raw(), 4, "the one that was in hand comes again");
     assert_eq!((numbers(&again), numbers(&other)), (vec![0], vec![1]));
     let mut twin = subscribed(instance()).await;
-    let refused = timeout(DEADLINE, twin.recv()).await.expect("in time").expect_err("the name is taken");
-    assert_eq!(code(&refused), Some(ErrorCode::UNRELEASED_INSTANCE_ID), "{refused}");
+    let rejected = timeout(DEADLINE, twin.recv()).await.expect("in time").expect_err("the name is taken");
+    assert_eq!(code(&rejected), Some(ErrorCode::UNRELEASED_INSTANCE_ID), "{rejected}");
     assert_eq!(next(&mut again).await.offset().raw(), 5, "who has it is not disturbed");
 }
 
 #[tokio::test]
 async fn a_fatal_error_is_the_last_item_of_the_stream() {
     let stub = broker(1, 10, &[&[0]]).await;
-    stub.group.lock().refusals.push_back(ErrorCode::GROUP_MAX_SIZE_REACHED);
+    stub.group.lock().heartbeat_errors.push_back(ErrorCode::GROUP_MAX_SIZE_REACHED);
     let mut consumer = member(&stub, LATER).await;
-    let refused = timeout(DEADLINE, consumer.next()).await.expect("in time").expect("a last item");
-    assert_eq!(code(&refused.expect_err("no room")), Some(ErrorCode::GROUP_MAX_SIZE_REACHED));
+    let rejected = timeout(DEADLINE, consumer.next()).await.expect("in time").expect("a last item");
+    assert_eq!(code(&rejected.expect_err("the group is full")), Some(ErrorCode::GROUP_MAX_SIZE_REACHED));
     assert!(consumer.next().await.is_none(), "the stream has ended");
     let again = consumer.recv().await.expect_err("no member");
-    assert_eq!(code(&again), Some(ErrorCode::GROUP_MAX_SIZE_REACHED), "whoever asks is told why");
+    assert_eq!(code(&again), Some(ErrorCode::GROUP_MAX_SIZE_REACHED), "later calls return the same error");
     assert!(matches!(consumer.commit().await, Err(ConsumerError::Closed)));
 }
 
 #[tokio::test]
-async fn a_group_that_its_members_run_is_refused_with_a_sentence() {
+async fn joining_a_member_run_group_fails_with_a_clear_message() {
     let stub = broker(1, 10, &[&[0]]).await;
-    stub.group.lock().refusals.push_back(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    stub.group.lock().heartbeat_errors.push_back(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     let mut consumer = member(&stub, LATER).await;
-    let refused = timeout(DEADLINE, consumer.recv()).await.expect("in time").expect_err("another kind");
-    assert!(refused.to_string().contains("by its members"), "{refused}");
+    let rejected = timeout(DEADLINE, consumer.recv()).await.expect("in time").expect_err("another kind");
+    assert!(rejected.to_string().contains("by its members"), "{rejected}");
 }
 
 #[tokio::test]
-async fn the_group_broker_is_rediscovered_and_lost_answers_are_harmless() {
+async fn the_coordinator_is_rediscovered_and_lost_responses_are_harmless() {
     let stub = broker(1, 40, &[&[0]]).await;
     let mut consumer = member(&stub, LATER).await;
     assert_eq!(next(&mut consumer).await.offset().raw(), 0);
-    stub.group.lock().refusals.push_back(ErrorCode::NOT_COORDINATOR);
-    eventually("it has heard that", || stub.group.lock().refusals.is_empty()).await;
-    stub.faults.cut_after_heartbeat.store(2, Ordering::SeqCst);
-    let asked = || stub.requests.lock().get(&(ApiKey::FindCoordinator as i16)).copied().unwrap_or_default();
-    eventually("it is asked for again", || asked() >= 4).await;
-    stub.group.lock().commit_refusals.push_back(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
-    let refused = consumer.commit().await.expect_err("not now");
-    assert!(matches!(&refused, ConsumerError::Client(error) if error.retriable()), "{refused}");
+    stub.group.lock().heartbeat_errors.push_back(ErrorCode::NOT_COORDINATOR);
+    eventually("it has heard that", || stub.group.lock().heartbeat_errors.is_empty()).await;
+    stub.faults.disconnect_after_heartbeat.store(2, Ordering::SeqCst);
+    let lookups = || stub.requests.lock().get(&(ApiKey::FindCoordinator as i16)).copied().unwrap_or_default();
+    eventually("it is looked up again", || lookups() >= 4).await;
+    stub.group.lock().commit_errors.push_back(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    let rejected = consumer.commit().await.expect_err("not now");
+    assert!(matches!(&rejected, ConsumerError::Client(error) if error.retriable()), "{rejected}");
     consumer.commit().await.expect("the next one includes it");
     assert_eq!(stub.group.lock().offsets.get(&0), Some(&1));
     for offset in 1..40 {
@@ -274,15 +274,15 @@ async fn the_group_broker_is_rediscovered_and_lost_answers_are_harmless() {
 }
 
 #[tokio::test]
-async fn a_topic_that_goes_holds_nobody_up() {
+async fn a_deleted_topic_blocks_no_other_partition() {
     let stub = broker(3, 90, &[&[0, 1]]).await;
     let mut consumer = member(&stub, LATER).await;
     for _ in 0..60 {
         next(&mut consumer).await;
     }
     stub.group.lock().gone.insert(1);
-    let refused = consumer.commit().await.expect_err("it is gone");
-    assert_eq!(code(&refused), Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), "{refused}");
+    let rejected = consumer.commit().await.expect_err("it is gone");
+    assert_eq!(code(&rejected), Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), "{rejected}");
     assert_eq!(stub.group.lock().offsets, [(0, 30)].into(), "the other's offset stands");
     stub.group.lock().assign(&[&[0, 2]]);
     eventually("it goes on with what there is", || numbers(&consumer) == [0, 2]).await;
@@ -293,7 +293,7 @@ async fn a_topic_that_goes_holds_nobody_up() {
 }
 
 #[tokio::test]
-async fn an_error_stops_one_partition_and_a_seek_mends_it() {
+async fn an_error_stops_one_partition_until_a_seek() {
     let stub = broker(2, 60, &[&[0, 1]]).await;
     stub.truncate_front(0, 20);
     let config = GroupConfig { reset: OffsetReset::Fail, ..config(&stub, LATER) };
@@ -359,7 +359,7 @@ async fn a_membership_reports_its_assignment_and_why_it_ended() {
     let member = Membership::new(Cluster::new(cluster(&stub)), "g");
     member.subscribe([topic()].into()).await.expect("subscribed");
     eventually("an assignment", || member.assigned() == [partition(0)].into()).await;
-    stub.group.lock().refusals.push_back(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    stub.group.lock().heartbeat_errors.push_back(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     eventually("a failure", || member.failure().is_some()).await;
     assert!(matches!(member.failure(), Some(ConsumerError::OtherKind { .. })));
     assert!(matches!(member.leave().await, Err(ConsumerError::Closed)));

@@ -1,5 +1,5 @@
-//! The one group that the stub runs, by KIP-848: members in the order in which they joined, each with the share that the
-//! test gives to its place. A partition goes to its next reader only when the last one has said that it let go.
+//! The stub's one group (KIP-848). Members get the test's target assignments in the order of joining. A
+//! partition moves only after its last owner has reported releasing it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,18 +21,18 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::topic_id;
 
-/// Members are told to come again after so many milliseconds.
+/// The heartbeat interval.
 const HEARTBEAT_MS: i32 = 10;
 
 /// An event in the group's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Somebody joined, as the member of this number.
+    /// The member with this index joined.
     Joined(usize),
-    /// A member was given a partition.
-    Given(usize, i32),
-    /// A member has let a partition go.
-    LetGo(usize, i32),
+    /// A member was assigned a partition.
+    Assigned(usize, i32),
+    /// A member released a partition.
+    Released(usize, i32),
     /// A member committed an offset of a partition.
     Committed(usize, i32, i64),
     /// A member left, with this epoch.
@@ -46,7 +46,7 @@ struct Joined {
     epoch: i32,
     /// The partitions that it holds or was assigned.
     held: BTreeSet<i32>,
-    /// It will be back.
+    /// It has left; a static member may return.
     away: bool,
 }
 
@@ -55,11 +55,11 @@ struct Joined {
 pub struct Group {
     /// Each member's target partitions, in the order of joining.
     pub shares: Vec<BTreeSet<i32>>,
-    /// Codes that the next heartbeats are answered with.
-    pub refusals: VecDeque<ErrorCode>,
+    /// Error codes for the next heartbeats.
+    pub heartbeat_errors: VecDeque<ErrorCode>,
     /// The same for commits.
-    pub commit_refusals: VecDeque<ErrorCode>,
-    /// Partitions whose topic is said to be unknown when an offset of them is committed.
+    pub commit_errors: VecDeque<ErrorCode>,
+    /// Partitions whose commits fail with UNKNOWN_TOPIC_OR_PARTITION.
     pub gone: BTreeSet<i32>,
     /// Each member's last subscription: names and pattern.
     pub subscriptions: BTreeMap<String, (Option<Vec<String>>, Option<String>)>,
@@ -76,13 +76,13 @@ impl Group {
         self.epoch += 1;
     }
 
-    fn place(&self, id: &str) -> Option<usize> {
+    fn index_of(&self, id: &str) -> Option<usize> {
         self.members.iter().position(|member| member.id == id && !member.away)
     }
 
     pub fn heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
         let response = ConsumerGroupHeartbeatResponse::default().with_heartbeat_interval_ms(HEARTBEAT_MS);
-        if let Some(code) = self.refusals.pop_front() {
+        if let Some(code) = self.heartbeat_errors.pop_front() {
             return response.with_error_code(code.raw());
         }
         let names = request.subscribed_topic_names.as_ref();
@@ -105,37 +105,37 @@ impl Group {
     }
 
     fn beat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Result<(i32, BTreeSet<i32>), ErrorCode> {
-        let (id, asked) = (request.member_id.as_str(), request.member_epoch);
-        let at = if asked == 0 {
+        let (id, member_epoch) = (request.member_id.as_str(), request.member_epoch);
+        let at = if member_epoch == 0 {
             self.join(id, request.instance_id.as_ref().map(|name| name.as_str()))?
         } else {
-            self.place(id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?
+            self.index_of(id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?
         };
-        if asked < 0 {
-            self.events.push(Event::Left(at, asked));
+        if member_epoch < 0 {
+            self.events.push(Event::Left(at, member_epoch));
             let member = &mut self.members[at];
             member.away = true;
-            if asked == -1 {
+            if member_epoch == -1 {
                 (member.instance, member.held) = (None, BTreeSet::new());
             }
-            return Ok((asked, BTreeSet::new()));
+            return Ok((member_epoch, BTreeSet::new()));
         }
-        if asked > 0 && asked != self.members[at].epoch {
+        if member_epoch > 0 && member_epoch != self.members[at].epoch {
             return Err(ErrorCode::FENCED_MEMBER_EPOCH);
         }
         let said = request.topic_partitions.iter().flatten();
         let owned: BTreeSet<i32> = said.flat_map(|topic| topic.partitions.iter().copied()).collect();
         let share = self.shares.get(at).cloned().unwrap_or_default();
         // An assigned partition that is not acknowledged yet has not been released.
-        let let_go: Vec<i32> = self.members[at]
+        let released: Vec<i32> = self.members[at]
             .held
             .iter()
             .copied()
             .filter(|one| !owned.contains(one) && !share.contains(one))
             .collect();
-        for partition in let_go {
+        for partition in released {
             self.members[at].held.remove(&partition);
-            self.events.push(Event::LetGo(at, partition));
+            self.events.push(Event::Released(at, partition));
         }
         let others: BTreeSet<i32> = (self.members.iter().enumerate())
             .filter(|(other, _)| *other != at)
@@ -144,21 +144,21 @@ impl Group {
         let given: BTreeSet<i32> = share.difference(&others).copied().collect();
         for partition in &given {
             if self.members[at].held.insert(*partition) {
-                self.events.push(Event::Given(at, *partition));
+                self.events.push(Event::Assigned(at, *partition));
             }
         }
         let member = &mut self.members[at];
         if member.held.is_subset(&share) {
             member.epoch = self.epoch.max(1);
-        } else if asked == 0 {
+        } else if member_epoch == 0 {
             member.epoch = 1;
         }
         Ok((member.epoch, given))
     }
 
     fn join(&mut self, id: &str, instance: Option<&str>) -> Result<usize, ErrorCode> {
-        if let Some(at) = self.place(id) {
-            // It was counted out and comes again under its name.
+        if let Some(at) = self.index_of(id) {
+            // It was fenced, and rejoins under its id.
             self.members[at].held.clear();
             self.events.push(Event::Joined(at));
             return Ok(at);
@@ -185,8 +185,8 @@ impl Group {
     }
 
     pub fn commit(&mut self, request: &OffsetCommitRequest) -> OffsetCommitResponse {
-        let at = self.place(request.member_id.as_str());
-        let refusal = self.commit_refusals.pop_front().or(match at {
+        let at = self.index_of(request.member_id.as_str());
+        let error = self.commit_errors.pop_front().or(match at {
             None => Some(ErrorCode::UNKNOWN_MEMBER_ID),
             Some(at) if self.members[at].epoch != request.generation_id_or_member_epoch => {
                 Some(ErrorCode::STALE_MEMBER_EPOCH)
@@ -195,30 +195,30 @@ impl Group {
         });
         let mut topics = Vec::new();
         for topic in &request.topics {
-            let mut answers = Vec::new();
+            let mut results = Vec::new();
             for partition in &topic.partitions {
                 let (number, offset) = (partition.partition_index, partition.committed_offset);
                 let unknown = self.gone.contains(&number).then_some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-                let code = refusal.or(unknown).unwrap_or(ErrorCode::NONE);
+                let code = error.or(unknown).unwrap_or(ErrorCode::NONE);
                 if let (ErrorCode::NONE, Some(at)) = (code, at) {
                     self.offsets.insert(number, offset);
                     self.events.push(Event::Committed(at, number, offset));
                 }
-                let answer = OffsetCommitResponsePartition::default().with_partition_index(number);
-                answers.push(answer.with_error_code(code.raw()));
+                let result = OffsetCommitResponsePartition::default().with_partition_index(number);
+                results.push(result.with_error_code(code.raw()));
             }
-            let answer = OffsetCommitResponseTopic::default().with_name(topic.name.clone());
-            topics.push(answer.with_partitions(answers));
+            let result = OffsetCommitResponseTopic::default().with_name(topic.name.clone());
+            topics.push(result.with_partitions(results));
         }
         OffsetCommitResponse::default().with_topics(topics)
     }
 
     pub fn fetch(&self, request: &OffsetFetchRequest) -> OffsetFetchResponse {
         let group = &request.groups[0];
-        let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
-        if group.member_id.as_ref().is_some_and(|id| self.place(id.as_str()).is_none()) {
-            let answer = answer.with_error_code(ErrorCode::UNKNOWN_MEMBER_ID.raw());
-            return OffsetFetchResponse::default().with_groups(vec![answer]);
+        let result = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
+        if group.member_id.as_ref().is_some_and(|id| self.index_of(id.as_str()).is_none()) {
+            let result = result.with_error_code(ErrorCode::UNKNOWN_MEMBER_ID.raw());
+            return OffsetFetchResponse::default().with_groups(vec![result]);
         }
         let topics = group.topics.iter().flatten().map(|topic| {
             let partition = |number: &i32| {
@@ -230,21 +230,21 @@ impl Group {
                 .with_name(topic.name.clone())
                 .with_partitions(topic.partition_indexes.iter().map(partition).collect())
         });
-        OffsetFetchResponse::default().with_groups(vec![answer.with_topics(topics.collect())])
+        OffsetFetchResponse::default().with_groups(vec![result.with_topics(topics.collect())])
     }
 }
 
 /// The request is known, and the protocol that it belongs to is switched off.
 pub fn described(request: &ConsumerGroupDescribeRequest) -> ConsumerGroupDescribeResponse {
-    let refused = |id: &messages::GroupId| {
+    let rejected = |id: &messages::GroupId| {
         messages::consumer_group_describe_response::DescribedGroup::default()
             .with_group_id(id.clone())
             .with_error_code(ErrorCode::UNSUPPORTED_VERSION.raw())
     };
-    ConsumerGroupDescribeResponse::default().with_groups(request.group_ids.iter().map(refused).collect())
+    ConsumerGroupDescribeResponse::default().with_groups(request.group_ids.iter().map(rejected).collect())
 }
 
-/// Every group is a classic one, and nobody is in it.
+/// Every group is an empty classic one.
 pub fn described_as_classic(request: &DescribeGroupsRequest) -> DescribeGroupsResponse {
     let empty = |id: &messages::GroupId| {
         messages::describe_groups_response::DescribedGroup::default()
@@ -254,7 +254,7 @@ pub fn described_as_classic(request: &DescribeGroupsRequest) -> DescribeGroupsRe
     DescribeGroupsResponse::default().with_groups(request.groups.iter().map(empty).collect())
 }
 
-/// Every group is run here.
+/// This broker coordinates every group.
 pub fn coordinator(request: &FindCoordinatorRequest, port: i32) -> FindCoordinatorResponse {
     let found = |key: &StrBytes| {
         Coordinator::default()

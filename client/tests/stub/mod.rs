@@ -1,8 +1,6 @@
-//! A broker in a test's own process: one topic, logs in memory, numbered producers, and faults on demand.
+//! An in-process broker: one topic, in-memory logs, idempotent producers, one `group`, and injected faults.
 //!
-//! A group too, in `group`.
-//!
-//! It speaks through the protocol crate's encoders, so that both sides of a test agree only on the wire.
+//! It uses the protocol crate's encoders, so that both sides of a test agree only on the wire.
 
 pub mod group;
 
@@ -36,13 +34,13 @@ use tokio::net::{TcpListener, TcpStream};
 
 use group::Group;
 
-/// The topic that there is.
+/// The only topic.
 pub const TOPIC: &str = "t";
 
-/// The delay of each Fetch: a consumer at the end asks again at once.
+/// The delay of each Fetch, because a consumer at the end fetches again at once.
 const FETCH_PAUSE: Duration = Duration::from_millis(1);
 
-/// The topic's identity.
+/// The topic id.
 pub fn topic_id() -> uuid::Uuid {
     uuid::Uuid::from_u128(7)
 }
@@ -50,25 +48,25 @@ pub fn topic_id() -> uuid::Uuid {
 /// Faults to inject, each as often as its counter says.
 #[derive(Default)]
 pub struct Faults {
-    /// A connection is cut before a Produce is carried out.
-    pub cut_before_produce: AtomicUsize,
-    /// A connection is cut after a Produce was carried out.
-    pub cut_after_produce: AtomicUsize,
-    /// A Produce is answered with NOT_LEADER_OR_FOLLOWER.
+    /// Closes the connection before a Produce is applied.
+    pub disconnect_before_produce: AtomicUsize,
+    /// Closes the connection after a Produce is applied.
+    pub disconnect_after_produce: AtomicUsize,
+    /// Fails a Produce with NOT_LEADER_OR_FOLLOWER.
     pub not_leader: AtomicUsize,
-    /// A topic is said to be unknown.
+    /// Reports the topic as unknown.
     pub unknown_topic: AtomicUsize,
-    /// A connection is cut after a heartbeat was carried out.
-    pub cut_after_heartbeat: AtomicUsize,
-    /// A partition in a Fetch is answered with UNKNOWN_SERVER_ERROR.
+    /// Closes the connection after a heartbeat is applied.
+    pub disconnect_after_heartbeat: AtomicUsize,
+    /// Fails a partition of a Fetch with UNKNOWN_SERVER_ERROR.
     pub unreadable: AtomicUsize,
-    /// Every answer comes so many milliseconds late.
+    /// Delays every response.
     pub late_ms: AtomicU64,
-    /// A larger batch is refused with MESSAGE_TOO_LARGE, unless this is 0.
+    /// Rejects larger batches with MESSAGE_TOO_LARGE, unless this is 0.
     pub batch_limit: AtomicUsize,
 }
 
-fn strikes(fault: &AtomicUsize) -> bool {
+fn fires(fault: &AtomicUsize) -> bool {
     fault.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
 }
 
@@ -146,8 +144,8 @@ impl Stub {
                     tokio::time::sleep(FETCH_PAUSE).await;
                 }
                 tokio::time::sleep(Duration::from_millis(self.faults.late_ms.load(Ordering::SeqCst))).await;
-                let Some(answer) = self.answer(&request) else { return };
-                if !answer.is_empty() && socket.write_all(&answer).await.is_err() {
+                let Some(response) = self.respond(&request) else { return };
+                if !response.is_empty() && socket.write_all(&response).await.is_err() {
                     return;
                 }
             }
@@ -157,8 +155,8 @@ impl Stub {
         }
     }
 
-    /// `None` cuts the connection.
-    fn answer(&self, request: &Request) -> Option<Bytes> {
+    /// `None` closes the connection.
+    fn respond(&self, request: &Request) -> Option<Bytes> {
         let header = &request.header;
         let encoded = match header.key() {
             ApiKey::ApiVersions => encode_response(header, &api_versions()),
@@ -168,12 +166,12 @@ impl Stub {
                 encode_response(header, &response.with_producer_epoch(0))
             }
             ApiKey::Produce => {
-                if strikes(&self.faults.cut_before_produce) {
+                if fires(&self.faults.disconnect_before_produce) {
                     return None;
                 }
                 let request: ProduceRequest = request.decode().expect("a body");
                 let response = self.produce(&request);
-                if strikes(&self.faults.cut_after_produce) {
+                if fires(&self.faults.disconnect_after_produce) {
                     return None;
                 }
                 if request.acks == 0 {
@@ -188,7 +186,7 @@ impl Stub {
             }
             ApiKey::ConsumerGroupHeartbeat => {
                 let response = self.group.lock().heartbeat(&request.decode().expect("a body"));
-                if strikes(&self.faults.cut_after_heartbeat) {
+                if fires(&self.faults.disconnect_after_heartbeat) {
                     return None;
                 }
                 encode_response(header, &response)
@@ -205,9 +203,9 @@ impl Stub {
             ApiKey::DescribeGroups => {
                 encode_response(header, &group::described_as_classic(&request.decode().expect("a body")))
             }
-            other => panic!("nobody asks for {other:?}"),
+            other => panic!("unexpected request {other:?}"),
         };
-        Some(encoded.expect("a writable answer"))
+        Some(encoded.expect("an encodable response"))
     }
 
     fn metadata(&self, request: &MetadataRequest) -> MetadataResponse {
@@ -221,11 +219,12 @@ impl Stub {
                 .with_isr_nodes(vec![messages::BrokerId(1)])
         };
         let all = || vec![Some(messages::TopicName(StrBytes::from_static_str(TOPIC)))];
-        let named =
-            |asked: &Vec<MetadataRequestTopic>| asked.iter().map(|topic| topic.name.clone()).collect();
+        let named = |requested: &Vec<MetadataRequestTopic>| {
+            requested.iter().map(|topic| topic.name.clone()).collect()
+        };
         let topics = request.topics.as_ref().map_or_else(all, named).into_iter().map(|name| {
             let name = name.expect("a name");
-            let known = name.as_str() == TOPIC && !strikes(&self.faults.unknown_topic);
+            let known = name.as_str() == TOPIC && !fires(&self.faults.unknown_topic);
             let topic = MetadataResponseTopic::default().with_name(Some(name)).with_topic_id(topic_id());
             if known {
                 topic.with_partitions(self.logs.lock().keys().map(partition).collect())
@@ -253,17 +252,17 @@ impl Stub {
                 let log = logs.get_mut(&data.index).expect("a partition");
                 let batch = Batch::from_bytes(data.records.as_ref().expect("records")).expect("a batch");
                 let limit = self.faults.batch_limit.load(Ordering::SeqCst);
-                let outcome = if strikes(&self.faults.not_leader) {
+                let outcome = if fires(&self.faults.not_leader) {
                     Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
                 } else if limit > 0 && batch.len() > limit {
                     Err(ErrorCode::MESSAGE_TOO_LARGE)
                 } else {
                     log.append(batch)
                 };
-                let answer = PartitionProduceResponse::default().with_index(data.index);
+                let response = PartitionProduceResponse::default().with_index(data.index);
                 match outcome {
-                    Ok(base) => answer.with_base_offset(base),
-                    Err(code) => answer.with_error_code(code.raw()).with_base_offset(-1),
+                    Ok(base) => response.with_base_offset(base),
+                    Err(code) => response.with_error_code(code.raw()).with_base_offset(-1),
                 }
             });
             TopicProduceResponse::default()
@@ -276,14 +275,14 @@ impl Stub {
     fn fetch(&self, request: &FetchRequest) -> FetchResponse {
         let logs = self.logs.lock();
         let topics = request.topics.iter().map(|topic| {
-            let partitions = topic.partitions.iter().map(|wanted| {
-                if strikes(&self.faults.unreadable) {
+            let partitions = topic.partitions.iter().map(|requested| {
+                if fires(&self.faults.unreadable) {
                     let code = ErrorCode::UNKNOWN_SERVER_ERROR.raw();
                     return PartitionData::default()
-                        .with_partition_index(wanted.partition)
+                        .with_partition_index(requested.partition)
                         .with_error_code(code);
                 }
-                logs[&wanted.partition].read(wanted)
+                logs[&requested.partition].read(requested)
             });
             FetchableTopicResponse::default()
                 .with_topic(topic.topic.clone())
@@ -295,11 +294,11 @@ impl Stub {
     fn offsets(&self, request: &ListOffsetsRequest) -> ListOffsetsResponse {
         let logs = self.logs.lock();
         let topics = request.topics.iter().map(|topic| {
-            let partitions = topic.partitions.iter().map(|wanted| {
-                let log = &logs[&wanted.partition_index];
-                let offset = if wanted.timestamp == -2 { log.start } else { log.end };
+            let partitions = topic.partitions.iter().map(|requested| {
+                let log = &logs[&requested.partition_index];
+                let offset = if requested.timestamp == -2 { log.start } else { log.end };
                 ListOffsetsPartitionResponse::default()
-                    .with_partition_index(wanted.partition_index)
+                    .with_partition_index(requested.partition_index)
                     .with_offset(offset)
             });
             ListOffsetsTopicResponse::default()
@@ -332,22 +331,23 @@ impl Log {
         Ok(base)
     }
 
-    fn read(&self, wanted: &messages::fetch_request::FetchPartition) -> PartitionData {
+    fn read(&self, requested: &messages::fetch_request::FetchPartition) -> PartitionData {
         let data = PartitionData::default()
-            .with_partition_index(wanted.partition)
+            .with_partition_index(requested.partition)
             .with_high_watermark(self.end)
             .with_log_start_offset(self.start);
-        if !(self.start..=self.end).contains(&wanted.fetch_offset) {
+        if !(self.start..=self.end).contains(&requested.fetch_offset) {
             return data.with_error_code(ErrorCode::OFFSET_OUT_OF_RANGE.raw()).with_high_watermark(-1);
         }
-        let limit = usize::try_from(wanted.partition_max_bytes).expect("a limit");
+        let limit = usize::try_from(requested.partition_max_bytes).expect("a limit");
         let mut records = BytesMut::new();
-        let from = self.batches.iter().filter(|batch| batch.header.next_offset().raw() > wanted.fetch_offset);
+        let from =
+            self.batches.iter().filter(|batch| batch.header.next_offset().raw() > requested.fetch_offset);
         for batch in from {
             if records.is_empty() || records.len() + batch.len() <= limit {
                 records.extend_from_slice(&batch.to_bytes());
             } else {
-                // As real brokers do: the limit falls where it falls.
+                // As real brokers do, the limit may truncate a batch.
                 records.extend_from_slice(&batch.to_bytes()[..limit.saturating_sub(records.len())]);
                 break;
             }

@@ -1,5 +1,5 @@
-//! Changes of a group that a broker runs: its head, its members, who holds what; and its end. Each is fenced by the
-//! version of the group's node. Called by the broker's groups.
+//! Writes and deletes a broker-run group: its node, members and partition owners. Each write is fenced by the
+//! version of the group's node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,30 +9,29 @@ use loggos_protocol::registry::path;
 use super::{ABSENT, GroupNodes, GroupStore, Place};
 use crate::{Op, RegistryError};
 
-/// Nodes that one change touches at most: an ensemble's requests are bounded.
+/// Operations per `multi`, because the ensemble limits the size of a request.
 const OPS_MAX: usize = 500;
-/// Bytes that one change carries at most; a ZooKeeper refuses 1 MiB.
+/// Bytes per `multi`; ZooKeeper rejects 1 MiB.
 const BYTES_MAX: usize = 512 << 10;
 /// The approximate bytes that a node's path and lengths add to its data.
 const OP_OVERHEAD: usize = 100;
 
-/// A change of a group: all of it is written, or the group must be claimed anew.
+/// A change of a group. If it isn't written completely, the group must be claimed again.
 #[derive(Clone, Debug, Default)]
 pub struct GroupChange {
     /// The new value of its node.
     pub head: Vec<u8>,
-    /// Members' new values; `None` for one that has gone.
+    /// The members' new values; `None` for one that has left.
     pub members: BTreeMap<MemberId, Option<Vec<u8>>>,
-    /// Partitions' new holders.
+    /// The partitions' new owners.
     pub owners: BTreeMap<Place, Option<MemberId>>,
 }
 
 impl GroupStore {
-    /// Writes a change: at once if the ensemble takes it in one piece, else the group's own node last.
+    /// Writes a change: atomically if it fits one request, and otherwise with the group's node last.
     ///
     /// # Errors
-    /// `Refused` when the group isn't ours any more; those of the session. After any of them what stands in the
-    /// registry must be read again.
+    /// `Refused` if another broker has claimed the group. After any error the group must be reread.
     pub async fn keep_group(
         &self,
         nodes: &mut GroupNodes,
@@ -40,7 +39,7 @@ impl GroupStore {
     ) -> Result<(), RegistryError> {
         let group = nodes.group.clone();
         let path = path::group(&group);
-        let rest = rest_of(nodes, change);
+        let rest = child_ops(nodes, change);
         let bytes: usize = change.head.len() + rest.iter().map(weight).sum::<usize>();
         let fits = rest.len() + 4 <= OPS_MAX && bytes <= BYTES_MAX;
         let mut ops = match nodes.fence.version() {
@@ -72,25 +71,26 @@ impl GroupStore {
             let head = Op::Set { path, data: change.head.clone(), version: Some(version) };
             self.session().multi(&[head]).await?;
             nodes.fence.set(version + 1);
-            remember(nodes, change);
+            apply_to_cache(nodes, change);
             return Ok(());
         }
         nodes.fence.set(version);
-        remember(nodes, change);
+        apply_to_cache(nodes, change);
         Ok(())
     }
 
-    /// Removes a group and all below it.
+    /// Deletes a group with all its nodes.
     ///
     /// # Errors
-    /// `Refused` when it isn't ours any more; those of the session.
+    /// `Refused` if another broker has claimed it.
     pub async fn delete_group(&self, nodes: &mut GroupNodes) -> Result<(), RegistryError> {
         let group = nodes.group.clone();
         let Some(version) = nodes.fence.version() else { return Ok(()) };
-        let mut doomed: Vec<Op> = nodes.members.keys().map(|id| gone(path::member(&group, id))).collect();
-        doomed.extend(self.delete_owners_and_offsets(&group).await?);
-        doomed.push(gone(path::members(&group)));
-        for chunk in chunks(&doomed) {
+        let mut deletions: Vec<Op> =
+            nodes.members.keys().map(|id| delete_op(path::member(&group, id))).collect();
+        deletions.extend(self.delete_owners_and_offsets(&group).await?);
+        deletions.push(delete_op(path::members(&group)));
+        for chunk in chunks(&deletions) {
             let check = Op::Check { path: path::group(&group), version };
             let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
             self.session().multi(&fenced).await?;
@@ -102,88 +102,88 @@ impl GroupStore {
 
     /// The operations that delete a group's owners and offsets, children first.
     pub(super) async fn delete_owners_and_offsets(&self, group: &GroupId) -> Result<Vec<Op>, RegistryError> {
-        let mut doomed = Vec::new();
+        let mut deletions = Vec::new();
         for parent in [path::owners(group), path::offsets(group)] {
             for (topic, names) in self.topics_below(&parent).await? {
-                doomed.extend(names.iter().map(|name| gone(format!("{parent}/{topic}/{name}"))));
-                doomed.push(gone(format!("{parent}/{topic}")));
+                deletions.extend(names.iter().map(|name| delete_op(format!("{parent}/{topic}/{name}"))));
+                deletions.push(delete_op(format!("{parent}/{topic}")));
             }
-            doomed.push(gone(parent));
+            deletions.push(delete_op(parent));
         }
-        Ok(doomed)
+        Ok(deletions)
     }
 }
 
-pub(super) const fn gone(path: String) -> Op {
+pub(super) const fn delete_op(path: String) -> Op {
     Op::Delete { path, version: None }
 }
 
-/// Everything of a change but the group's own node.
-fn rest_of(nodes: &GroupNodes, change: &GroupChange) -> Vec<Op> {
+/// The operations of a change, except that on the group's own node.
+fn child_ops(nodes: &GroupNodes, change: &GroupChange) -> Vec<Op> {
     let group = &nodes.group;
     let mut ops = Vec::new();
-    let mut made = nodes.owner_topics.clone();
+    let mut topics = nodes.owner_topics.clone();
     for (id, value) in &change.members {
         let path = path::member(group, id);
         match (nodes.members.get(id), value) {
             (Some(before), Some(now)) if before == now => {}
             (Some(_), Some(now)) => ops.push(Op::Set { path, data: now.clone(), version: None }),
             (None, Some(now)) => ops.push(Op::create(path, now.clone())),
-            (Some(_), None) => ops.push(gone(path)),
+            (Some(_), None) => ops.push(delete_op(path)),
             (None, None) => {}
         }
     }
-    for (place, holder) in &change.owners {
-        let (topic, partition) = place;
+    for (key, owner) in &change.owners {
+        let (topic, partition) = key;
         let path = path::owner(group, topic, *partition);
-        match (nodes.owners.get(place), holder) {
-            (Some(before), Some(_)) if before == holder => {}
+        match (nodes.owners.get(key), owner) {
+            (Some(before), Some(_)) if before == owner => {}
             (Some(_), Some(now)) => ops.push(Op::Set { path, data: now.as_str().into(), version: None }),
             (None, Some(now)) => {
-                if made.insert(topic.clone()) {
+                if topics.insert(topic.clone()) {
                     ops.push(Op::create(path::topic_owners(group, topic), Vec::new()));
                 }
                 ops.push(Op::create(path, now.as_str().into()));
             }
-            (Some(_), None) => ops.push(gone(path)),
+            (Some(_), None) => ops.push(delete_op(path)),
             (None, None) => {}
         }
     }
     ops
 }
 
-fn remember(nodes: &mut GroupNodes, change: &GroupChange) {
+fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
     for (id, value) in &change.members {
         match value {
             Some(value) => nodes.members.insert(id.clone(), value.clone()),
             None => nodes.members.remove(id),
         };
     }
-    for (place, holder) in &change.owners {
-        let before = match holder {
+    for (key, owner) in &change.owners {
+        let before = match owner {
             Some(_) => {
-                nodes.owner_topics.insert(place.0.clone());
-                nodes.owners.insert(place.clone(), holder.clone())
+                nodes.owner_topics.insert(key.0.clone());
+                nodes.owners.insert(key.clone(), owner.clone())
             }
-            None => nodes.owners.remove(place),
+            None => nodes.owners.remove(key),
         };
         let Some(held) = &mut nodes.held else { continue };
         if let Some(before) = before.flatten()
-            && let Some(places) = held.get_mut(&before)
+            && let Some(keys) = held.get_mut(&before)
         {
-            places.remove(place);
-            if places.is_empty() {
+            keys.remove(key);
+            if keys.is_empty() {
                 held.remove(&before);
             }
         }
-        if let Some(holder) = holder {
-            held.entry(holder.clone()).or_default().insert(place.clone());
+        if let Some(owner) = owner {
+            held.entry(owner.clone()).or_default().insert(key.clone());
         }
     }
     if nodes.held.is_none() && nodes.owners.values().all(Option::is_some) {
         let mut held: BTreeMap<MemberId, BTreeSet<Place>> = BTreeMap::new();
-        for (place, holder) in &nodes.owners {
-            held.entry(holder.clone().expect("all are known")).or_default().insert(place.clone());
+        for (key, owner) in &nodes.owners {
+            held.entry(owner.clone().expect("all are known")).or_default().insert(key.clone());
         }
         nodes.held = Some(held);
     }
@@ -197,7 +197,7 @@ fn weight(op: &Op) -> usize {
         }
 }
 
-/// Pieces that an ensemble takes, each with room for a check.
+/// Splits operations into requests that fit the size limit, with space for one check.
 pub(super) fn chunks(ops: &[Op]) -> Vec<&[Op]> {
     let mut pieces = Vec::new();
     let (mut start, mut bytes) = (0, 0);
@@ -225,27 +225,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ownership_is_the_same_by_partition_and_by_holder(
+        fn ownership_is_the_same_by_partition_and_by_owner(
             changes in prop::collection::vec(prop::collection::btree_map(0..8, prop::option::of(0..4), 0..6), 0..20),
             found in prop::collection::btree_set(0..8, 0..4),
         ) {
-            let place = |number: i32| (TopicName::new("t"), PartitionId::new(number));
+            let key = |number: i32| (TopicName::new("t"), PartitionId::new(number));
             let member = |number: i32| MemberId::new(format!("m{number}"));
             let mut nodes = nodes(&GroupId::new("g"), if found.is_empty() { ABSENT } else { 3 });
-            nodes.owners.extend(found.into_iter().map(|number| (place(number), None)));
+            nodes.owners.extend(found.into_iter().map(|number| (key(number), None)));
             for owners in changes {
-                let owners = owners.into_iter().map(|(at, holder)| (place(at), holder.map(member)));
-                remember(&mut nodes, &GroupChange { owners: owners.collect(), ..GroupChange::default() });
+                let owners = owners.into_iter().map(|(at, owner)| (key(at), owner.map(member)));
+                apply_to_cache(&mut nodes, &GroupChange { owners: owners.collect(), ..GroupChange::default() });
                 let all = (0..4).map(member).collect::<Vec<_>>();
                 let Some(held) = nodes.held_by(all.iter()).map(|held| held.cloned().collect::<BTreeSet<_>>()) else {
                     prop_assert!(nodes.owners.values().any(Option::is_none), "all are known");
                     continue;
                 };
                 prop_assert_eq!(&held, &nodes.owners.keys().cloned().collect());
-                for (place, holder) in &nodes.owners {
-                    let holder = holder.as_ref().expect("known");
-                    let mut mine = nodes.held_by(std::iter::once(holder)).expect("known");
-                    prop_assert!(mine.any(|held| held == place));
+                for (key, owner) in &nodes.owners {
+                    let owner = owner.as_ref().expect("known");
+                    let mut mine = nodes.held_by(std::iter::once(owner)).expect("known");
+                    prop_assert!(mine.any(|held| held == key));
                 }
             }
         }

@@ -1,19 +1,20 @@
-//! An administrator's changes to a member-run group. Each is made only while the group has no members, which would overwrite it.
+//! An administrator's changes to a member-run group. Each is made only while the group has no members, which
+//! would overwrite it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
 
-use super::change::{chunks, gone};
-use super::{GroupStore, Place, places};
+use super::change::{chunks, delete_op};
+use super::{GroupStore, Place, partitions_in};
 use crate::{Op, RegistryError};
 
 impl GroupStore {
     /// Sets offsets of a member-run group, and deletes those without a value.
     ///
     /// # Errors
-    /// `NotEmpty` in `Refused` if the group has members; those of the session.
+    /// `NotEmpty` in `Refused` if the group has members.
     pub async fn change_member_run_offsets(
         &self,
         group: &GroupId,
@@ -22,20 +23,20 @@ impl GroupStore {
         self.create_parents(group).await?;
         let stored = self.topics_below(&path::offsets(group)).await?;
         let existing: BTreeSet<Place> =
-            stored.iter().flat_map(|(topic, names)| places(topic, names)).collect();
+            stored.iter().flat_map(|(topic, names)| partitions_in(topic, names)).collect();
         let mut topics: BTreeSet<_> = stored.into_iter().map(|(topic, _)| topic).collect();
         let mut ops = Vec::new();
-        for (place, value) in changes {
-            let path = path::offset(group, &place.0, place.1);
-            match (value, existing.contains(&place)) {
+        for (key, value) in changes {
+            let path = path::offset(group, &key.0, key.1);
+            match (value, existing.contains(&key)) {
                 (Some(data), true) => ops.push(Op::Set { path, data, version: None }),
                 (Some(data), false) => {
-                    if topics.insert(place.0.clone()) {
-                        ops.push(Op::create(path::topic_offsets(group, &place.0), Vec::new()));
+                    if topics.insert(key.0.clone()) {
+                        ops.push(Op::create(path::topic_offsets(group, &key.0), Vec::new()));
                     }
                     ops.push(Op::create(path, data));
                 }
-                (None, true) => ops.push(gone(path)),
+                (None, true) => ops.push(delete_op(path)),
                 (None, false) => {}
             }
         }
@@ -45,11 +46,11 @@ impl GroupStore {
     /// Deletes a member-run group with its offsets.
     ///
     /// # Errors
-    /// `NotEmpty` in `Refused` if the group has members; those of the session.
+    /// `NotEmpty` in `Refused` if the group has members.
     pub async fn delete_member_run_group(&self, group: &GroupId) -> Result<(), RegistryError> {
         self.create_parents(group).await?;
-        let parents =
-            [path::members(group), path::owners(group), path::offsets(group), path::group(group)].map(gone);
+        let parents = [path::members(group), path::owners(group), path::offsets(group), path::group(group)]
+            .map(delete_op);
         let mut children = self.delete_owners_and_offsets(group).await?;
         // A member that joins in between needs the parents, so they go together with the group.
         children.retain(|op| !parents.contains(op));
@@ -59,7 +60,7 @@ impl GroupStore {
 
     async fn write_unless_members(&self, group: &GroupId, ops: &[Op]) -> Result<(), RegistryError> {
         // No operation checks that a node is without children, but deleting it and creating it again does.
-        let check = [gone(path::members(group)), Op::create(path::members(group), Vec::new())];
+        let check = [delete_op(path::members(group)), Op::create(path::members(group), Vec::new())];
         for chunk in chunks(ops) {
             self.session().multi(&[&check[..], chunk].concat()).await?;
         }

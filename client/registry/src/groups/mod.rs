@@ -1,10 +1,8 @@
-//! The nodes of consumer groups: kind, members, partition owners and committed offsets. Reading and claiming stand
-//! here, what a group's broker writes in `change` and `round`, and what it does to a member-run group in `member_run`.
-//! All of it goes through the session of a `store`.
+//! The nodes of consumer groups: kind, members, partition owners and committed offsets. This file reads and
+//! claims groups; `change`, `round` and `member_run` write them, all through the session of a `store`.
 //!
-//! A broker that runs a group claims it first: the claim raises the version of the group's node, and every later
-//! write names that version, so that a broker which was replaced without knowing writes nothing any more. Called by
-//! the broker's groups; the mark also by consumers that run their group themselves.
+//! A group coordinator first claims the group by raising the version of its node. Every later write checks
+//! that version, which fences a coordinator that was replaced without knowing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,25 +26,25 @@ pub use change::GroupChange;
 pub use round::{CommitPart, RoundFailure};
 pub use store::{GroupSession, GroupStore, SessionCall};
 
-/// Reads under way at the same time.
+/// Concurrent reads.
 const READS: usize = 64;
-/// Attempts at a claim while others claim too.
+/// Attempts at a claim that races with others.
 const CLAIMS: usize = 5;
-/// The version of a node that isn't there.
+/// Stands for the version of an absent node.
 const ABSENT: i32 = -1;
 
-/// A topic's partition.
+/// A topic partition.
 pub type Place = (TopicName, PartitionId);
 
 /// Committed bytes by partition.
 pub type StoredOffsets = BTreeMap<Place, Vec<u8>>;
 
-/// The version of a group's node as its claimant knows it. Clones share it.
+/// The version of a group's node, as known to the broker that claimed it. Clones share it.
 #[derive(Clone, Debug)]
 pub struct GroupFence(Arc<AtomicI32>);
 
 impl GroupFence {
-    /// The version now; `None` while there is no node.
+    /// The current version; `None` while there is no node.
     pub fn version(&self) -> Option<i32> {
         Some(self.0.load(Ordering::Acquire)).filter(|version| *version != ABSENT)
     }
@@ -56,16 +54,16 @@ impl GroupFence {
     }
 }
 
-/// A claimed group's nodes, as its broker wrote them: nobody else does.
+/// A cache of a claimed group's nodes, which only its coordinator writes.
 #[derive(Debug)]
 pub struct GroupNodes {
     group: GroupId,
     fence: GroupFence,
     members: BTreeMap<MemberId, Vec<u8>>,
-    /// Holders; `None` for one that was found there and not read.
+    /// Partition owners; `None` where the node existed at the claim and was not read.
     owners: BTreeMap<Place, Option<MemberId>>,
     owner_topics: BTreeSet<TopicName>,
-    /// The same by holder, once all are known.
+    /// The same by owner, once all are known.
     held: Option<BTreeMap<MemberId, BTreeSet<Place>>>,
 }
 
@@ -75,7 +73,7 @@ impl GroupNodes {
         self.fence.clone()
     }
 
-    /// Whether the registry knows the group.
+    /// Whether the group's node exists.
     pub fn exist(&self) -> bool {
         self.fence.version().is_some()
     }
@@ -85,7 +83,8 @@ impl GroupNodes {
         &self.members
     }
 
-    /// The partitions that the registry records for some members; `None` while the owners are unknown after a claim.
+    /// The partitions that the registry records for some members; `None` while the owners are unknown after a
+    /// claim.
     pub fn held_by<'a>(
         &'a self,
         members: impl Iterator<Item = &'a MemberId>,
@@ -94,7 +93,7 @@ impl GroupNodes {
         Some(members.filter_map(|member| held.get(member)).flatten())
     }
 
-    /// Partitions with a holder.
+    /// The partitions that have an owner.
     pub fn owned(&self) -> impl Iterator<Item = &Place> {
         self.owners.keys()
     }
@@ -103,20 +102,20 @@ impl GroupNodes {
 /// The result of claiming a group.
 #[derive(Debug)]
 pub enum Claim {
-    /// Nobody has used the group yet; the first write makes it.
+    /// The group doesn't exist yet; the first write creates it.
     New(GroupNodes),
-    /// It is ours now.
+    /// This broker now coordinates it.
     Ours {
         /// Its nodes.
         nodes: GroupNodes,
-        /// The value of its own node; empty where nobody has written one.
+        /// The value of the group's own node, which may be empty.
         head: Vec<u8>,
         /// The committed offsets.
         offsets: StoredOffsets,
         /// Topics with a node for offsets.
         topics: BTreeSet<TopicName>,
     },
-    /// Its members run it.
+    /// It is a member-run group.
     Theirs,
 }
 
@@ -133,9 +132,6 @@ pub struct SeenGroup {
 
 impl Registry {
     /// Records how a group is run, unless that is recorded already, and returns the recorded kind.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn mark_group(&self, group: &GroupId, run_by: RunBy) -> Result<RunBy, RegistryError> {
         let path = path::group(group);
         for _ in 0..CLAIMS {
@@ -160,18 +156,15 @@ impl Registry {
 
 impl GroupStore {
     /// The ids of all groups.
-    ///
-    /// # Errors
-    /// Those of the session.
     pub async fn group_ids(&self) -> Result<Vec<GroupId>, RegistryError> {
         let names = self.session().children(path::GROUPS).await?;
         Ok(names.iter().filter_map(|name| path::group_of(name)).collect())
     }
 
-    /// Takes a group over, and fences the writes of the broker that ran it before.
+    /// Claims a group, and fences the writes of its previous coordinator.
     ///
     /// # Errors
-    /// Those of the session; `Conflict` when others claim it again and again.
+    /// `Conflict` if other brokers keep claiming it.
     pub async fn claim_group(&self, group: &GroupId) -> Result<Claim, RegistryError> {
         let path = path::group(group);
         for _ in 0..CLAIMS {
@@ -179,7 +172,7 @@ impl GroupStore {
                 return Ok(Claim::New(nodes(group, ABSENT)));
             };
             if node.data.is_empty() {
-                // Not marked: consumers of before our time may be at work here.
+                // An unmarked group may belong to Kafka's old ZooKeeper-based consumers.
                 if !self.session().children(&path::members(group)).await?.is_empty() {
                     return Ok(Claim::Theirs);
                 }
@@ -195,19 +188,13 @@ impl GroupStore {
         Err(RegistryError::Conflict)
     }
 
-    /// The version of a group's node, at least as new as any that was written before this call; `None` without a node.
-    /// A later claim of the group has changed it.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// The version of a group's node, at least as new as any that was written before this call; `None`
+    /// without a node. A later claim of the group has changed it.
     pub async fn group_version(&self, group: &GroupId) -> Result<Option<i32>, RegistryError> {
         Ok(self.session().get_latest(&path::group(group)).await?.map(|node| node.version))
     }
 
-    /// Looks at a group without claiming it.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Reads a group without claiming it.
     pub async fn see_group(&self, group: &GroupId) -> Result<SeenGroup, RegistryError> {
         let names = self.session().children(&path::members(group)).await?;
         let members = names.iter().filter_map(|name| {
@@ -217,12 +204,12 @@ impl GroupStore {
         let members = self.read_many(members.collect()).await?;
         let (mut owners, mut offsets) = (Vec::new(), Vec::new());
         for (topic, names) in self.topics_below(&path::owners(group)).await? {
-            let each = places(&topic, &names);
-            owners.extend(each.map(|place| (path::owner(group, &topic, place.1), place)));
+            let each = partitions_in(&topic, &names);
+            owners.extend(each.map(|key| (path::owner(group, &topic, key.1), key)));
         }
         for (topic, names) in self.topics_below(&path::offsets(group)).await? {
-            let each = places(&topic, &names);
-            offsets.extend(each.map(|place| (path::offset(group, &topic, place.1), place)));
+            let each = partitions_in(&topic, &names);
+            offsets.extend(each.map(|key| (path::offset(group, &topic, key.1), key)));
         }
         let (owners, offsets) = (self.read_many(owners).await?, self.read_many(offsets).await?);
         Ok(SeenGroup { members, owners, offsets })
@@ -236,13 +223,13 @@ impl GroupStore {
         let paths = members.map(|id| (path::member(&group, &id), id)).collect();
         nodes.members = self.read_many(paths).await?;
         for (topic, names) in self.topics_below(&path::owners(&group)).await? {
-            nodes.owners.extend(places(&topic, &names).map(|place| (place, None)));
+            nodes.owners.extend(partitions_in(&topic, &names).map(|key| (key, None)));
             nodes.owner_topics.insert(topic);
         }
         let mut topics = BTreeSet::new();
         let mut paths = Vec::new();
         for (topic, names) in self.topics_below(&path::offsets(&group)).await? {
-            paths.extend(places(&topic, &names).map(|place| (path::offset(&group, &topic, place.1), place)));
+            paths.extend(partitions_in(&topic, &names).map(|key| (path::offset(&group, &topic, key.1), key)));
             topics.insert(topic);
         }
         let offsets = self.read_many(paths).await?;
@@ -295,7 +282,7 @@ fn nodes(group: &GroupId, version: i32) -> GroupNodes {
     }
 }
 
-fn places(topic: &TopicName, names: &[String]) -> impl Iterator<Item = Place> {
+fn partitions_in(topic: &TopicName, names: &[String]) -> impl Iterator<Item = Place> {
     let partitions = names.iter().filter_map(|name| name.parse().ok());
     partitions.map(|partition| (topic.clone(), PartitionId::new(partition)))
 }

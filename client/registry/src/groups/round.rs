@@ -1,4 +1,4 @@
-//! Rounds of commits, of many groups at once, each fenced by its group's node. Called by the broker's committer.
+//! Writes the offset commits of many groups in one `multi`, each fenced by its group's node.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ pub struct CommitPart {
     pub group: GroupId,
     /// The version that the group's node must have.
     pub version: i32,
-    /// Of what.
+    /// The topic partition.
     pub place: Place,
     /// Its value; `None` to delete it.
     pub data: Option<Vec<u8>>,
     /// Whether it has a node already.
     pub exists: bool,
-    /// Whether its topic's node is to be made first.
+    /// Whether its topic's node must be created first.
     pub first_of_topic: bool,
 }
 
@@ -32,12 +32,12 @@ pub enum RoundFailure {
     Fenced(GroupId),
     /// This part can't be written.
     Part(usize, RegistryError),
-    /// The round as a whole.
+    /// The whole request failed.
     Whole(RegistryError),
 }
 
 impl GroupStore {
-    /// Writes a round of commits, of many groups, all of it or nothing.
+    /// Writes the commits of many groups atomically.
     ///
     /// # Errors
     /// The failure names the part that caused it.
@@ -47,21 +47,21 @@ impl GroupStore {
             .iter()
             .map(|(group, version)| Op::Check { path: path::group(group), version: *version })
             .collect();
-        // Which part an operation is for.
-        let mut of = vec![0; ops.len()];
+        // The index of the part that each operation belongs to.
+        let mut part_of = vec![0; ops.len()];
         for (at, part) in parts.iter().enumerate() {
             let (topic, partition) = &part.place;
             let path = path::offset(&part.group, topic, *partition);
             if part.first_of_topic && part.data.is_some() {
                 ops.push(Op::create(path::topic_offsets(&part.group, topic), Vec::new()));
-                of.push(at);
+                part_of.push(at);
             }
             ops.push(match (&part.data, part.exists) {
                 (Some(data), true) => Op::Set { path, data: data.clone(), version: None },
                 (Some(data), false) => Op::create(path, data.clone()),
                 (None, _) => Op::Delete { path, version: None },
             });
-            of.push(at);
+            part_of.push(at);
         }
         match self.session().multi(&ops).await {
             Ok(_) => Ok(()),
@@ -69,7 +69,7 @@ impl GroupStore {
                 let group = fences.keys().nth(part).expect("one check for each group");
                 Err(RoundFailure::Fenced((*group).clone()))
             }
-            Err(RegistryError::Refused { part, source }) => match of.get(part) {
+            Err(RegistryError::Refused { part, source }) => match part_of.get(part) {
                 Some(at) => Err(RoundFailure::Part(*at, *source)),
                 None => Err(RoundFailure::Whole(*source)),
             },
@@ -77,10 +77,10 @@ impl GroupStore {
         }
     }
 
-    /// Removes a topic's node below a group's offsets, if nothing is left in it.
+    /// Deletes a topic's node below a group's offsets, if it is empty.
     ///
     /// # Errors
-    /// `NotEmpty`; those of the session.
+    /// `NotEmpty`.
     pub async fn drop_offsets_topic(&self, group: &GroupId, topic: &TopicName) -> Result<(), RegistryError> {
         self.session().delete(&path::topic_offsets(group, topic)).await
     }

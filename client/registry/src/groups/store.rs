@@ -1,4 +1,5 @@
-//! The session through which a broker keeps its groups. It is a trait, so that a simulation can run the broker's production code.
+//! The session through which a broker stores its groups. It is a trait, so that a simulation can run the
+//! broker's production code.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Detects the operations that the ensemble's servers do not support.
 //!
-//! A ZooKeeper answers an operation that it doesn't know with an error, and then closes the connection: what was sent
-//! right behind it is lost, and whether a write among it was made stays open. So nobody asks twice, and a session begins
-//! with the question, before anybody uses it.
+//! ZooKeeper rejects an unknown operation and then closes the connection, which leaves the outcome of the
+//! requests after it unknown. So a rejected operation is never sent again, and a session probes before it is
+//! used.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{call, zk};
 use crate::RegistryError;
 
-/// A server that has refused an operation closes the connection at once; the client library has another one soon.
+/// How long to wait for the reconnect after a server has rejected an operation.
 const NEXT_CONNECTION: Duration = Duration::from_secs(5);
 
 /// Operations that some ZooKeepers don't have.
@@ -22,7 +22,7 @@ pub(super) enum Capability {
     Containers,
 }
 
-/// The operations that were refused.
+/// The operations that were rejected.
 #[derive(Debug, Default)]
 pub(super) struct Capabilities {
     no_read_many: AtomicBool,
@@ -37,8 +37,8 @@ impl Capabilities {
         }
     }
 
-    /// Does `work`, which needs an ability; `None` where a server has refused it, now or before.
-    pub async fn unless_refused<T, F: Future<Output = Result<T, zk::Error>>>(
+    /// Runs `work`, which needs a capability; `None` if a server has rejected it, now or before.
+    pub async fn if_supported<T, F: Future<Output = Result<T, zk::Error>>>(
         &self,
         ability: Capability,
         client: &zk::Client,
@@ -51,10 +51,7 @@ impl Capabilities {
         match call(work).await {
             Err(RegistryError::Unsupported) => {
                 if !self.lacks(ability).swap(true, Ordering::AcqRel) {
-                    tracing::info!(
-                        ?ability,
-                        "this ensemble is an older ZooKeeper: it is asked in other ways"
-                    );
+                    tracing::info!(?ability, "this ensemble is an older ZooKeeper: using a fallback");
                 }
                 next_connection(states).await;
                 Ok(None)
@@ -63,22 +60,22 @@ impl Capabilities {
         }
     }
 
-    /// Asks what can be asked without changing anything.
+    /// Probes the capabilities that need no write.
     pub async fn learn(&self, client: &zk::Client) {
         let read = || async {
             let mut reader = client.new_multi_reader();
             reader.add_get_data("/")?;
             reader.commit().await
         };
-        // Any other error says nothing of the operation, and will be met again.
-        let _ = self.unless_refused(Capability::ReadMany, client, read).await;
+        // Any other error says nothing about the operation, and the next call reports it.
+        let _ = self.if_supported(Capability::ReadMany, client, read).await;
     }
 }
 
-/// Waits until the client is connected anew.
+/// Waits until the client has reconnected.
 async fn next_connection(mut states: zk::StateWatcher) {
     let connected = async {
-        // Told of a change: it has been away, however shortly.
+        // Any state change means that it was disconnected, however briefly.
         while states.changed().await == zk::SessionState::Disconnected {}
     };
     // The next call reports the missing connection.

@@ -5,17 +5,16 @@ use std::time::{Duration, Instant};
 use super::{Capability, Session, call, created_or_exists, zk};
 use crate::RegistryError;
 
-/// Where a session tells Loggos' coordinator how long its nodes shall linger when it expires.
+/// The node that sets how long a session's ephemeral nodes outlive its expiry, in Loggos' coordinator.
 const LINGER: &str = "/zookeeper/loggos/linger";
-/// Where it says beside which of the coordinator's servers its client lives.
+/// The node that names the coordinator server in the client's own process.
 const BESIDE: &str = "/zookeeper/loggos/beside";
 
 impl Session {
-    /// Makes a node that goes with the session; its name gets the parent's next number if `numbered`. Gives its
-    /// path.
+    /// Creates an ephemeral node, which is sequential if `numbered`, and returns its path.
     ///
     /// # Errors
-    /// As `get`; after `Lost` and `Timeout` it may be there.
+    /// After `Lost` and `Timeout` the node may exist.
     pub async fn create_passing(
         &self,
         path: &str,
@@ -29,11 +28,8 @@ impl Session {
         Ok(if numbered { format!("{path}{number}") } else { path.to_owned() })
     }
 
-    /// Makes a node, and those above it, that goes when its last child has gone; a lasting one where the ensemble
-    /// has no such nodes. Nothing if it is there.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Creates a container node and its ancestors, unless it exists. Without container support the node is
+    /// persistent.
     pub async fn create_container(&self, path: &str) -> Result<(), RegistryError> {
         let client = self.client();
         for (at, _) in path.match_indices('/').skip(1) {
@@ -46,63 +42,59 @@ impl Session {
                 other => Ok(other),
             }
         };
-        match self.shared.capabilities.unless_refused(Capability::Containers, &client, create).await? {
-            Some(made) => created_or_exists(&client, path, made).await,
+        match self.shared.capabilities.if_supported(Capability::Containers, &client, create).await? {
+            Some(result) => created_or_exists(&client, path, result).await,
             None => self.create_if_absent(path, b"").await,
         }
     }
 
-    /// Waits until the children of a node are as `wanted` says; gives their names, sorted.
+    /// Waits until a node's children satisfy `condition`, and returns their sorted names.
     ///
     /// # Errors
-    /// As `get`; `Timeout` when `deadline` has passed before.
+    /// `Timeout` after `deadline`.
     pub async fn wait_children(
         &self,
         path: &str,
         deadline: Instant,
-        wanted: impl Fn(&[String]) -> bool,
+        condition: impl Fn(&[String]) -> bool,
     ) -> Result<Vec<String>, RegistryError> {
         let client = self.client();
-        let come = async {
+        let wait = async {
             loop {
                 let (mut names, watcher) = call(|| client.list_and_watch_children(path)).await?;
                 names.sort();
-                if wanted(&names) {
+                if condition(&names) {
                     return Ok(names);
                 }
                 watcher.changed().await;
             }
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        tokio::time::timeout(left, come).await.map_err(|_| RegistryError::Timeout)?
+        tokio::time::timeout(left, wait).await.map_err(|_| RegistryError::Timeout)?
     }
 
-    /// Has the session's nodes stay for so long when it expires, where the ensemble is Loggos'.
+    /// Keeps the session's ephemeral nodes for `linger` after it expires.
     ///
     /// # Errors
-    /// `Absent` where it isn't; else as `get`.
+    /// `Absent` if the ensemble is not Loggos' coordinator.
     pub async fn set_linger(&self, linger: Duration) -> Result<(), RegistryError> {
-        // Not in the part of the tree that we are confined to.
+        // The node is outside our chroot.
         let client = self.client().chroot("/").map_err(|_| RegistryError::Absent)?;
         let text = linger.as_millis().to_string();
         call(|| client.set_data(LINGER, text.as_bytes(), None)).await.map(|_| ())
     }
 
-    /// Has the ensemble order a write of this session that changes nothing: it succeeds only if the session has not been
-    /// ended before.
+    /// Orders a no-op write, which succeeds only if the session has not expired before it.
     ///
     /// # Errors
-    /// As `get`; `Expired`.
+    /// `Expired`.
     pub async fn prove(&self) -> Result<(), RegistryError> {
         self.established().prove().await
     }
 
     /// Lists a node's children after a `sync`; none if there is no node.
-    ///
-    /// # Errors
-    /// As `get`.
     pub async fn latest_children(&self, path: &str) -> Result<Vec<String>, RegistryError> {
-        // Both by one client: another's server may have seen less.
+        // One client for both, because another's server may lag.
         let client = self.client();
         call(|| client.sync("/")).await?;
         match call(|| client.list_children(path)).await {
@@ -111,12 +103,12 @@ impl Session {
         }
     }
 
-    /// Says that this client is a part of the process of that server of Loggos' coordinator, and acts on an answered
-    /// `touch` for three quarters of the session's time-out at most: when the server is lost, the session needn't be
-    /// waited for as others are.
+    /// Declares that this client shares a process with that coordinator server, and relies on a `touch` for
+    /// at most three quarters of the session timeout. When that server is lost, the session can then be
+    /// expired early.
     ///
     /// # Errors
-    /// `Absent` where the ensemble isn't Loggos'; else as `get`.
+    /// `Absent` if the ensemble is not Loggos' coordinator.
     pub async fn set_beside(&self, server: u16) -> Result<(), RegistryError> {
         let client = self.client().chroot("/").map_err(|_| RegistryError::Absent)?;
         let text = server.to_string();

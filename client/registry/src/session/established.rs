@@ -7,7 +7,7 @@ use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::broker_session::{TIMEOUT_MIN, declared_path};
 use parking_lot::Mutex;
 
-use super::{ask, call, error_of, read, zk};
+use super::{call, call_raw, error_of, read, zk};
 use crate::RegistryError;
 use crate::declared_timeout::DeclaredTimeout;
 use crate::lease::Moment;
@@ -21,7 +21,8 @@ pub(crate) struct Established {
     pub(super) client: zk::Client,
     /// The timeout that it declared first; `None` if the negotiated one applies.
     declared: Option<Duration>,
-    /// Whether it keeps to the server in its own process, with a connection timeout that any distance allows.
+    /// Whether it is connected to the server in its own process, with a connection timeout that suits any
+    /// distance.
     is_near: bool,
     /// The timeout that the latency calls for.
     needed: Arc<Mutex<Duration>>,
@@ -63,8 +64,8 @@ impl Established {
         self.declared.map(|shortest| DeclaredTimeout::new(shortest, self.client.session_timeout(), now))
     }
 
-    /// The timeout that a successor needs, if the latency has outgrown this session's connection timeout. That is fixed
-    /// at two fifths of the first declared timeout.
+    /// The timeout that a successor needs, if the latency has outgrown this session's connection timeout.
+    /// That is fixed at two fifths of the first declared timeout.
     pub(super) fn outgrown_by(&self) -> Option<Duration> {
         Some(*self.needed.lock()).filter(|needed| !self.is_near && *needed > self.shortest_timeout() * 2)
     }
@@ -73,7 +74,7 @@ impl Established {
         *self.needed.lock() = timeout;
     }
 
-    /// Writes the timeout after which the cell may expire this session.
+    /// Writes the timeout after which the ensemble may expire this session.
     pub async fn declare(&self, timeout: Duration) -> Result<(), RegistryError> {
         let client = unrooted(&self.client)?;
         let (path, text) = (declared_path(SessionId::new(self.id())), timeout.as_millis().to_string());
@@ -93,7 +94,7 @@ impl Established {
 
     /// See [`super::Session::prove`].
     pub async fn prove(&self) -> Result<(), RegistryError> {
-        match self.touching(ask(|| self.client.delete("/no-such-node", None))).await? {
+        match self.touching(call_raw(|| self.client.delete("/no-such-node", None))).await? {
             // The session is checked first, so any error about the node proves that the session exists.
             Ok(()) | Err(zk::Error::NoNode | zk::Error::NoAuth) => Ok(()),
             Err(error) => Err(error_of(&error)),

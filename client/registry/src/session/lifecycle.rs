@@ -1,4 +1,4 @@
-//! How a session begins, is taken up again, is replaced once it has expired, and ends. Called by `session` alone.
+//! Opens, resumes, replaces and closes sessions.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -12,31 +12,32 @@ use super::servers::Servers;
 use super::{CALL_DEADLINE, Session, Shared, call, ensure_node, error_of};
 use crate::RegistryError;
 
-/// How long the server that is to be preferred may take, before any other will do.
+/// How long the preferred server may take before the others are tried.
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 /// How long the first connection may take.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(20);
-/// Without a first session by then, the server is asked whether it requires TLS.
+/// Without a first session by then, check whether the server requires TLS.
 const DIAGNOSE_AFTER: Duration = Duration::from_secs(1);
-/// No attempt asks for more because others failed: what a ZooKeeper gives at least by default.
-const PATIENT: Duration = Duration::from_secs(4);
+/// The limit for timeouts that are raised after failed attempts: ZooKeeper's default minimum.
+const RAISED_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Pauses between attempts to replace an expired session.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a disconnected session may still reconnect once a new one could be opened. It covers the library's back-off.
+/// How long a disconnected session may still reconnect once a new one could be opened. It covers the
+/// library's backoff.
 const RECONNECT_CHANCE: Duration = Duration::from_secs(2);
 
 impl Session {
-    /// Says goodbye, and waits so long at most until the ensemble has heard it: the session is over then, and not only
-    /// when it would have expired. As long as there is another handle of it, it goes on.
-    pub async fn end(self, patience: Duration) {
+    /// Closes the session and waits up to `timeout` for the ensemble to confirm, so that it need not expire.
+    /// The session continues while it has another handle.
+    pub async fn end(self, timeout: Duration) {
         let mut states = self.client().state_watcher();
         drop(self);
-        let over = async {
+        let closed = async {
             while !states.state().is_terminated() {
                 states.changed().await;
             }
         };
-        if tokio::time::timeout(patience, over).await.is_err() {
+        if tokio::time::timeout(timeout, closed).await.is_err() {
             tracing::debug!("the session with the coordinator is left to expire");
         }
     }
@@ -45,13 +46,13 @@ impl Session {
 /// Opens sessions.
 pub(super) struct Dialer {
     pub servers: Servers,
-    /// The one server of them that this client keeps to, if it can.
+    /// The preferred server.
     pub near: Option<String>,
     pub is_broker: bool,
 }
 
 impl Dialer {
-    /// The first session: an ensemble that is only being formed, or has just lost its leader, is waited for.
+    /// Opens the first session. Waits for an ensemble that is forming or electing a leader.
     pub async fn first(&self, timeout: Duration) -> Result<Established, RegistryError> {
         tokio::select! {
             session = self.retry_first(timeout) => session,
@@ -80,17 +81,21 @@ impl Dialer {
         }
     }
 
-    /// A session, after so many attempts that failed. The client library waits for one no longer than for a part of the
-    /// time-out that it asks for, and a ZooKeeper begins it only when a majority has it on disk: a short one may never
-    /// come. So each attempt asks for more than the last.
-    async fn begin(&self, wanted: Duration, failed: u32) -> Result<Established, RegistryError> {
-        let asked = wanted.saturating_mul(2_u32.saturating_pow(failed)).min(PATIENT).max(wanted);
-        let session = self.connect(asked).await?;
-        if asked > wanted && session.shortest_timeout() <= meant(asked) {
-            // This ensemble would have given a shorter one, and answers by now. The longer one ends with its client.
-            match self.connect(wanted).await {
+    /// Opens a session after `failed` attempts. The library waits only a fraction of the requested timeout,
+    /// and ZooKeeper first syncs the session on a majority, so a short one may never open. Each attempt
+    /// therefore requests more than the last.
+    async fn begin(&self, configured: Duration, failed: u32) -> Result<Established, RegistryError> {
+        let requested =
+            configured.saturating_mul(2_u32.saturating_pow(failed)).min(RAISED_TIMEOUT_MAX).max(configured);
+        let session = self.connect(requested).await?;
+        if requested > configured && session.shortest_timeout() <= deliberate(requested) {
+            // The ensemble responds now and allows a shorter timeout. The longer session closes when it is
+            // dropped.
+            match self.connect(configured).await {
                 Ok(shorter) => return Ok(shorter),
-                Err(error) => tracing::debug!(%error, "the session stays longer than it was to be"),
+                Err(error) => {
+                    tracing::debug!(%error, "keeping a session with a longer timeout than configured")
+                }
             }
         }
         Ok(session)
@@ -98,22 +103,23 @@ impl Dialer {
 
     async fn connect(&self, timeout: Duration) -> Result<Established, RegistryError> {
         if let Some(near) = &self.near {
-            // The library takes the servers of a list in any order.
-            let reached = tokio::time::timeout(NEAR_DEADLINE.max(timeout), self.reach(near, timeout, true));
-            match reached.await.unwrap_or(Err(RegistryError::Timeout)) {
+            // The library shuffles a list of servers.
+            let established =
+                tokio::time::timeout(NEAR_DEADLINE.max(timeout), self.establish(near, timeout, true));
+            match established.await.unwrap_or(Err(RegistryError::Timeout)) {
                 Ok(session) => return Ok(session),
                 Err(error) => tracing::debug!(near, %error, "trying another server of the coordinator"),
             }
         }
-        let session = self.reach(&self.servers.rooted().await, timeout, false).await?;
+        let session = self.establish(&self.servers.rooted().await, timeout, false).await?;
         if let Some(chroot) = self.servers.chroot() {
-            make_chroot(&session.client, chroot).await?;
+            create_chroot(&session.client, chroot).await?;
         }
         Ok(session)
     }
 
-    /// Makes one attempt to establish a session. A broker declares its timeout if the server knows of that.
-    async fn reach(
+    /// Makes one attempt to establish a session. A broker declares its timeout if the server supports that.
+    async fn establish(
         &self,
         cluster: &str,
         timeout: Duration,
@@ -128,13 +134,15 @@ impl Dialer {
             let deadline = if is_near { CONNECT_DEADLINE } else { timeout * 7 / 5 };
             let client = self.open(connector, cluster, deadline).await?;
             match declarable_min(&client).await {
-                Ok(Some(min)) if min > timeout => return Box::pin(self.reach(cluster, min, is_near)).await,
+                Ok(Some(min)) if min > timeout => {
+                    return Box::pin(self.establish(cluster, min, is_near)).await;
+                }
                 Ok(Some(_)) => return Established::declaring(client, timeout, is_near).await,
                 Err(error) if error.retriable() => return Err(error),
                 Ok(None) | Err(_) => {}
             }
         }
-        let connector = zk::Client::connector().with_session_timeout(meant(timeout));
+        let connector = zk::Client::connector().with_session_timeout(deliberate(timeout));
         self.open(connector, cluster, CONNECT_DEADLINE).await.map(Established::fixed)
     }
 
@@ -152,7 +160,8 @@ impl Dialer {
     }
 }
 
-/// Returns only if the ensemble is a secured Loggos cell and this client has no TLS, so that retrying is useless.
+/// Returns only if the ensemble is a secured Loggos coordinator and this client has no TLS, so that retrying
+/// is useless.
 async fn missing_tls(servers: &Servers) -> RegistryError {
     tokio::time::sleep(DIAGNOSE_AFTER).await;
     if let Some((host, port)) = servers.first().filter(|_| !servers.security.has_tls())
@@ -165,20 +174,20 @@ async fn missing_tls(servers: &Servers) -> RegistryError {
     std::future::pending().await
 }
 
-/// Makes the node that our part of the tree begins at, and those above it, where they aren't there.
-async fn make_chroot(client: &zk::Client, chroot: &str) -> Result<(), RegistryError> {
-    let whole = client.clone().chroot("/").map_err(|_| RegistryError::Absent)?;
-    if call(|| whole.check_stat(chroot)).await?.is_some() {
+/// Creates the chroot node and its ancestors, where absent.
+async fn create_chroot(client: &zk::Client, chroot: &str) -> Result<(), RegistryError> {
+    let unrooted = client.clone().chroot("/").map_err(|_| RegistryError::Absent)?;
+    if call(|| unrooted.check_stat(chroot)).await?.is_some() {
         return Ok(());
     }
     for (end, _) in chroot.match_indices('/').skip(1) {
-        ensure_node(&whole, &chroot[..end], b"", zk::Acls::anyone_all()).await?;
+        ensure_node(&unrooted, &chroot[..end], b"", zk::Acls::anyone_all()).await?;
     }
-    ensure_node(&whole, chroot, b"", zk::Acls::anyone_all()).await
+    ensure_node(&unrooted, chroot, b"", zk::Acls::anyone_all()).await
 }
 
-/// The time-out to ask for: Loggos' coordinator gives a short session to nobody who doesn't say that it's meant.
-fn meant(timeout: Duration) -> Duration {
+/// The timeout to request. Loggos' coordinator grants a short timeout only if it is marked as deliberate.
+fn deliberate(timeout: Duration) -> Duration {
     in_ms(timeout, meant_session_ms)
 }
 
@@ -187,39 +196,41 @@ fn in_ms(timeout: Duration, convert: fn(i32) -> i32) -> Duration {
     Duration::from_millis(u64::try_from(convert(timeout_ms)).unwrap_or(0))
 }
 
-/// Takes the session up again that the client library has given up.
+/// Resumes a session that the client library has abandoned.
 async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
     let session = shared.established.read().client.session().clone();
-    // The time-out is negotiated again, and must not become shorter than the lease assumes.
+    // The timeout is negotiated again, and must not become shorter than the lease assumes.
     let timeout = shared.established.read().client.session_timeout();
-    let connector = zk::Client::connector().with_session_timeout(meant(timeout)).with_session(session);
+    let connector = zk::Client::connector().with_session_timeout(deliberate(timeout)).with_session(session);
     let (servers, security) = (shared.dialer.servers.rooted().await, &shared.dialer.servers.security);
     let client = tokio::time::timeout(CONNECT_DEADLINE, security.connect(connector, &servers));
     client.await.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))
 }
 
 /// Why a session may have to be replaced.
-enum Trouble {
-    /// The library has given it up, or the ensemble has expired it.
+enum Failure {
+    /// The library has abandoned it, or the ensemble has expired it.
     Ended,
-    /// A broker cannot reconnect. The cell may be down, or too distant for the session's connection timeout.
+    /// A broker cannot reconnect. The ensemble may be down, or too distant for the session's connection
+    /// timeout.
     Disconnected,
-    /// A broker has lost its connection to a cell that has become distant, and needs this timeout to keep one.
+    /// A broker has lost its connection to an ensemble that has become distant, and needs this timeout to
+    /// keep one.
     Outgrown(Duration),
 }
 
-/// Replaces each session that ends or cannot be used, as long as anybody has a handle.
+/// Replaces each session that ends or cannot be used, until the last handle is dropped.
 pub(super) async fn replace_expired(shared: Weak<Shared>) {
-    while let Some((trouble, mut states)) = next_trouble(&shared).await {
-        let next = match trouble {
-            Trouble::Ended if resume_within_grace(&shared).await => continue,
-            Trouble::Ended => next_session(&shared, Duration::ZERO).await,
-            Trouble::Outgrown(needed) => next_session(&shared, needed.min(PATIENT)).await,
-            Trouble::Disconnected => {
+    while let Some((failure, mut states)) = next_failure(&shared).await {
+        let next = match failure {
+            Failure::Ended if resume_within_grace(&shared).await => continue,
+            Failure::Ended => next_session(&shared, Duration::ZERO).await,
+            Failure::Outgrown(needed) => next_session(&shared, needed.min(RAISED_TIMEOUT_MAX)).await,
+            Failure::Disconnected => {
                 let mut ends = states.clone();
                 let replacement = async {
                     let next = next_session(&shared, Duration::ZERO).await;
-                    // The cell is back, so the old session gets its chance first.
+                    // The ensemble is back, so the old session gets its chance first.
                     let ended = wait_for(&mut ends, zk::SessionState::is_terminated);
                     let _ = tokio::time::timeout(RECONNECT_CHANCE, ended).await;
                     next
@@ -238,21 +249,21 @@ pub(super) async fn replace_expired(shared: Weak<Shared>) {
     }
 }
 
-async fn wait_for(states: &mut zk::StateWatcher, wanted: impl Fn(zk::SessionState) -> bool) {
-    while !wanted(states.state()) {
+async fn wait_for(states: &mut zk::StateWatcher, condition: impl Fn(zk::SessionState) -> bool) {
+    while !condition(states.state()) {
         states.changed().await;
     }
 }
 
 /// Watches the current session; `None` once the last handle is gone.
-async fn next_trouble(shared: &Weak<Shared>) -> Option<(Trouble, zk::StateWatcher)> {
+async fn next_failure(shared: &Weak<Shared>) -> Option<(Failure, zk::StateWatcher)> {
     let current = || shared.upgrade().map(|shared| shared.established.read().clone());
     let (mut states, declares, shortest) = current()
         .map(|session| (session.client.state_watcher(), session.declares(), session.shortest_timeout()))?;
-    let trouble = loop {
+    let failure = loop {
         let state = states.state();
         if state.is_terminated() {
-            break Trouble::Ended;
+            break Failure::Ended;
         }
         if !declares || state != zk::SessionState::Disconnected {
             let _ = tokio::time::timeout(CALL_DEADLINE, states.changed()).await;
@@ -260,16 +271,16 @@ async fn next_trouble(shared: &Weak<Shared>) -> Option<(Trouble, zk::StateWatche
             continue;
         }
         if let Some(needed) = current()?.outgrown_by() {
-            break Trouble::Outgrown(needed);
+            break Failure::Outgrown(needed);
         }
         if tokio::time::timeout(shortest, states.changed()).await.is_err() {
-            break Trouble::Disconnected;
+            break Failure::Disconnected;
         }
     };
-    Some((trouble, states))
+    Some((failure, states))
 }
 
-/// Whether the session goes on with a new client.
+/// Whether the session was resumed with a new client.
 async fn resume_within_grace(shared: &Weak<Shared>) -> bool {
     let lost = Instant::now();
     while let Some(held) = shared.upgrade().filter(|held| lost.elapsed() < held.grace) {
@@ -280,7 +291,7 @@ async fn resume_within_grace(shared: &Weak<Shared>) -> bool {
                 return true;
             }
             Err(RegistryError::Expired) => break,
-            Err(error) => tracing::debug!(%error, "the session is not taken up yet"),
+            Err(error) => tracing::debug!(%error, "the session is not resumed yet"),
         }
         drop(held);
         tokio::time::sleep(RETRY_PAUSE).await;

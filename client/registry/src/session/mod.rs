@@ -11,8 +11,8 @@
 //! | `four_letter` | four-letter words |
 //! | `ephemeral` | the calls that locks and leases need |
 //!
-//! An expired session is replaced by a new one. Owners of ephemeral nodes watch [`Session::generation`] and create
-//! them again. Every call has a deadline.
+//! An expired session is replaced by a new one. Owners of ephemeral nodes watch [`Session::generation`] and
+//! create them again. Every call has a deadline.
 
 mod capabilities;
 mod ephemeral;
@@ -43,20 +43,19 @@ pub use security::RegistrySecurity;
 use servers::Servers;
 pub use tree_watch::TreeWatch;
 
-/// How long a call may take before it is given up: longer than a fail-over of the ensemble.
+/// The timeout of a call, which is longer than a failover of the ensemble.
 const CALL_DEADLINE: Duration = Duration::from_secs(15);
-/// Pause before a server that throttles is asked again; the next ones are twice as long each,
+/// The first backoff after a server has throttled a call. It doubles each time.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// up to this.
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Reads under way at the same time, where each is a question of its own.
+/// Concurrent reads, where each is a request of its own.
 const READS: usize = 64;
 
 /// The options of [`Session::connect_with`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SessionOptions {
-    /// The session time-out to ask for.
+    /// The session timeout to request.
     pub timeout: Duration,
     /// TLS and login.
     pub security: RegistrySecurity,
@@ -84,14 +83,14 @@ pub struct Session {
 
 struct Shared {
     dialer: lifecycle::Dialer,
-    /// The time-out that the first session requested.
-    asked: Duration,
-    /// The time-out that the next session will request.
+    /// The timeout that the first session requested.
+    first_timeout: Duration,
+    /// The timeout that the next session will request.
     timeout: RwLock<Duration>,
-    /// How long a session that seems lost is asked for again before a new one takes its place.
+    /// How long to try resuming a session that seems lost, before it is replaced.
     grace: Duration,
     established: RwLock<Established>,
-    /// Counts the clients that there were.
+    /// Counts the library's clients, one for each resumed or new session.
     connection: AtomicU64,
     generation: watch::Sender<u64>,
     capabilities: Capabilities,
@@ -105,7 +104,7 @@ impl Shared {
 }
 
 impl Session {
-    /// Connects to `host:port,…[/chroot]`; the chroot is made if absent.
+    /// Connects to `host:port,…[/chroot]`, and creates the chroot if it is absent.
     ///
     /// # Errors
     /// `Unreachable`.
@@ -113,8 +112,8 @@ impl Session {
         Self::begin(cluster, None, timeout, Duration::ZERO).await
     }
 
-    /// As `connect`; keeps to the server at `near`, `host:port` of one in `cluster`, for as long as that takes it: a
-    /// client that lives and dies with one server needn't suffer when another is lost.
+    /// As `connect`, but prefers the server at `near`, the `host:port` of one in `cluster`. A client that
+    /// shares that server's process is then unaffected by the loss of another.
     ///
     /// # Errors
     /// `Unreachable`.
@@ -122,8 +121,8 @@ impl Session {
         Self::begin(cluster, Some(near.to_owned()), timeout, Duration::ZERO).await
     }
 
-    /// As `connect`; a session without contact is not given up before `grace` has passed, or the ensemble has said
-    /// that it is no more. Watches of before tell that they have ended; the session's nodes are still there.
+    /// As `connect`, but tries to resume a disconnected session until `grace` has passed or the ensemble
+    /// reports it expired. A resumed session keeps its ephemeral nodes, but its watches end.
     ///
     /// # Errors
     /// `Unreachable`.
@@ -163,7 +162,7 @@ impl Session {
         capabilities.learn(&established.client).await;
         let shared = Arc::new(Shared {
             dialer,
-            asked: timeout,
+            first_timeout: timeout,
             timeout: RwLock::new(timeout),
             grace,
             established: RwLock::new(established),
@@ -181,41 +180,38 @@ impl Session {
         self.shared.generation.subscribe()
     }
 
-    /// Changes when another server may answer that has seen less than the last one: what was read and written before
-    /// may seem undone until the next [`Session::sync`].
+    /// Changes when the session may have moved to a lagging server. Earlier reads and writes may then seem
+    /// undone until the next [`Session::sync`].
     pub fn connection(&self) -> u64 {
         self.shared.connection.load(Ordering::Acquire)
     }
 
-    /// This session's number in the ensemble.
+    /// The session id.
     pub fn id(&self) -> i64 {
         self.client().session_id().0
     }
 
-    /// How long the ensemble waits for a sign of us, at least.
+    /// The least time that the ensemble waits before it expires the session.
     pub fn timeout(&self) -> Duration {
         self.established().shortest_timeout()
     }
 
-    /// Whether a server of the ensemble hears us, as far as we know.
+    /// Whether the session is connected, as far as the client knows.
     pub fn is_connected(&self) -> bool {
         self.client().state() == zk::SessionState::SyncConnected
     }
 
-    /// How long the first session asked to be waited for.
+    /// The timeout that the first session requested.
     pub fn asked_timeout(&self) -> Duration {
-        self.shared.asked
+        self.shared.first_timeout
     }
 
-    /// How long the next session, if there is one, is to be waited for.
+    /// Sets the timeout that the next session will request.
     pub fn ask_for(&self, timeout: Duration) {
         *self.shared.timeout.write() = timeout;
     }
 
-    /// Has the ensemble's leader answer; gives the session that was answered, and how long it is waited for.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Makes a round trip to the leader. Returns the id and the timeout of the session that made it.
     pub async fn touch(&self) -> Result<(i64, Duration), RegistryError> {
         let session = self.established();
         session.sync().await?;
@@ -251,37 +247,25 @@ impl Session {
     }
 
     /// A node, if there is one.
-    ///
-    /// # Errors
-    /// A connection or session error.
     pub async fn get(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
         read(&self.client(), path).await
     }
 
     /// Reads a node after a `sync`, so that all earlier writes are visible.
-    ///
-    /// # Errors
-    /// As `get`.
     pub async fn get_latest(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
-        // Both by one client: another's server may have seen less.
+        // One client for both, because another's server may lag.
         let client = self.client();
         call(|| client.sync("/")).await?;
         read(&client, path).await
     }
 
-    /// When a node was made, by the ensemble's clock.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// A node's creation time, by the ensemble's clock.
     pub async fn created_at(&self, path: &str) -> Result<Option<Timestamp>, RegistryError> {
         let client = self.client();
         Ok(call(|| client.check_stat(path)).await?.map(|stat| Timestamp::new(stat.ctime)))
     }
 
-    /// Many nodes as they are at one time, in the order in which they were asked for: one question, however many.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Reads many nodes in one request and at one point in time, in the order of `paths`.
     pub async fn get_many(&self, paths: &[String]) -> Result<Vec<Option<Znode>>, RegistryError> {
         let client = self.client();
         let read = || async {
@@ -289,9 +273,9 @@ impl Session {
             paths.iter().try_for_each(|path| reader.add_get_data(path))?;
             reader.commit().await
         };
-        let Some(read) = self.shared.capabilities.unless_refused(Capability::ReadMany, &client, read).await?
+        let Some(read) = self.shared.capabilities.if_supported(Capability::ReadMany, &client, read).await?
         else {
-            // They are asked for side by side, and may be of different times.
+            // Without multiRead the reads are concurrent, and may see different times.
             let reads = paths.iter().cloned().map(|path| async move { self.get(&path).await });
             return futures::stream::iter(reads).buffered(READS).try_collect().await;
         };
@@ -299,15 +283,14 @@ impl Session {
             zk::MultiReadResult::Data { data, stat } => Ok(Some(znode(data, &stat))),
             zk::MultiReadResult::Error { err: zk::Error::NoNode } => Ok(None),
             zk::MultiReadResult::Error { err } => Err(error_of(&err)),
-            _ => Err(RegistryError::Other { reason: "names for data that was asked for".to_owned() }),
+            _ => Err(RegistryError::Other {
+                reason: "a multiRead returned children instead of data".to_owned(),
+            }),
         });
         found.collect()
     }
 
     /// The names of a node's children; none if there is no node.
-    ///
-    /// # Errors
-    /// As `get`.
     pub async fn children(&self, path: &str) -> Result<Vec<String>, RegistryError> {
         let client = self.client();
         match call(|| client.list_children(path)).await {
@@ -320,18 +303,15 @@ impl Session {
         }
     }
 
-    /// Makes a node that stays, unless it is there.
+    /// Creates a persistent node, unless it exists.
     ///
     /// # Errors
-    /// As `get`; `Absent` without a parent.
+    /// `Absent` without a parent.
     pub async fn create_if_absent(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
         ensure_node(&self.client(), path, data, self.acls(path)).await
     }
 
-    /// Makes an empty node and its ancestors, unless they are there.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Creates an empty node and its ancestors, unless they exist.
     pub async fn create_path(&self, path: &str) -> Result<(), RegistryError> {
         for (end, _) in path.match_indices('/').skip(1) {
             self.create_if_absent(&path[..end], b"").await?;
@@ -339,29 +319,23 @@ impl Session {
         self.create_if_absent(path, b"").await
     }
 
-    /// Makes a node whose name gets the parent's next number.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Creates a persistent sequential node.
     pub async fn create_numbered(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
         let client = self.client();
         let options = zk::CreateMode::PersistentSequential.with_acls(self.acls(path));
         call(|| client.create(path, data, &options)).await.map(|_| ())
     }
 
-    /// Replaces a node's data; gives its new version.
+    /// Replaces a node's data, and returns its new version.
     ///
     /// # Errors
-    /// As `get`; `Conflict` when the version is another.
+    /// `Conflict` if the version differs.
     pub async fn set(&self, path: &str, data: &[u8], version: Option<i32>) -> Result<i32, RegistryError> {
         let client = self.client();
         call(|| client.set_data(path, data, version)).await.map(|stat| stat.version)
     }
 
-    /// Removes a node; no error if it isn't there.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Deletes a node, if it exists.
     pub async fn delete(&self, path: &str) -> Result<(), RegistryError> {
         let client = self.client();
         match call(|| client.delete(path, None)).await {
@@ -370,10 +344,10 @@ impl Session {
         }
     }
 
-    /// All of `ops` or none.
+    /// Applies `ops` atomically.
     ///
     /// # Errors
-    /// `Refused` names the part that failed and why; else as `get`.
+    /// `Refused` with the failed operation and its error.
     pub async fn multi(&self, ops: &[Op]) -> Result<Vec<Done>, RegistryError> {
         let client = self.client();
         let write = || async {
@@ -413,34 +387,28 @@ impl Session {
         }
     }
 
-    /// Sees to it that what is read next is at least as new as what anybody wrote before.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Makes all earlier writes of any client visible to the next read.
     pub async fn sync(&self) -> Result<(), RegistryError> {
         let client = self.client();
         call(|| client.sync("/")).await
     }
 
-    /// Tells of every change at and below `path` from now on.
-    ///
-    /// # Errors
-    /// As `get`.
+    /// Watches `path` and all nodes below it.
     pub async fn watch_tree(&self, path: &str) -> Result<TreeWatch, RegistryError> {
         let client = self.client();
         let watch = || client.watch(path, zk::AddWatchMode::PersistentRecursive);
-        // Where there are no such watches we look again and again instead.
-        let watcher = self.shared.capabilities.unless_refused(Capability::ReadMany, &client, watch).await?;
+        // Without persistent watches, `TreeWatch` polls.
+        let watcher = self.shared.capabilities.if_supported(Capability::ReadMany, &client, watch).await?;
         Ok(TreeWatch { watcher, lost: false })
     }
 
-    /// Waits until a node has gone.
+    /// Waits until a node is deleted.
     ///
     /// # Errors
-    /// As `get`; `Timeout` when it's still there after `deadline`.
+    /// `Timeout` after `deadline`.
     pub async fn wait_gone(&self, path: &str, deadline: Duration) -> Result<(), RegistryError> {
         let client = self.client();
-        let gone = async {
+        let deleted = async {
             loop {
                 let (found, watcher) = call(|| client.check_and_watch_stat(path)).await?;
                 if found.is_none() {
@@ -449,7 +417,7 @@ impl Session {
                 watcher.changed().await;
             }
         };
-        tokio::time::timeout(deadline, gone).await.map_err(|_| RegistryError::Timeout)?
+        tokio::time::timeout(deadline, deleted).await.map_err(|_| RegistryError::Timeout)?
     }
 }
 
@@ -461,7 +429,7 @@ async fn read(client: &zk::Client, path: &str) -> Result<Option<Znode>, Registry
     }
 }
 
-/// Sees to it that a lasting node stands.
+/// Creates a persistent node, unless it exists.
 async fn ensure_node(
     client: &zk::Client,
     path: &str,
@@ -469,24 +437,24 @@ async fn ensure_node(
     acls: zk::Acls<'_>,
 ) -> Result<(), RegistryError> {
     let options = zk::CreateMode::Persistent.with_acls(acls);
-    created_or_exists(client, path, ask(|| client.create(path, data, &options)).await?).await
+    created_or_exists(client, path, call_raw(|| client.create(path, data, &options)).await?).await
 }
 
-/// The end of a create that is as well served by a node that is there already. A ZooKeeper asks whether we may create
-/// anything here before it looks for the node.
+/// Treats an existing node as success. ZooKeeper checks the permission to create before it looks for the
+/// node.
 async fn created_or_exists<T>(
     client: &zk::Client,
     path: &str,
-    made: Result<T, zk::Error>,
+    result: Result<T, zk::Error>,
 ) -> Result<(), RegistryError> {
-    let refused = match made {
+    let failure = match result {
         Ok(_) | Err(zk::Error::NodeExists) => return Ok(()),
         Err(error) => error,
     };
-    if refused == zk::Error::NoAuth && call(|| client.check_stat(path)).await?.is_some() {
+    if failure == zk::Error::NoAuth && call(|| client.check_stat(path)).await?.is_some() {
         return Ok(());
     }
-    Err(error_of(&refused))
+    Err(error_of(&failure))
 }
 
 fn znode(data: Vec<u8>, stat: &zk::Stat) -> Znode {
@@ -499,30 +467,30 @@ fn znode(data: Vec<u8>, stat: &zk::Stat) -> Znode {
     }
 }
 
-/// Has the ensemble do something, and waits for its answer. A throttled call had no effect and is retried here;
-/// otherwise a sequence of calls might never complete.
+/// Sends a request and waits for its response. A throttled call had no effect and is retried here; otherwise
+/// a sequence of calls might never complete.
 async fn call<T, F: Future<Output = Result<T, zk::Error>>>(
     work: impl FnMut() -> F,
 ) -> Result<T, RegistryError> {
-    ask(work).await?.map_err(|error| error_of(&error))
+    call_raw(work).await?.map_err(|error| error_of(&error))
 }
 
-/// The same, with the answer in the client library's words.
-async fn ask<T, F: Future<Output = Result<T, zk::Error>>>(
-    // The client library sends when it's called, not when it's waited for.
+/// As `call`, but keeps the client library's error.
+async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
+    // The client library sends a request when it is made, not when it is awaited.
     mut work: impl FnMut() -> F,
 ) -> Result<Result<T, zk::Error>, RegistryError> {
-    let asking = async {
+    let attempts = async {
         let mut pause = BUSY_PAUSE;
         loop {
             match work().await {
                 Err(zk::Error::Throttled) => tokio::time::sleep(pause).await,
-                answer => return answer,
+                result => return result,
             }
             pause = (pause * 2).min(BUSY_PAUSE_MAX);
         }
     };
-    tokio::time::timeout(CALL_DEADLINE, asking).await.map_err(|_| RegistryError::Timeout)
+    tokio::time::timeout(CALL_DEADLINE, attempts).await.map_err(|_| RegistryError::Timeout)
 }
 
 fn error_of(error: &zk::Error) -> RegistryError {
@@ -535,7 +503,7 @@ fn error_of(error: &zk::Error) -> RegistryError {
         zk::Error::Throttled => RegistryError::Timeout,
         zk::Error::SessionExpired | zk::Error::SessionMoved => RegistryError::Expired,
         zk::Error::ConnectionLoss | zk::Error::Timeout | zk::Error::NoHosts => RegistryError::Lost,
-        // A socket's own error, such as a reset, or no sign of life on it: the library's words for a lost connection too.
+        // The library reports a reset or silent socket this way.
         zk::Error::Custom(_) => RegistryError::Lost,
         other => RegistryError::Other { reason: other.to_string() },
     }

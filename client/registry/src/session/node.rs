@@ -1,4 +1,4 @@
-//! A node of the tree, and the operations of an atomic change (pure).
+//! A node of the tree, and the operations of a `multi`. Pure.
 
 use loggos_protocol::ids::Zxid;
 
@@ -7,47 +7,47 @@ use loggos_protocol::ids::Zxid;
 pub struct Znode {
     /// Its data.
     pub data: Vec<u8>,
-    /// Changes of its data: what a compare-and-set names.
+    /// The version of its data, for a compare-and-set.
     pub version: i32,
     /// The transaction that created it.
     pub created: Zxid,
     /// The transaction that last changed its data.
     pub modified: Zxid,
-    /// The session that it goes with; 0 if none.
+    /// The session that owns an ephemeral node; otherwise 0.
     pub owner: i64,
 }
 
-/// One part of a change that happens as a whole or not at all.
+/// One operation of an atomic `multi`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// The node must have this version.
     Check {
-        /// Which.
+        /// The node's path.
         path: String,
         /// The version.
         version: i32,
     },
-    /// Make a node.
+    /// Create a node.
     Create {
-        /// Which.
+        /// The node's path.
         path: String,
         /// Its data.
         data: Vec<u8>,
-        /// Whether it goes with the session.
+        /// Whether it is deleted when the session ends.
         ephemeral: bool,
     },
     /// Replace a node's data.
     Set {
-        /// Which.
+        /// The node's path.
         path: String,
         /// The new data.
         data: Vec<u8>,
         /// The version that it must have.
         version: Option<i32>,
     },
-    /// Remove a node.
+    /// Delete a node.
     Delete {
-        /// Which.
+        /// The node's path.
         path: String,
         /// The version that it must have.
         version: Option<i32>,
@@ -55,7 +55,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// A node that stays.
+    /// Creates a persistent node.
     pub fn create(path: impl Into<String>, data: Vec<u8>) -> Self {
         Self::Create { path: path.into(), data, ephemeral: false }
     }

@@ -1,5 +1,5 @@
-//! Protects a secured cluster's nodes in an external ZooKeeper, as Kafka's `zookeeper.set.acl` does. Loggos' coordinator
-//! needs none of this: it confines each user to its subtrees.
+//! Protects a secured cluster's nodes in an external ZooKeeper, as Kafka's `zookeeper.set.acl` does. Loggos'
+//! coordinator needs none of this: it confines each user to its subtrees.
 
 use futures::future::try_join_all;
 use loggos_protocol::registry::policy_path::{POLICY, is_within};

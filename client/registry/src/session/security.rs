@@ -25,11 +25,12 @@ pub struct RegistrySecurity {
 }
 
 impl RegistrySecurity {
-    /// Reads the properties of a ZooKeeper client, as `loggos registry user create` writes them: `zookeeper.client.secure`,
-    /// `zookeeper.ssl.trustStore.*`, `zookeeper.ssl.keyStore.*`, and `digest.username` with `digest.password`.
+    /// Reads the properties of a ZooKeeper client, as `loggos registry user create` writes them:
+    /// `zookeeper.client.secure`, `zookeeper.ssl.trustStore.*`, `zookeeper.ssl.keyStore.*`, and
+    /// `digest.username` with `digest.password`.
     ///
     /// # Errors
-    /// A sentence that names the file and the setting.
+    /// A message that names the file and the setting.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, String> {
         let bytes = std::fs::read(&path).map_err(|error| error.to_string());
         let security = bytes.and_then(|bytes| {
@@ -53,11 +54,11 @@ impl RegistrySecurity {
         Ok(Self { certificates: certificates.map(zk::TlsDynamicCerts::new), digest, ..Self::default() })
     }
 
-    /// For a server, or a tool with its secret. With `awaits_secret`, a session that begins without the secret can move to
-    /// TLS later, and keeps its ephemeral nodes when it does.
+    /// For a server, or a tool with its secret. With `awaits_secret`, a session that begins without the
+    /// secret can move to TLS later, and keeps its ephemeral nodes when it does.
     ///
     /// # Errors
-    /// A sentence about the file for an external ZooKeeper.
+    /// A message about the config file for an external ZooKeeper.
     pub fn of_server(trust: &Trust, awaits_secret: bool) -> Result<Self, String> {
         if let Some(path) = &trust.options().coordinator_config {
             let security = Self::from_file(path).map_err(|why| format!("--coordinator-config: {why}"))?;
@@ -65,7 +66,8 @@ impl RegistrySecurity {
         }
         let (certificates, is_tls_optional) = match trust.credentials() {
             Some(own) => (server_certificates(&own), false),
-            // The library's list of servers is fixed, and needs certificates from the start. Nobody accepts these.
+            // The library's list of servers is fixed, and needs certificates from the start. No server
+            // accepts these.
             None if awaits_secret && trust.mode() == Mode::Open => {
                 let placeholder =
                     Credentials::new(ClusterSecret::generate(), &[]).map_err(|error| error.to_string())?;
@@ -103,7 +105,8 @@ impl RegistrySecurity {
             .await
     }
 
-    /// Keeps a server's certificates current for reconnects, until the session that counts `generations` is dropped.
+    /// Keeps a server's certificates current for reconnects, until the session that counts `generations` is
+    /// dropped.
     pub(super) async fn follow_secret(self, mut generations: watch::Receiver<u64>) {
         let Some(mut changes) = self.server.as_ref().map(Trust::changes) else { return };
         loop {

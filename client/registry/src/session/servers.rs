@@ -1,4 +1,4 @@
-//! Where an ensemble is: the list of servers as somebody wrote it, and the addresses behind its names.
+//! Parses an ensemble's connection string, and resolves its host names.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,28 +7,24 @@ use futures::future::join_all;
 
 use super::security::RegistrySecurity;
 
-/// The port that a server has which is named without one.
 const DEFAULT_PORT: u16 = 2181;
 /// The time allowed for resolving names. Slower names are resolved when connecting.
 const RESOLVE_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The servers of an ensemble, and the part of its tree that is ours.
+/// An ensemble's servers and chroot.
 #[derive(Clone, Debug)]
 pub(super) struct Servers {
-    /// As they were written, for messages.
+    /// The connection string, for messages.
     text: String,
     hosts: Vec<String>,
-    /// A path, or nothing for the whole tree.
+    /// Empty if there is none.
     chroot: String,
-    /// How to connect to them.
     pub security: RegistrySecurity,
 }
 
 impl Servers {
-    /// Reads `host:port,…[/chroot]` as ZooKeeper's own clients do: blanks around a server and empty ones are nothing.
-    ///
-    /// # Errors
-    /// A sentence that says what isn't a server.
+    /// Parses `host:port,…[/chroot]`. As in ZooKeeper's clients, surrounding blanks and empty entries are
+    /// ignored.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (hosts, chroot) = text.split_at(text.find('/').unwrap_or(text.len()));
         let chroot = chroot.trim().trim_end_matches('/');
@@ -54,24 +50,22 @@ impl Servers {
         })
     }
 
-    /// As they were written.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Host and port of the first one.
+    /// Host and port of the first server.
     pub fn first(&self) -> Option<(&str, u16)> {
         split(self.hosts.first()?)
     }
 
-    /// Our part of the tree; `None` for all of it.
     pub fn chroot(&self) -> Option<&str> {
         Some(self.chroot.as_str()).filter(|chroot| !chroot.is_empty())
     }
 
-    /// The servers as the client library reads them, without the chroot. It takes a name for one server and begins with
-    /// its first address each time, so that one that doesn't answer hides the others: each is named by itself. The name
-    /// stays, as what is behind it may change.
+    /// The server list for the client library, without the chroot. The library always tries a name's first
+    /// address, so a dead one would hide the others; each address is therefore listed too. The name stays,
+    /// because its addresses may change.
     pub async fn hosts(&self) -> String {
         let resolved = join_all(self.hosts.iter().map(|host| addresses(host))).await;
         let mut all = self.hosts.clone();
@@ -101,7 +95,7 @@ fn split(server: &str) -> Option<(&str, u16)> {
     (!host.is_empty()).then_some((host, port))
 }
 
-/// The addresses behind a server's name where there are several.
+/// The addresses of a server's name, if it has several.
 async fn addresses(server: &str) -> Vec<String> {
     let Some((host, port)) = split(server).filter(|(host, _)| host.parse::<IpAddr>().is_err()) else {
         return Vec::new();
@@ -111,7 +105,7 @@ async fn addresses(server: &str) -> Vec<String> {
             let found: Vec<String> = found.map(|address| address.to_string()).collect();
             if found.len() > 1 { found } else { Vec::new() }
         }
-        // The connection will say what is the matter.
+        // Connecting reports the error.
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }

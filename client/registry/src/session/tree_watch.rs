@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::zk;
 
-/// How often a server that can't watch subtrees is looked at again.
+/// The polling interval for a server without persistent watches.
 const POLL: Duration = Duration::from_secs(1);
 
-/// Changes below a node.
+/// A watch on a subtree.
 pub struct TreeWatch {
     pub(super) watcher: Option<zk::PersistentWatcher>,
-    /// Whether the connection has gone since the last change that was told.
+    /// Whether the connection was lost since the last event.
     pub(super) lost: bool,
 }
 
@@ -20,9 +20,9 @@ impl TreeWatch {
         self.watcher.is_none()
     }
 
-    /// The path that changed next. `None` when the watch has ended, with its session or with its connection: what
-    /// changed while there was none is told by nobody, and `zookeeper_client` doesn't set persistent watches again.
-    /// Watch anew, and then read everything.
+    /// The next changed path. `None` once the watch has ended with its session or connection: changes in
+    /// between are not reported, and `zookeeper_client` doesn't restore persistent watches. Watch again, and
+    /// then reread everything.
     pub async fn changed(&mut self) -> Option<String> {
         let Some(watcher) = &mut self.watcher else {
             tokio::time::sleep(POLL).await;

@@ -2,10 +2,11 @@
 
 use loggos_protocol::ids::GroupId;
 
-use super::requests::GroupBroker;
+use super::requests::GroupCoordinator;
 use crate::consumer::prefetch::Offsets;
 
-/// Offsets for [`TransactionalProducer::send_offsets`](crate::TransactionalProducer::send_offsets), with the member that consumed them.
+/// Offsets for [`TransactionalProducer::send_offsets`](crate::TransactionalProducer::send_offsets), with the
+/// member that consumed them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupOffsets {
     /// The group.
@@ -18,12 +19,13 @@ pub struct GroupOffsets {
 }
 
 impl GroupOffsets {
-    /// Offsets of a consumer that is no member of the group, such as a [`Reader`](crate::Reader). Only the transactional id fences it.
+    /// Offsets of a consumer that is no member of the group, such as a [`Reader`](crate::Reader). Only the
+    /// transactional id fences it.
     pub fn new(group: impl Into<GroupId>, offsets: Offsets) -> Self {
         Self { group: group.into(), offsets, member: String::new(), epoch: -1, instance: None }
     }
 
-    pub(super) fn of_member(broker: &GroupBroker, offsets: Offsets) -> Self {
+    pub(super) fn of_member(broker: &GroupCoordinator, offsets: Offsets) -> Self {
         Self {
             group: broker.group.clone(),
             offsets,

@@ -1,5 +1,5 @@
-//! The heartbeat task of a member of a broker-run group (KIP-848): it joins, rejoins after being fenced, and leaves.
-//! An [`Assignee`] acts on the assignments.
+//! The heartbeat task of a member of a broker-run group (KIP-848): it joins, rejoins after being fenced, and
+//! leaves. An [`Assignee`] acts on the assignments.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -14,14 +14,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::requests::{
-    GroupBroker, JOIN_EPOCH, decode_assignment, encode_partitions, is_fenced, is_transient,
+    GroupCoordinator, JOIN_EPOCH, decode_assignment, encode_partitions, is_fenced, is_transient,
 };
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::{Mailbox, Reply, commit_timer};
 use crate::error::ClientError;
 use crate::wire::{millis, wire_name, wire_text};
 
-/// Heartbeats without a partition before a warning. The first few may wait for other members to release theirs.
+/// Heartbeats without a partition before a warning. The first few may wait for other members to release
+/// theirs.
 const IDLE_HEARTBEATS: u32 = 4;
 
 /// The topics that a member reads.
@@ -81,7 +82,7 @@ pub struct Heartbeat<R> {
 
 /// The task's state.
 pub struct Member {
-    pub broker: GroupBroker,
+    pub broker: GroupCoordinator,
     pub rebalance_timeout: Duration,
     /// The broker's latest assignment.
     pub target: BTreeSet<TopicPartition>,
@@ -96,7 +97,7 @@ pub struct Member {
 impl<R> Heartbeat<R> {
     /// Starts the task. It joins the group with the first subscription.
     pub fn start(
-        broker: GroupBroker,
+        broker: GroupCoordinator,
         rebalance_timeout: Duration,
         auto_commit: Option<Duration>,
         mut assignee: impl Assignee<Request = R>,
@@ -207,7 +208,7 @@ impl Member {
             (self.broker.epoch, self.next_heartbeat) = (JOIN_EPOCH, Instant::now());
         } else if is_transient(&error) {
             tracing::debug!(%error, %group, "a heartbeat failed; retrying");
-            self.broker.forget();
+            self.broker.invalidate();
             self.failures += 1;
             self.next_heartbeat = Instant::now() + self.broker.cluster.backoff(self.failures);
         } else if error.code() == Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) {

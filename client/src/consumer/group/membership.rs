@@ -1,4 +1,4 @@
-//! A member of a broker-run group that only takes part in the assignment. `loggos mirror` and `loggos load` use it.
+//! A member of a broker-run group that only takes part in the assignment.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::heartbeat::{Assignee, Command, Heartbeat, Member, Subscription};
-use super::requests::GroupBroker;
+use super::requests::GroupCoordinator;
 use crate::cluster::Cluster;
 use crate::consumer::error::ConsumerError;
 use crate::error::ClientError;
@@ -18,9 +18,9 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A group member that fetches its own records and keeps its own offsets.
 ///
-/// A revoked partition goes to another member only after [`hold`](Self::hold) omits it; a member that takes more than a
-/// minute is fenced. Calls fail with `Closed` after a [`failure`](Self::failure). If the member is dropped, the group
-/// waits for its session to expire.
+/// A revoked partition goes to another member only after [`hold`](Self::hold) omits it; a member that takes
+/// more than a minute is fenced. Calls fail with `Closed` after a [`failure`](Self::failure). If the member
+/// is dropped, the group waits for its session to expire.
 #[derive(Debug)]
 pub struct Membership {
     assigned: watch::Receiver<BTreeSet<TopicPartition>>,
@@ -31,12 +31,12 @@ impl Membership {
     /// A member that joins with its first subscription. Must be called within a tokio runtime.
     pub fn new(cluster: Cluster, group: impl Into<GroupId>) -> Self {
         let (sender, assigned) = watch::channel(BTreeSet::new());
-        let broker = GroupBroker::new(cluster, group.into(), None);
+        let broker = GroupCoordinator::new(cluster, group.into(), None);
         let relay = Relay { assigned: sender, held: BTreeSet::new() };
         Self { assigned, heartbeat: Heartbeat::start(broker, REBALANCE_TIMEOUT, None, relay) }
     }
 
-    /// Replaces the topics whose partitions the member shares in.
+    /// Replaces the member's subscription.
     pub async fn subscribe(&self, topics: BTreeSet<TopicName>) -> Result<(), ConsumerError> {
         let subscription = (!topics.is_empty()).then(|| Subscription::topics(topics));
         self.heartbeat.mailbox.send(Command::Subscribe(subscription)).await
@@ -62,7 +62,8 @@ impl Membership {
         self.heartbeat.failure.get()
     }
 
-    /// Leaves the group, which reassigns the partitions at once. After an error it waits for the session to expire.
+    /// Leaves the group, which reassigns the partitions at once. After an error it waits for the session to
+    /// expire.
     pub async fn leave(self) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.call(Command::Leave).await
     }

@@ -7,7 +7,7 @@
 //! | `revocation` | the hook that runs before a partition is revoked |
 //! | `transactional`, `group_offsets` | a consumer whose offsets are committed in transactions |
 //! | `membership` | a member that fetches its own records |
-//! | `requests` | requests to the group's broker |
+//! | `requests` | requests to the group coordinator |
 
 mod group_offsets;
 mod heartbeat;
@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::heartbeat::{Command, Heartbeat};
 use self::reconciler::{Reconciler, Request};
-use self::requests::GroupBroker;
+use self::requests::GroupCoordinator;
 use self::revocation::Callback;
 use super::error::ConsumerError;
 use super::prefetch::{Offsets, Prefetch, Receiver};
@@ -45,10 +45,11 @@ pub use self::membership::Membership;
 pub use self::revocation::Revocation;
 pub use self::transactional::TransactionalConsumer;
 
-/// A consumer in a broker-run group. Read it with [`poll`](Self::poll), [`recv`](Self::recv), or as a `futures::Stream`.
+/// A consumer in a broker-run group. Read it with [`poll`](Self::poll), [`recv`](Self::recv), or as a
+/// `futures::Stream`.
 ///
-/// Asking for more marks the earlier records as processed, and the automatic commit commits those. Use manual commits
-/// with adapters that read ahead (`ready_chunks`, `buffered`).
+/// Requesting more marks the earlier records as processed, and the automatic commit commits those. Use manual
+/// commits with adapters that read ahead (`ready_chunks`, `buffered`).
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), loggos_client::ConsumerError> {
@@ -68,12 +69,13 @@ pub struct GroupConsumer {
     receiver: Receiver,
     heartbeat: Heartbeat<Request>,
     assignment: watch::Receiver<BTreeSet<TopicPartition>>,
-    /// Whether the stream has said why it ends.
+    /// Whether the stream has yielded the error that ends it.
     ended: bool,
 }
 
 impl GroupConsumer {
-    /// A consumer that has joined nothing yet. Must be called within a tokio runtime, whose tasks do the work.
+    /// A consumer that has joined nothing yet. Must be called within a tokio runtime, whose tasks do the
+    /// work.
     pub fn new(config: GroupConfig) -> Self {
         Self::with_security(config, Security::plaintext())
     }
@@ -83,7 +85,8 @@ impl GroupConsumer {
         Self::start(config, None, security, false)
     }
 
-    /// A static member (KIP-345): if it returns under this name in time, it keeps its partitions without a rebalance.
+    /// A static member (KIP-345): if it returns under this name in time, it keeps its partitions without a
+    /// rebalance.
     pub fn with_instance(config: GroupConfig, instance: impl Into<String>) -> Self {
         Self::with_instance_and_security(config, instance, Security::plaintext())
     }
@@ -109,12 +112,12 @@ impl GroupConsumer {
         let (sender, assignment) = watch::channel(BTreeSet::new());
         let reconciler =
             Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender, is_transactional);
-        let broker = GroupBroker::new(prefetch.consumer.cluster().clone(), config.group, instance);
+        let broker = GroupCoordinator::new(prefetch.consumer.cluster().clone(), config.group, instance);
         let heartbeat = Heartbeat::start(broker, config.rebalance_timeout, config.auto_commit, reconciler);
         Self { prefetch, receiver, heartbeat, assignment, ended: false }
     }
 
-    /// Joins the group as a reader of these topics, or reads others from now on.
+    /// Joins the group with this subscription, or replaces the current one.
     ///
     /// # Errors
     /// `Closed`.
@@ -122,9 +125,10 @@ impl GroupConsumer {
         self.heartbeat.mailbox.send(Command::Subscribe(Some(subscription))).await
     }
 
-    /// Sets a hook that runs before partitions go to another member, and at [`close`](Self::close). Their delivery has stopped by
-    /// then, but they stay this member's until the hook's future is done, for at most `rebalance_timeout`. So the application can
-    /// finish their records and commit. Partitions that are lost are reported afterwards. No new partition starts during the hook.
+    /// Sets a hook that runs before partitions go to another member, and at [`close`](Self::close). Their
+    /// delivery has stopped by then, but they stay this member's until the hook's future is done, for at most
+    /// `rebalance_timeout`. So the application can finish their records and commit. Partitions that are lost
+    /// are reported afterwards. No new partition starts during the hook.
     ///
     /// # Errors
     /// `Closed`.
@@ -139,11 +143,10 @@ impl GroupConsumer {
         self.heartbeat.mailbox.send(Command::Request(Request::OnRevoke(callback))).await
     }
 
-    /// The next record; waits for it.
+    /// Waits for the next record.
     ///
     /// # Errors
-    /// `Client` with what stopped a partition, which is read on after a seek, or with what ended the membership;
-    /// `Closed`.
+    /// `Client` with the error that has stopped a partition until a seek, or ended the membership; `Closed`.
     pub async fn recv(&mut self) -> Result<Received, ConsumerError> {
         self.receiver.acknowledge();
         match std::future::poll_fn(|context| self.receiver.poll_next(context)).await {
@@ -152,10 +155,10 @@ impl GroupConsumer {
         }
     }
 
-    /// Up to `count` records that are there, or those that come first within `max_wait`; none after that.
+    /// Returns up to `count` records, waiting up to `max_wait` for the first.
     ///
     /// # Errors
-    /// Those of [`recv`](Self::recv), if no record was there.
+    /// Those of [`recv`](Self::recv), if no record precedes the error.
     pub async fn poll(&mut self, count: usize, max_wait: Duration) -> Result<Vec<Received>, ConsumerError> {
         let first = match timeout_at(Instant::now() + max_wait, self.recv()).await {
             Err(_) => return Ok(Vec::new()),
@@ -165,7 +168,7 @@ impl GroupConsumer {
         while records.len() < count {
             match self.receiver.try_next() {
                 Some(Ok(record)) => records.push(record),
-                // The partition has stopped; the next call says why.
+                // The partition has stopped; the next call returns the error.
                 Some(Err(error)) => {
                     self.receiver.deferred = Some(error);
                     break;
@@ -176,13 +179,13 @@ impl GroupConsumer {
         Ok(records)
     }
 
-    /// The partitions that this member reads now.
+    /// The partitions that are assigned to this member.
     pub fn assignment(&self) -> BTreeSet<TopicPartition> {
         self.assignment.borrow().clone()
     }
 
-    /// The same, anew whenever it changes; changes that come together may come as one. Nothing is handed out any more of
-    /// a partition that has gone, and its offset is committed by then, unless the group has counted this member out.
+    /// A stream of assignment changes, which may be coalesced. By then a revoked partition delivers no more
+    /// records, and its offset is committed unless the member was fenced.
     pub fn assignments(&self) -> impl Stream<Item = BTreeSet<TopicPartition>> + Send + Unpin + use<> {
         Box::pin(futures::stream::unfold(self.assignment.clone(), |mut assignment| async move {
             assignment.changed().await.ok()?;
@@ -191,17 +194,17 @@ impl GroupConsumer {
         }))
     }
 
-    /// The offset that is handed out next.
+    /// The offset of the next record to deliver.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
         Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
     }
 
-    /// The end of what consumers are shown, as of the last answer: the lag is what lies between.
+    /// The high watermark or last stable offset, as of the last response. The lag is this minus the position.
     pub fn end(&self, partition: &TopicPartition) -> Option<Offset> {
         self.prefetch.cursor(partition).ok()?.progress().end
     }
 
-    /// Hands out nothing of a partition until it is resumed, and fetches nothing of it.
+    /// Stops fetching and delivering a partition until it is resumed.
     ///
     /// # Errors
     /// `NotAssigned`.
@@ -210,7 +213,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Goes on with a partition.
+    /// Resumes a paused partition.
     ///
     /// # Errors
     /// `NotAssigned`.
@@ -220,29 +223,29 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Reads a partition from `place` on; gives the offset. The next commit says so to the group.
+    /// Moves a partition's position to `spec`, and returns the offset. The next commit stores it.
     ///
     /// # Errors
-    /// `NotAssigned`; `Client` when the offset can't be found out.
-    pub async fn seek(&self, partition: &TopicPartition, place: OffsetSpec) -> Result<Offset, ConsumerError> {
+    /// `NotAssigned`; `Client` if the offset lookup fails.
+    pub async fn seek(&self, partition: &TopicPartition, spec: OffsetSpec) -> Result<Offset, ConsumerError> {
         let cursor = self.prefetch.cursor(partition)?;
-        let offset = self.prefetch.consumer.offset(partition, place).await?;
+        let offset = self.prefetch.consumer.offset(partition, spec).await?;
         cursor.seek(offset);
         self.prefetch.wake();
         Ok(offset)
     }
 
-    /// The offsets that times mean, in any partitions.
+    /// Looks up offsets in any partitions, assigned or not.
     ///
     /// # Errors
     /// `Client`.
     pub async fn offsets_for(
         &self,
-        places: &BTreeMap<TopicPartition, OffsetSpec>,
+        specs: &BTreeMap<TopicPartition, OffsetSpec>,
     ) -> Result<Offsets, ConsumerError> {
         let mut offsets = Offsets::new();
-        for (partition, place) in places {
-            offsets.insert(partition.clone(), self.prefetch.consumer.offset(partition, *place).await?);
+        for (partition, spec) in specs {
+            offsets.insert(partition.clone(), self.prefetch.consumer.offset(partition, *spec).await?);
         }
         Ok(offsets)
     }
@@ -255,7 +258,7 @@ impl GroupConsumer {
         self.heartbeat.mailbox.call(|reply| Command::Request(Request::Committed(partitions, reply))).await
     }
 
-    /// Commits all delivered records, the latest included, and waits for the broker's answer.
+    /// Commits all delivered records, the latest included, and waits for the broker's response.
     ///
     /// # Errors
     /// `Client`, and the next commit includes this one; `Fenced`; `Closed`.
@@ -273,11 +276,12 @@ impl GroupConsumer {
         self.heartbeat.mailbox.send(Command::Request(Request::CommitInBackground)).await
     }
 
-    /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`. Reading
-    /// positions do not move. Set `auto_commit` to `None`, or automatic commits overwrite them.
+    /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`.
+    /// Reading positions do not move. Set `auto_commit` to `None`, or automatic commits overwrite them.
     ///
     /// # Errors
-    /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of [`commit`](Self::commit).
+    /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of
+    /// [`commit`](Self::commit).
     pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.call(|reply| Command::Request(Request::Commit(Some(offsets), reply))).await
     }
@@ -291,8 +295,8 @@ impl GroupConsumer {
     }
 }
 
-/// Records as they come. An error concerns one partition, and the stream goes on with the others; what ends the
-/// membership is its last item.
+/// Yields records as they arrive. An error stops one partition and the others continue, except that an error
+/// that ends the membership is the last item.
 impl Stream for GroupConsumer {
     type Item = Result<Received, ConsumerError>;
 

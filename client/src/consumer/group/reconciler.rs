@@ -1,5 +1,5 @@
-//! Applies a group consumer's assignments. A revoked partition stops being read, then the application's hook runs, then its offset is
-//! committed, and only then does a heartbeat release it to the next member.
+//! Applies a group consumer's assignments. A revoked partition stops being read, then the application's hook
+//! runs, then its offset is committed, and only then does a heartbeat release it to the next member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl Assignee for Reconciler {
             Request::CommitInBackground => member.commit_or_warn(self).await,
             Request::Committed(partitions, reply) => {
                 let committed =
-                    member.broker.committed(&partitions).await.inspect_err(|_| member.broker.forget());
+                    member.broker.committed(&partitions).await.inspect_err(|_| member.broker.invalidate());
                 drop(reply.send(committed.map_err(ConsumerError::from)));
             }
             Request::OnRevoke(callback) => self.hook.callback = Some(callback),
@@ -135,7 +135,8 @@ impl Reconciler {
         Self { prefetch, queue, assignment, revoked, revoke_deadline, hook, is_transactional }
     }
 
-    /// Stops reading the partitions that `target` lacks. Returns `false` if they still wait for the hook after `max_wait`.
+    /// Stops reading the partitions that `target` lacks. Returns `false` if they still wait for the hook
+    /// after `max_wait`.
     async fn release_unless_in(&mut self, target: &BTreeSet<TopicPartition>, max_wait: Duration) -> bool {
         if !self.hook.is_running() {
             let leaving = &BTreeSet::from_iter(self.prefetch.partitions()) - target;
@@ -160,7 +161,7 @@ impl Reconciler {
         let mut positions = self.prefetch.to_commit(chosen)?;
         let deleted = member.broker.commit(&positions).await.map_err(|error| {
             if is_transient(&error) {
-                member.broker.forget();
+                member.broker.invalidate();
             }
             let group = member.broker.group.clone();
             if is_fenced(&error) { ConsumerError::Fenced { group } } else { error.into() }
@@ -183,7 +184,7 @@ impl Reconciler {
                 }
             }
             Err(error) if is_transient(&error) => {
-                member.broker.forget();
+                member.broker.invalidate();
                 let now = Instant::now();
                 if now < *self.revoke_deadline.get_or_insert(now + member.rebalance_timeout) {
                     tracing::debug!(%error, %group, "failed to commit offsets of revoked partitions; retrying");

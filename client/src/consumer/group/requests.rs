@@ -1,4 +1,4 @@
-//! Requests to the broker that runs a group: heartbeats, commits and committed offsets.
+//! Requests to the group coordinator: heartbeats, commits and committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,19 +28,20 @@ use crate::wire::{by_topic, check, check_with, indexes_by_topic, partition_of, w
 /// The version of OffsetCommit and OffsetFetch that knows member epochs and still names topics.
 const OFFSETS_VERSION: i16 = 9;
 
-/// A heartbeat is answered at once. A member that waits longer for a stalled broker expires before it reaches the next.
+/// Heartbeats don't block. A member that waits longer for a stalled broker expires before it reaches the next
+/// one.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The member epoch that asks to join.
+/// The member epoch of a request to join.
 pub const JOIN_EPOCH: i32 = 0;
-/// The member epoch that asks to leave.
+/// The member epoch of a request to leave.
 const LEAVE_EPOCH: i32 = -1;
 /// The member epoch with which a static member leaves and keeps its partitions.
 const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// One member's link to the broker that runs its group.
+/// One member's link to its group coordinator.
 #[derive(Debug)]
-pub struct GroupBroker {
+pub struct GroupCoordinator {
     pub cluster: Cluster,
     pub group: GroupId,
     pub member: String,
@@ -50,22 +51,19 @@ pub struct GroupBroker {
     link: CoordinatorLink,
 }
 
-impl GroupBroker {
+impl GroupCoordinator {
     pub fn new(cluster: Cluster, group: GroupId, instance: Option<String>) -> Self {
         let member = uuid::Uuid::new_v4().to_string();
         let link = CoordinatorLink::new(Key::Group(group.clone()));
         Self { cluster, group, member, epoch: JOIN_EPOCH, instance, link }
     }
 
-    /// Another broker may run the group by now: it's looked for before the next question.
-    pub fn forget(&mut self) {
-        self.link.forget();
+    /// Makes the next request look up the coordinator again.
+    pub fn invalidate(&mut self) {
+        self.link.invalidate();
     }
 
-    /// Tells that the member lives, what it reads, and which partitions it holds.
-    ///
-    /// # Errors
-    /// The broker's code; connection errors.
+    /// Sends a heartbeat, filling in the member's identity.
     pub async fn heartbeat(
         &mut self,
         mut request: ConsumerGroupHeartbeatRequest,
@@ -88,14 +86,12 @@ impl GroupBroker {
         self.heartbeat(request).await.map(drop)
     }
 
-    /// Commits offsets, and returns the partitions that were skipped because their topics are deleted.
-    ///
-    /// # Errors
-    /// The code of the first partition that has another one.
+    /// Commits offsets, and returns the partitions that were skipped because their topics are deleted. Any
+    /// other partition error fails the call.
     pub async fn commit(&mut self, offsets: &Positions) -> Result<BTreeSet<TopicPartition>, ClientError> {
-        let mut gone = BTreeSet::new();
+        let mut deleted = BTreeSet::new();
         if offsets.is_empty() {
-            return Ok(gone);
+            return Ok(deleted);
         }
         let entries = offsets.iter().map(|(partition, (offset, leader_epoch))| {
             let entry = OffsetCommitRequestPartition::default()
@@ -119,7 +115,7 @@ impl GroupBroker {
         for topic in &response.topics {
             for partition in &topic.partitions {
                 if ErrorCode::new(partition.error_code) == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
-                    gone.insert(partition_of(&topic.name, partition.partition_index));
+                    deleted.insert(partition_of(&topic.name, partition.partition_index));
                 } else {
                     check(
                         partition.error_code,
@@ -128,13 +124,10 @@ impl GroupBroker {
                 }
             }
         }
-        Ok(gone)
+        Ok(deleted)
     }
 
     /// The offsets that the group has committed for some partitions.
-    ///
-    /// # Errors
-    /// The broker's code; connection errors.
     pub async fn committed(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<Offsets, ClientError> {
         if partitions.is_empty() {
             return Ok(Offsets::new());
@@ -142,7 +135,7 @@ impl GroupBroker {
         let topics = indexes_by_topic(partitions, |name, indexes| {
             OffsetFetchRequestTopics::default().with_name(name).with_partition_indexes(indexes)
         });
-        // Before it has joined, it asks as anybody may.
+        // Before joining, fetch as a non-member.
         let member = (self.epoch > JOIN_EPOCH).then(|| wire_text(&self.member));
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
@@ -170,7 +163,7 @@ impl GroupBroker {
     }
 }
 
-/// Partitions as a heartbeat carries them; those whose topic has no known identity are left out.
+/// Partitions as a heartbeat carries them; those without a known topic id are left out.
 pub fn encode_partitions(cluster: &Cluster, partitions: &BTreeSet<TopicPartition>) -> Vec<TopicPartitions> {
     let known = cluster.known();
     let mut topics: BTreeMap<&TopicName, Vec<i32>> = BTreeMap::new();
@@ -184,10 +177,8 @@ pub fn encode_partitions(cluster: &Cluster, partitions: &BTreeSet<TopicPartition
     topics.into_iter().filter_map(topic).collect()
 }
 
-/// An assignment by names.
-///
-/// # Errors
-/// A topic that nobody knows yet; it is in a later answer's metadata. Connection errors.
+/// Resolves an assignment's topic ids to names. Fails with `UNKNOWN_TOPIC_ID` until the metadata has them
+/// all.
 pub async fn decode_assignment(
     cluster: &Cluster,
     assignment: &Assignment,

@@ -1,5 +1,5 @@
-//! The application's hook for partitions that a member is about to give up. It runs in its own task, so that heartbeats and commits
-//! go on meanwhile.
+//! The application's hook for partitions that a member is about to give up. It runs in its own task, so that
+//! heartbeats and commits go on meanwhile.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 pub struct Revocation {
     /// The partitions. No more of their records are delivered.
     pub partitions: BTreeSet<TopicPartition>,
-    /// Whether the group has removed the member. Others may then read the partitions already, and no commit is possible.
+    /// Whether the group has removed the member. Others may then read the partitions already, and no commit
+    /// is possible.
     pub is_lost: bool,
 }
 

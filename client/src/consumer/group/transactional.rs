@@ -14,13 +14,15 @@ use crate::config::{GroupConfig, Isolation};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::received::Received;
 
-/// A consumer in a broker-run group that reads only committed records and never commits by itself. Its offsets go into the
-/// transactions of a [`TransactionalProducer`](crate::TransactionalProducer). A [`Pipeline`](crate::Pipeline) drives both.
+/// A consumer in a broker-run group that reads only committed records and never commits by itself. Its
+/// offsets go into the transactions of a [`TransactionalProducer`](crate::TransactionalProducer). A
+/// [`Pipeline`](crate::Pipeline) drives both.
 #[derive(Debug)]
 pub struct TransactionalConsumer(GroupConsumer);
 
 impl TransactionalConsumer {
-    /// A consumer that has joined nothing yet. It ignores `auto_commit` and `isolation`. Must be called within a tokio runtime.
+    /// A consumer that has joined nothing yet. It ignores `auto_commit` and `isolation`. Must be called
+    /// within a tokio runtime.
     pub fn new(config: GroupConfig) -> Self {
         Self::with_security(config, Security::plaintext())
     }
@@ -57,10 +59,11 @@ impl TransactionalConsumer {
         self.0.assignment()
     }
 
-    /// The offsets behind all that was polled since the last call or [`rewind`](Self::rewind).
+    /// The offsets after all records that were polled since the last call or [`rewind`](Self::rewind).
     ///
     /// # Errors
-    /// `NotAssigned` if one of those partitions was revoked meanwhile; `Closed`. Abort the transaction, and rewind.
+    /// `NotAssigned` if one of those partitions was revoked meanwhile; `Closed`. Abort the transaction, and
+    /// rewind.
     pub async fn take_offsets(&mut self) -> Result<GroupOffsets, ConsumerError> {
         let delivered = self.0.receiver.take_delivered();
         let offsets =
@@ -71,14 +74,16 @@ impl TransactionalConsumer {
             .mailbox
             .call(|reply| Command::Request(Request::Identify(offsets, reply)))
             .await?;
-        // Checked after the epoch is known: the broker would accept a later epoch for a partition that has moved.
+        // Checked after the epoch is known: the broker would accept a later epoch for a partition that has
+        // moved.
         match delivered.iter().find(|(cursor, generation, _)| cursor.progress().generation != *generation) {
             Some((cursor, ..)) => Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }),
             None => Ok(identified),
         }
     }
 
-    /// Goes back to the committed offsets, or to where a partition without one started. Call it after an abort, until it succeeds.
+    /// Goes back to the committed offsets, or to where a partition without one started. Call it after an
+    /// abort, until it succeeds.
     ///
     /// # Errors
     /// `Client`, which is mostly retriable; `Closed`.

@@ -1,5 +1,6 @@
-//! How far one partition is fetched, delivered, processed and committed. The fetch task, the reader and the member's
-//! task share it. A seek or a revocation starts a new generation, which makes all earlier chunks stale.
+//! How far one partition is fetched, delivered, processed and committed. The fetch task, the reader and the
+//! member's task share it. A seek or a revocation starts a new generation, which makes all earlier chunks
+//! stale.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The partitions that a group member reads: where they start, the task that fetches them ahead, and which offsets are
-//! left to commit. Both kinds of groups use it.
+//! The partitions that a group member reads: where they start, the task that fetches them ahead, and which
+//! offsets are left to commit. Both kinds of groups use it.
 //!
 //! | file | job |
 //! |---|---|
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::error::ConsumerError;
-use super::fetcher::{Fetcher, Wanted};
+use super::fetcher::{FetchTarget, Fetcher};
 use crate::config::{GroupConfig, OffsetReset};
 use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
@@ -61,13 +61,13 @@ impl Prefetch {
         Receiver::new(&self.config, Arc::clone(&self.wake))
     }
 
-    /// Tells the fetch task that there may be more to fetch.
+    /// Wakes the fetch task, as there may be more to fetch.
     pub fn wake(&self) {
         self.wake.notify_one();
     }
 
-    /// Finds where partitions start: at the committed offset, or by the reset policy, which may give `None`. A partition
-    /// whose leader does not answer within `timeout` is omitted, so that the others can start.
+    /// Finds where partitions start: at the committed offset, or by the reset policy, which may give `None`.
+    /// A partition whose leader does not respond within `timeout` is omitted, so that the others can start.
     pub async fn start_offsets(
         &self,
         mut partitions: Vec<TopicPartition>,
@@ -102,12 +102,14 @@ impl Prefetch {
         self.wake();
     }
 
-    /// Stops reading partitions, drops their queued records, and returns the positions that are left to commit.
+    /// Stops reading partitions, drops their queued records, and returns the positions that are left to
+    /// commit.
     pub fn revoke<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Positions {
         let removed = partitions.into_iter().filter_map(|partition| self.cursors.lock().remove(partition));
-        let left = removed.filter_map(|cursor| Some((cursor.partition.clone(), cursor.close()?))).collect();
+        let uncommitted =
+            removed.filter_map(|cursor| Some((cursor.partition.clone(), cursor.close()?))).collect();
         self.wake();
-        left
+        uncommitted
     }
 
     pub fn partitions(&self) -> Vec<TopicPartition> {
@@ -127,8 +129,8 @@ impl Prefetch {
         }
     }
 
-    /// The positions for a commit: the `chosen` ones, or else all that are processed and not committed. Chosen ones
-    /// replace the processed ones, so that a later revocation does not undo them.
+    /// The positions for a commit: the `chosen` ones, or else all that are processed and not committed.
+    /// Chosen ones replace the processed ones, so that a later revocation does not undo them.
     pub fn to_commit(&self, chosen: Option<Offsets>) -> Result<Positions, ConsumerError> {
         let Some(chosen) = chosen else {
             let uncommitted = |at: &Arc<Cursor>| Some((at.partition.clone(), at.progress().uncommitted()?));
@@ -158,19 +160,19 @@ impl Prefetch {
 async fn fetch_ahead(consumer: SimpleConsumer, config: GroupConfig, cursors: Cursors, wake: Arc<Notify>) {
     let mut fetcher = Fetcher::new(consumer, Ok);
     let max_bytes = config.fetch.partition_max_bytes.min(config.prefetch_bytes);
-    let want = |cursor: &Arc<Cursor>| {
+    let target_of = |cursor: &Arc<Cursor>| {
         let full = cursor.queue.bytes() >= config.prefetch_bytes;
         let progress = cursor.progress();
         let from = FetchFrom { partition: cursor.partition.clone(), offset: progress.fetch, max_bytes };
         let tag = (Arc::clone(cursor), progress.generation);
-        (!progress.paused && !progress.failed).then_some(Wanted { from, full, tag })
+        (!progress.paused && !progress.failed).then_some(FetchTarget { from, full, tag })
     };
     loop {
-        let wanted = cursors.lock().values().filter_map(want).collect();
-        fetcher.send(wanted);
+        let targets = cursors.lock().values().filter_map(target_of).collect();
+        fetcher.send(targets);
         tokio::select! {
-            outcomes = fetcher.receive() => for (wanted, outcome) in outcomes {
-                enqueue(wanted, outcome, config.reset);
+            outcomes = fetcher.receive() => for (target, outcome) in outcomes {
+                enqueue(target, outcome, config.reset);
             },
             () = wake.notified() => {}
         }
@@ -178,19 +180,19 @@ async fn fetch_ahead(consumer: SimpleConsumer, config: GroupConfig, cursors: Cur
 }
 
 fn enqueue(
-    wanted: Wanted<(Arc<Cursor>, u64)>,
+    target: FetchTarget<(Arc<Cursor>, u64)>,
     outcome: Result<FetchedBatches, ClientError>,
     reset: OffsetReset,
 ) {
-    let (cursor, generation) = wanted.tag;
+    let (cursor, generation) = target.tag;
     let mut progress = cursor.progress();
-    if progress.generation != generation || progress.fetch != wanted.from.offset {
+    if progress.generation != generation || progress.fetch != target.from.offset {
         return;
     }
     match &outcome {
         Ok(batches) => {
             (progress.fetch, progress.end) = (batches.next, Some(batches.high_watermark));
-            if batches.next == wanted.from.offset {
+            if batches.next == target.from.offset {
                 return;
             }
         }
@@ -198,7 +200,8 @@ fn enqueue(
             if reset != OffsetReset::Fail =>
         {
             drop(progress);
-            // Records that retention deleted are skipped. The policy only decides about an offset past the end.
+            // Records that retention deleted are skipped. The policy only decides about an offset past the
+            // end.
             let reset_to = if offset < log_start || reset == OffsetReset::Earliest { log_start } else { end };
             tracing::warn!(%partition, %offset, %reset_to, "the fetch offset is out of range; resetting it");
             return cursor.seek(*reset_to);

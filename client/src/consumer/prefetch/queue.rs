@@ -1,4 +1,5 @@
-//! A queue with one reader, which may be a thread or a task. It counts bytes, so that its writer can bound it.
+//! A queue with one reader, which may be a thread or a task. It counts bytes, so that its writer can bound
+//! it.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};

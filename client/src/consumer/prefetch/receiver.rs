@@ -1,5 +1,6 @@
-//! Delivers the records of a queue one at a time. With automatic commits, a reader that asks for more has processed
-//! the earlier records. Only then may their offsets be committed, which makes delivery at-least-once.
+//! Delivers the records of a queue one at a time. With automatic commits, a reader that requests more has
+//! processed the earlier records. Only then may their offsets be committed, which makes delivery
+//! at-least-once.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -17,7 +18,7 @@ use crate::error::ClientError;
 pub struct Receiver {
     pub queue: Chunks,
     /// Wakes the fetch task when the queue has drained to `low_bytes`.
-    room: Arc<Notify>,
+    drained: Arc<Notify>,
     low_bytes: usize,
     auto_commit: bool,
     /// Whether only [`Receiver::take_delivered`] acknowledges records.
@@ -30,12 +31,12 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    pub(super) fn new(config: &GroupConfig, room: Arc<Notify>) -> Self {
+    pub(super) fn new(config: &GroupConfig, drained: Arc<Notify>) -> Self {
         let (low_bytes, auto_commit) = (config.prefetch_bytes / 2, config.auto_commit.is_some());
         let queue = Arc::new(Queue::new());
         Self {
             queue,
-            room,
+            drained,
             low_bytes,
             auto_commit,
             is_transactional: false,
@@ -45,7 +46,7 @@ impl Receiver {
         }
     }
 
-    /// Marks the delivered records as processed, because the reader asks for more.
+    /// Marks the delivered records as processed, because the reader requests more.
     pub fn acknowledge(&mut self) {
         if self.is_transactional {
             return;
@@ -137,7 +138,7 @@ impl Receiver {
 
     fn release_chunk(&mut self) {
         if self.current.take().is_some_and(|chunk| self.queue.release(chunk.bytes) <= self.low_bytes) {
-            self.room.notify_one();
+            self.drained.notify_one();
         }
     }
 }

@@ -1,15 +1,13 @@
 //! Which consumer thread reads which partition: Algorithm 1 of "Kafka: a Distributed Messaging System for Log
 //! Processing" (Kreps, Narkhede, Rao 2011, §3.2), with the shares of a topic differing by at most one. Pure.
 //!
-//! Every member computes this for itself from what the registries say; members that read the same registries come to
-//! the same result, and so need no master. Called by `rebalance`.
+//! Every member computes it from the registries and gets the same result, so no leader is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{MemberId, PartitionId, TopicName, TopicPartition};
 
-/// A stream of a consumer, the unit that partitions are given to: the consumer's id and the stream's number. Ordered
-/// as its text, which is what stands in the registry.
+/// The unit that partitions are assigned to: a consumer id and a stream number. It sorts as its stored text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ThreadId(String);
 
@@ -19,7 +17,7 @@ impl ThreadId {
         Self(format!("{consumer}-{number}"))
     }
 
-    /// As it stands in the owners' registry.
+    /// The text in the ownership registry.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -33,7 +31,7 @@ pub type Subscription = BTreeMap<TopicName, usize>;
 pub struct Registries {
     /// The group's consumers.
     pub consumers: BTreeMap<MemberId, Subscription>,
-    /// The partitions of each topic that anybody reads.
+    /// The partitions of each subscribed topic.
     pub topics: BTreeMap<TopicName, BTreeSet<PartitionId>>,
 }
 
@@ -51,20 +49,20 @@ fn threads<'a>(
 
 /// The partitions of `consumer`, each with the number of the stream that reads it.
 ///
-/// Partitions and threads are sorted; each thread takes the next `N / T` partitions, and the first `N mod T` threads
-/// take one more.
+/// Partitions and threads are sorted; each thread takes the next `N / T` partitions, and the first `N mod T`
+/// threads take one more.
 pub fn assign(registries: &Registries, consumer: &MemberId) -> BTreeMap<TopicPartition, usize> {
     let mut mine = BTreeMap::new();
     let Some(subscription) = registries.consumers.get(consumer) else { return mine };
     for topic in subscription.keys() {
         let Some(partitions) = registries.topics.get(topic) else { continue };
         let threads = threads(registries, topic);
-        let (status, more) =
+        let (share, extra) =
             (partitions.len() / threads.len().max(1), partitions.len() % threads.len().max(1));
-        let mut left = partitions.iter();
+        let mut unassigned = partitions.iter();
         for (index, (owner, number)) in threads.into_values().enumerate() {
-            let count = status + usize::from(index < more);
-            for partition in left.by_ref().take(count) {
+            let count = share + usize::from(index < extra);
+            for partition in unassigned.by_ref().take(count) {
                 if owner == consumer {
                     mine.insert(TopicPartition::new(topic.clone(), *partition), number);
                 }
@@ -74,7 +72,7 @@ pub fn assign(registries: &Registries, consumer: &MemberId) -> BTreeMap<TopicPar
     mine
 }
 
-/// Topics that more threads of the group read than there are partitions, with both numbers: some streams stay empty.
+/// The topics with more threads than partitions, with both counts. Some of their streams stay idle.
 pub fn crowded(registries: &Registries, consumer: &MemberId) -> Vec<(TopicName, usize, usize)> {
     let topics = registries.consumers.get(consumer).into_iter().flat_map(Subscription::keys);
     let numbers = topics.filter_map(|topic| {
@@ -142,7 +140,7 @@ mod tests {
                 }
                 for (partition, number) in assign(&registries, consumer) {
                     owners.entry(partition).or_default().push((consumer.clone(), number));
-                    *loads.get_mut(&(consumer.clone(), number)).expect("a stream that was asked for") += 1;
+                    *loads.get_mut(&(consumer.clone(), number)).expect("a subscribed stream") += 1;
                 }
             }
             prop_assert_eq!(owners.len(), partitions as usize);

@@ -1,6 +1,7 @@
 //! The task of a member of a member-run group: it performs the actions that `rebalance` decides.
 //!
-//! It does one thing at a time, so a commit never overtakes a revocation, and a command waits for the current step.
+//! It does one thing at a time, so a commit never overtakes a revocation, and a command waits for the current
+//! step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use crate::consumer::mailbox::{Reply, commit_timer};
 use crate::consumer::prefetch::{Chunks, Cursor, Offsets, Positions, Prefetch};
 use crate::simple::OffsetSpec;
 
-/// Changes that come together are looked at together.
-const GATHER: Duration = Duration::from_millis(20);
+/// The delay that coalesces a burst of changes.
+const COALESCE_DELAY: Duration = Duration::from_millis(20);
 /// How long a step may take to look up offsets.
 const OFFSETS_DEADLINE: Duration = Duration::from_secs(5);
-/// Reads of consumers' nodes under way at the same time.
+/// Concurrent reads of members' nodes.
 const READS: usize = 64;
 /// How long an owner's node is waited for before the claim is tried again.
 const OWNER_DEADLINE: Duration = Duration::from_secs(60);
@@ -38,11 +39,11 @@ const OWNER_DEADLINE: Duration = Duration::from_secs(60);
 /// A command from the connector.
 #[derive(Debug)]
 pub enum Command {
-    /// Read a topic with so many streams.
+    /// Read a topic with this many streams.
     Subscribe(TopicName, usize, Reply<Vec<MessageStream>>),
     /// Commit the chosen offsets, or else the processed ones.
     Commit(Option<Offsets>, Reply<()>),
-    /// Go on from there, in these partitions.
+    /// Seek in these partitions.
     Rewind(Vec<TopicPartition>, OffsetSpec, Reply<Offsets>),
     /// Leave the group.
     Close,
@@ -53,8 +54,8 @@ pub enum Command {
 pub struct Status {
     /// The partitions that are read, each with the number of its stream.
     pub partitions: BTreeMap<TopicPartition, usize>,
-    /// Whether nothing is about to change, as far as this member knows.
-    pub settled: bool,
+    /// Whether the assignment is stable, as far as this member knows.
+    pub is_stable: bool,
 }
 
 /// The task's state.
@@ -70,12 +71,12 @@ pub struct Member {
     /// Cached subscriptions. An entry is dropped when its node changes.
     known: BTreeMap<MemberId, Subscription>,
     topics: BTreeMap<TopicName, TopicId>,
-    /// Offsets of partitions that are read no more, and not committed yet.
+    /// Uncommitted offsets of revoked partitions.
     revoked: Positions,
     watches: Watches,
-    /// Names of earlier sessions. One may have been registered in the newer session, by a call that didn't know of it.
+    /// The member ids of earlier sessions. A racing call may have registered one in the newer session.
     former: Vec<MemberId>,
-    /// Waits for others to let go what is ours.
+    /// Waits for other members to release our partitions.
     waiting: JoinSet<()>,
     status: watch::Sender<Status>,
 }
@@ -113,7 +114,7 @@ impl Member {
         }
     }
 
-    /// Works until the member has left, or its connector is gone.
+    /// Runs until the member has left, or its connector is dropped.
     pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let mut sessions = self.registry.generation();
         sessions.mark_unchanged();
@@ -160,7 +161,7 @@ impl Member {
         self.machine.step(std::time::Instant::now(), event, &mut actions);
         self.actions.extend(actions);
         let status =
-            Status { partitions: self.machine.reading().clone(), settled: self.machine.is_settled() };
+            Status { partitions: self.machine.reading().clone(), is_stable: self.machine.is_stable() };
         self.status.send_if_modified(|known| {
             let modified = *known != status;
             *known = status;
@@ -168,12 +169,12 @@ impl Member {
         });
     }
 
-    /// Everything ephemeral has gone with the old session; so has the name.
+    /// The old session's ephemeral nodes are gone, so the member takes a new id.
     fn begin_session(&mut self) {
         self.actions.retain(|action| matches!(action, Action::Abandon(_)));
         let former = std::mem::replace(&mut self.member.consumer, fresh_id(&self.config));
         self.former.push(former);
-        self.watches.forget();
+        self.watches.clear();
         self.waiting.abort_all();
         self.known.clear();
         if !self.subscription.is_empty() {
@@ -182,7 +183,7 @@ impl Member {
     }
 
     async fn apply_changes(&mut self) {
-        sleep(GATHER).await;
+        sleep(COALESCE_DELAY).await;
         let members = path::members(&self.member.group);
         match self.watches.take() {
             None => self.known.clear(),
@@ -276,7 +277,7 @@ impl Member {
 
     async fn register(&mut self) -> Result<(), ConsumerError> {
         let group = &self.member.group;
-        // A former name left in this session would be assigned partitions that nobody reads.
+        // A former id left in this session would be assigned partitions that no member reads.
         while let Some(consumer) = self.former.last().cloned() {
             self.registry.deregister_consumer(&Membership { group: group.clone(), consumer }).await?;
             self.former.pop();
@@ -323,11 +324,11 @@ impl Member {
         Ok(Registries { consumers: self.known.clone(), topics })
     }
 
-    /// Reading ends at once, then the offsets are committed, then the partitions are free.
+    /// Stops reading at once, then commits the offsets, then releases the partitions.
     async fn revoke(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
         self.revoked.extend(self.prefetch.revoke(partitions));
         self.write_offsets(&self.revoked).await?;
-        // Once committed, never again: after the release somebody else may have come further.
+        // Never commit these again: after the release, the next owner may have advanced.
         self.revoked.clear();
         Ok(self.registry.release(&self.member, partitions).await?)
     }
@@ -337,9 +338,9 @@ impl Member {
             (partition, ThreadId::new(&self.member.consumer, stream).as_str().to_owned())
         });
         let threads: BTreeMap<TopicPartition, String> = threads.collect();
-        let got = self.registry.claim(&self.member, &threads).await?;
+        let claimed = self.registry.claim(&self.member, &threads).await?;
         self.waiting.abort_all();
-        if let Some(partition) = threads.keys().find(|partition| !got.contains(*partition)) {
+        if let Some(partition) = threads.keys().find(|partition| !claimed.contains(*partition)) {
             let owner = path::owner(&self.member.group, &partition.topic, partition.partition);
             let (registry, changed) = (self.registry.clone(), self.watches.notifier());
             self.waiting.spawn(async move {
@@ -348,7 +349,7 @@ impl Member {
                 }
             });
         }
-        Ok(got)
+        Ok(claimed)
     }
 
     /// Starts reading the claimed partitions whose start offsets can be found, and returns them.

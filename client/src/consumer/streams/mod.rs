@@ -34,15 +34,16 @@ use crate::simple::OffsetSpec;
 
 pub use self::stream::{MessageStream, Messages};
 
-/// How long leaving may take: a few attempts at a commit and at letting partitions go.
+/// How long leaving may take: a few attempts to commit and to release partitions.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
 
-/// A member of a group that its members run: it shares the partitions of its topics with the other members, over
-/// ephemeral nodes in the coordinator's tree, with no broker in between (Algorithm 1 of the 2011 paper).
+/// A member of a group that its members run: it shares the partitions of its topics with the other members,
+/// over ephemeral nodes in the coordinator's tree, with no broker in between (Algorithm 1 of the 2011 paper).
 ///
-/// Inside a group each message goes to one member; each group gets all messages. Delivery is at-least-once: an offset
-/// is committed when the reader has asked for more, and always before a partition changes hands. The unit of sharing
-/// is the partition, so topics need at least as many as there will be streams; a warning tells when there are fewer.
+/// Inside a group each message goes to one member; each group gets all messages. Delivery is at-least-once:
+/// an offset is committed when the reader has requested more, and always before a partition changes hands.
+/// The unit of sharing is the partition, so topics need at least as many as there will be streams; a warning
+/// is logged when there are fewer.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), loggos_client::ConsumerError> {
@@ -70,13 +71,14 @@ impl ConsumerConnector {
     /// Connects to the group's registries. Must be called within a tokio runtime, whose tasks do the work.
     ///
     /// # Errors
-    /// `OtherKind` when brokers run the group; `Registry` when there's no coordinator.
+    /// `OtherKind` if the group is broker-run; `Registry` if the coordinator is unreachable.
     pub async fn connect(config: StreamsConfig) -> Result<Self, ConsumerError> {
         let registry = Registry::connect(&config.coordinator, config.session_timeout).await?;
         Self::with_security(config, registry, Security::plaintext()).await
     }
 
-    /// As [`connect`](Self::connect), on a registry that is connected already, and with `security` towards brokers.
+    /// As [`connect`](Self::connect), on a registry that is connected already, and with `security` towards
+    /// brokers.
     pub async fn with_security(
         config: StreamsConfig,
         registry: Registry,
@@ -95,7 +97,8 @@ impl ConsumerConnector {
         Ok(Self { commands: sender, status, prefetch, member })
     }
 
-    /// Joins the readers of `topic`, with `count` streams, among which this member's share is divided. Once per topic.
+    /// Subscribes to `topic`, and divides this member's partitions among `count` streams. Call it once per
+    /// topic.
     ///
     /// # Errors
     /// `Invalid`, `Closed`.
@@ -113,8 +116,8 @@ impl ConsumerConnector {
         self.status.borrow().partitions.clone().into_iter().collect()
     }
 
-    /// The same, anew whenever it changes; changes that come together may come as one. Nothing is handed out any more of
-    /// a partition that has gone.
+    /// A stream of assignment changes, which may be coalesced. By then a revoked partition delivers no more
+    /// messages.
     pub fn assignments(&self) -> impl Stream<Item = Vec<(TopicPartition, usize)>> + Send + Unpin + use<> {
         Box::pin(futures::stream::unfold(self.status.clone(), |mut status| async move {
             status.changed().await.ok()?;
@@ -125,7 +128,7 @@ impl ConsumerConnector {
 
     /// Whether the group is balanced, as far as this member knows.
     pub fn is_settled(&self) -> bool {
-        self.status.borrow().settled
+        self.status.borrow().is_stable
     }
 
     /// Waits until the group is balanced, as far as this member knows. It may change in the next moment.
@@ -134,69 +137,71 @@ impl ConsumerConnector {
     /// `Closed`.
     pub async fn settled(&self) -> Result<(), ConsumerError> {
         let mut status = self.status.clone();
-        status.wait_for(|status| status.settled).await.map_err(|_| ConsumerError::Closed)?;
+        status.wait_for(|status| status.is_stable).await.map_err(|_| ConsumerError::Closed)?;
         Ok(())
     }
 
-    /// The offset that is handed out next.
+    /// The offset of the next message to deliver.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
         Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
     }
 
-    /// Commits all delivered messages, the latest included: call it after processing them. The automatic commit leaves
-    /// out what is in hand.
+    /// Commits all delivered messages, the latest included: call it after processing them. The automatic
+    /// commit leaves out the latest.
     ///
     /// # Errors
     /// `Registry`, and the next commit includes this one; `Closed`.
     pub async fn commit(&self) -> Result<(), ConsumerError> {
-        // At once, and not in its turn: a rebalance that is under way commits it too.
+        // Marked before the command is queued, so that a rebalance in progress commits them too.
         self.prefetch.mark_processed();
         self.commands.call(|reply| Command::Commit(None, reply)).await
     }
 
-    /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`. Reading
-    /// positions do not move. Set `auto_commit` to `None`, or automatic commits overwrite them.
+    /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`.
+    /// Reading positions do not move. Set `auto_commit` to `None`, or automatic commits overwrite them.
     ///
     /// # Errors
-    /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of [`commit`](Self::commit).
+    /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of
+    /// [`commit`](Self::commit).
     pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
         self.commands.call(|reply| Command::Commit(Some(offsets), reply)).await
     }
 
-    /// Goes back, or forward, to `place` in all partitions of `topic` that this member reads: to an offset, a time, the
-    /// beginning or the end. Prefetched messages are discarded, and delivery resumes there. The new offsets are
-    /// committed, so that a rebalance doesn't undo it. Other members rewind their own partitions.
+    /// Seeks to `spec` in all partitions of `topic` that this member reads. Prefetched messages are
+    /// discarded. The new offsets are committed, so that a rebalance doesn't undo it. Other members rewind
+    /// their own partitions.
     ///
     /// # Errors
-    /// `Client` when the offsets can't be found out, and nothing has changed; `Registry` when they are not committed
-    /// yet; `Closed`.
+    /// `Client` if the offset lookup fails, and nothing has changed; `Registry` if the offsets are not
+    /// committed yet; `Closed`.
     pub async fn rewind(
         &self,
         topic: impl Into<TopicName>,
-        place: OffsetSpec,
+        spec: OffsetSpec,
     ) -> Result<Offsets, ConsumerError> {
         let topic = topic.into();
         let mine = self.status.borrow().partitions.clone().into_keys();
         let mine = mine.filter(|partition| partition.topic == topic).collect();
-        self.commands.call(|reply| Command::Rewind(mine, place, reply)).await
+        self.commands.call(|reply| Command::Rewind(mine, spec, reply)).await
     }
 
     /// The same for one partition.
     ///
     /// # Errors
     /// `NotAssigned`; those of [`rewind`](Self::rewind).
-    pub async fn seek(&self, partition: TopicPartition, place: OffsetSpec) -> Result<Offset, ConsumerError> {
+    pub async fn seek(&self, partition: TopicPartition, spec: OffsetSpec) -> Result<Offset, ConsumerError> {
         let offsets =
-            self.commands.call(|reply| Command::Rewind(vec![partition.clone()], place, reply)).await?;
+            self.commands.call(|reply| Command::Rewind(vec![partition.clone()], spec, reply)).await?;
         offsets.get(&partition).copied().ok_or(ConsumerError::NotAssigned { partition })
     }
 
     /// Commits the processed messages, releases the partitions and leaves the group. The streams end.
     ///
     /// # Errors
-    /// `Registry` when the coordinator didn't answer in time: the others wait for the session to expire.
+    /// `Registry` if the coordinator doesn't respond in time; the other members then wait for the session to
+    /// expire.
     pub async fn close(self) -> Result<(), ConsumerError> {
-        // If it's gone already, so be it.
+        // The task may have ended already.
         let _ = self.commands.send(Command::Close).await;
         let ended = timeout(CLOSE_DEADLINE, self.member).await;
         ended.map(|_| ()).map_err(|_| ConsumerError::from(loggos_registry::RegistryError::Timeout))

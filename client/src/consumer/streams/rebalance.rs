@@ -1,10 +1,8 @@
-//! When a member of a member-run group gives partitions up and takes others: Algorithm 1's order of steps, as a
-//! machine that is told what happened and says what to do next. Pure.
+//! The rebalance of one member of a member-run group: Algorithm 1's steps as a state machine. Pure.
 //!
-//! One action is under way at a time; its outcome is the next event. A partition is taken by an ephemeral node, so two
-//! members never hold it at once, whatever each of them believes; and it is given up only after its offset is
-//! committed. Unlike the paper's, a rebalance leaves alone what stays with its member: those partitions are read on
-//! without a pause. Called by `member`, and by the simulation beside this file.
+//! One action is in progress at a time, and its outcome is the next event. A partition is claimed by an
+//! ephemeral node, so two members never own it at once, and it is released only after its offset is
+//! committed. Unlike in the paper, partitions that stay with a member are read without a pause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,25 +14,25 @@ use super::assignment::{Registries, assign, crowded};
 /// Partitions, each with the stream that reads it.
 pub type Claims = BTreeMap<TopicPartition, usize>;
 
-/// How patient a member is.
+/// A member's retry settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between an attempt that failed and the next.
+    /// The pause after a failed attempt.
     pub backoff: Duration,
-    /// Attempts at partitions that others hold, before somebody is told.
+    /// Failed claims before a warning.
     pub attempts: u32,
-    /// How often the registries are read though nothing was heard of a change: a watch may have been lost.
+    /// How often the registries are reread without an event, in case a watch was lost.
     pub recheck: Duration,
 }
 
 /// An input of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The member begins, or goes on in a new session under a new name; nothing of the old one's stands any more.
+    /// The member starts, or continues in a new session under a new id. The old session's nodes are gone.
     Session(MemberId),
-    /// Consumers, brokers or topics have changed, or an owner has gone that is waited for.
+    /// Consumers, brokers or topics have changed, or an awaited partition was released.
     Changed,
-    /// The consumer reads other topics from now on.
+    /// The subscription has changed.
     Resubscribed,
     /// `Register` has succeeded.
     Registered,
@@ -42,7 +40,7 @@ pub enum Event {
     Read(Registries),
     /// `Revoke` has succeeded.
     Revoked,
-    /// `Claim` has given these; the others belong to somebody else.
+    /// `Claim` has got these; other members own the rest.
     Claimed(BTreeSet<TopicPartition>),
     /// `Begin` has started these; the start offsets of the others are not known yet.
     Begun(Claims),
@@ -59,23 +57,23 @@ pub enum Event {
 /// An output of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Say in the registry that this consumer is there.
+    /// Register this consumer.
     Register,
     /// Read the registries.
     Read,
-    /// Stop reading these, commit their offsets, and then let them go.
+    /// Stop reading these, commit their offsets, and then release them.
     Revoke(BTreeSet<TopicPartition>),
-    /// Stop reading these: they may be somebody else's already, and nothing can be committed.
+    /// Stop reading these without a commit: other members may own them already.
     Abandon(BTreeSet<TopicPartition>),
-    /// Take these for these streams, as far as nobody has them.
+    /// Claim these for these streams, where they have no owner.
     Claim(Claims),
     /// Read these from their committed offsets on.
     Begin(Claims),
-    /// Tell that more streams read a topic than it has partitions: topic, streams, partitions.
+    /// Warn that a topic has more streams than partitions: topic, streams, partitions.
     WarnCrowded(TopicName, usize, usize),
-    /// Tell that others hold partitions for longer than they should.
+    /// Warn that other members are slow to release these.
     WarnContended(BTreeSet<TopicPartition>),
-    /// Take the consumer out of the registry; the end.
+    /// Deregister the consumer. This is the last action.
     Deregister,
 }
 
@@ -88,15 +86,15 @@ enum Phase {
     Revoking,
     Claiming,
     Beginning,
-    /// All is as it should be; the registries are looked at again then.
-    Settled(Instant),
-    /// Something failed, or somebody holds what is ours: on from the beginning then.
+    /// Balanced; the registries are reread at this time.
+    Stable(Instant),
+    /// A step failed, or another member still owns our partitions; start over at this time.
     Waiting(Instant),
     Leaving,
     Gone,
 }
 
-/// One member's part in its group's balance.
+/// One member's rebalance state.
 #[derive(Clone, Debug)]
 pub struct Rebalance {
     me: MemberId,
@@ -106,12 +104,12 @@ pub struct Rebalance {
     /// Whether the registries have changed since they were read.
     stale: bool,
     leaving: bool,
-    /// Partitions that may have an owner's node of ours.
+    /// Partitions whose owner node may be ours.
     held: Claims,
     /// Those of them that are read.
     reading: Claims,
     target: Claims,
-    /// When what others held is asked for again.
+    /// When contended partitions are claimed again.
     retry_at: Option<Instant>,
     failures: u32,
     crowded: Vec<(TopicName, usize, usize)>,
@@ -141,9 +139,9 @@ impl Rebalance {
         &self.reading
     }
 
-    /// Whether nothing is under way and nothing is missing.
-    pub const fn is_settled(&self) -> bool {
-        matches!(self.phase, Phase::Settled(_)) && !self.stale
+    /// Whether the member reads its whole assignment, with no step in progress.
+    pub const fn is_stable(&self) -> bool {
+        matches!(self.phase, Phase::Stable(_)) && !self.stale
     }
 
     /// Whether the member has left.
@@ -154,25 +152,25 @@ impl Rebalance {
     /// When [`Event::Tick`] is due.
     pub const fn next_deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Settled(at) | Phase::Waiting(at) => Some(at),
+            Phase::Stable(at) | Phase::Waiting(at) => Some(at),
             _ => None,
         }
     }
 
-    /// Takes an event in; what is to be done is appended to `actions`.
+    /// Handles an event, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Session(me) => self.begin_session(me, actions),
             Event::Changed => {
                 self.stale = true;
                 self.retry_at = None;
-                if matches!(self.phase, Phase::Settled(_) | Phase::Waiting(_)) {
+                if matches!(self.phase, Phase::Stable(_) | Phase::Waiting(_)) {
                     self.advance(now, actions);
                 }
             }
             Event::Resubscribed => {
                 self.registered = false;
-                if matches!(self.phase, Phase::Settled(_) | Phase::Waiting(_)) {
+                if matches!(self.phase, Phase::Stable(_) | Phase::Waiting(_)) {
                     self.advance(now, actions);
                 }
             }
@@ -180,7 +178,7 @@ impl Rebalance {
                 self.leaving = true;
                 match self.phase {
                     Phase::Outside => self.phase = Phase::Gone,
-                    Phase::Settled(_) | Phase::Waiting(_) => self.advance(now, actions),
+                    Phase::Stable(_) | Phase::Waiting(_) => self.advance(now, actions),
                     _ => {}
                 }
             }
@@ -201,15 +199,15 @@ impl Rebalance {
                 self.held.retain(|partition, stream| target.get(partition) == Some(stream));
                 self.advance(now, actions);
             }
-            Event::Claimed(got) if self.phase == Phase::Claiming => self.claimed(now, &got, actions),
+            Event::Claimed(granted) if self.phase == Phase::Claiming => self.claimed(now, &granted, actions),
             Event::Begun(started) if self.phase == Phase::Beginning => {
                 self.reading.extend(started);
                 if self.reading == self.held { self.advance(now, actions) } else { self.wait(now) }
             }
-            // A node that can't be taken out goes with the session.
+            // If the deletion fails, the node ends with the session.
             Event::Deregistered | Event::Failed if self.phase == Phase::Leaving => self.phase = Phase::Gone,
             Event::Failed => match self.phase {
-                Phase::Outside | Phase::Gone | Phase::Settled(_) | Phase::Waiting(_) => {}
+                Phase::Outside | Phase::Gone | Phase::Stable(_) | Phase::Waiting(_) => {}
                 _ => self.wait(now),
             },
             Event::Registered
@@ -224,7 +222,7 @@ impl Rebalance {
     fn begin_session(&mut self, me: MemberId, actions: &mut Vec<Action>) {
         self.me = me;
         self.registered = false;
-        // All that was held, and not only what is read: what was being given up must not be committed any more.
+        // All held partitions, not only those being read: a revocation in progress must no longer commit.
         let lost: BTreeSet<TopicPartition> = std::mem::take(&mut self.held).into_keys().collect();
         if !lost.is_empty() {
             actions.push(Action::Abandon(lost));
@@ -239,7 +237,7 @@ impl Rebalance {
         actions.push(Action::Register);
     }
 
-    /// The next step on the way to the target: registered, read, rid of what is too much, owner of what is missing.
+    /// Takes the next step towards the target: register, read, revoke the excess, claim what is missing.
     fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.leaving {
             return self.leave(actions);
@@ -260,36 +258,36 @@ impl Rebalance {
             .map(|(partition, _)| partition.clone())
             .collect();
         if !excess.is_empty() {
-            // From here on they are not read, whatever becomes of the commit.
+            // Reading stops now, whatever the outcome of the commit.
             self.reading.retain(|partition, _| !excess.contains(partition));
             self.phase = Phase::Revoking;
             return actions.push(Action::Revoke(excess));
         }
         let missing = difference(&self.target, &self.held);
         if !missing.is_empty() && self.retry_at.is_none_or(|at| at <= now) {
-            // If the answer is lost, they may be ours all the same.
+            // If the response is lost, the claim may still have succeeded.
             self.held.extend(missing.clone());
             self.retry_at = None;
             self.phase = Phase::Claiming;
             return actions.push(Action::Claim(missing));
         }
         // Claimed partitions start at once; the others are claimed again later.
-        let silent = difference(&self.held, &self.reading);
-        if !silent.is_empty() {
+        let unstarted = difference(&self.held, &self.reading);
+        if !unstarted.is_empty() {
             self.phase = Phase::Beginning;
-            return actions.push(Action::Begin(silent));
+            return actions.push(Action::Begin(unstarted));
         }
         if let Some(at) = self.retry_at.filter(|_| !missing.is_empty()) {
             self.phase = Phase::Waiting(at);
             return;
         }
         self.failures = 0;
-        self.phase = Phase::Settled(now + self.timing.recheck);
+        self.phase = Phase::Stable(now + self.timing.recheck);
     }
 
     fn plan(&mut self, now: Instant, registries: &Registries, actions: &mut Vec<Action>) {
         if !registries.consumers.contains_key(&self.me) {
-            // Somebody has removed it, or the server has not heard of it yet.
+            // The node was deleted, or the server lags.
             self.registered = false;
             return self.wait(now);
         }
@@ -302,17 +300,18 @@ impl Rebalance {
             );
             self.crowded = crowded;
         }
-        // After a claim whose answer was lost, what is held is claimed again, to know.
-        let doubtful = difference(&self.held, &self.reading);
-        self.held
-            .retain(|partition, _| !doubtful.contains_key(partition) || !self.target.contains_key(partition));
+        // Claims whose response was lost are repeated, to learn their outcome.
+        let unconfirmed = difference(&self.held, &self.reading);
+        self.held.retain(|partition, _| {
+            !unconfirmed.contains_key(partition) || !self.target.contains_key(partition)
+        });
         self.advance(now, actions);
     }
 
-    fn claimed(&mut self, now: Instant, got: &BTreeSet<TopicPartition>, actions: &mut Vec<Action>) {
+    fn claimed(&mut self, now: Instant, granted: &BTreeSet<TopicPartition>, actions: &mut Vec<Action>) {
         let contended: BTreeSet<TopicPartition> = difference(&self.held, &self.reading)
             .into_keys()
-            .filter(|partition| !got.contains(partition))
+            .filter(|partition| !granted.contains(partition))
             .collect();
         self.held.retain(|partition, _| !contended.contains(partition));
         if !contended.is_empty() {

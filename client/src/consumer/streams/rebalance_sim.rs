@@ -1,5 +1,5 @@
-//! Many members' machines on one simulated tree: kills, pauses, lost answers, stale wake-ups, growing topics. A seed
-//! decides everything; `LOGGOS_REBALANCE_SEED=n` replays one, `LOGGOS_REBALANCE_SEEDS=n` says how many are tried.
+//! Simulates many members on one tree, with kills, pauses, lost responses, spurious wake-ups and growing
+//! topics. `LOGGOS_REBALANCE_SEED=n` replays one seed, and `LOGGOS_REBALANCE_SEEDS=n` sets their number.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -11,14 +11,13 @@ use rand::{RngExt, SeedableRng};
 use super::assignment::{Registries, Subscription};
 use super::rebalance::{Action, Claims, Event, Rebalance, Timing};
 
-const PATIENCE: Timing =
+const TIMING: Timing =
     Timing { backoff: Duration::from_millis(200), attempts: 4, recheck: Duration::from_secs(10) };
-/// How long the ensemble waits for a sign of a session.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 const STEP: Duration = Duration::from_millis(10);
-/// Faults end after this time, and everything must come to rest.
-const STORM: Duration = Duration::from_secs(60);
-const CALM: Duration = Duration::from_secs(60);
+/// Faults end after this time, and the group must then stabilize.
+const FAULT_PHASE: Duration = Duration::from_secs(60);
+const RECOVERY_PHASE: Duration = Duration::from_secs(60);
 
 type Session = u64;
 
@@ -47,7 +46,7 @@ impl Tree {
 
 struct Member {
     number: usize,
-    life: u64,
+    incarnation: u64,
     session: Session,
     me: MemberId,
     machine: Rebalance,
@@ -113,10 +112,10 @@ impl World {
         let me = MemberId::new(format!("c{number}-0"));
         let mut member = Member {
             number,
-            life: 0,
+            incarnation: 0,
             session: 0,
             me: me.clone(),
-            machine: Rebalance::new(me, PATIENCE),
+            machine: Rebalance::new(me, TIMING),
             subscription,
             doing: VecDeque::new(),
             busy_until: None,
@@ -134,9 +133,9 @@ impl World {
         self.sessions += 1;
         self.tree.live.insert(self.sessions);
         member.session = self.sessions;
-        member.life += 1;
+        member.incarnation += 1;
         member.heard_at = self.now;
-        member.me = MemberId::new(format!("c{}-{}", member.number, member.life));
+        member.me = MemberId::new(format!("c{}-{}", member.number, member.incarnation));
         member.doing.clear();
         member.busy_until = None;
         let mut actions = Vec::new();
@@ -146,16 +145,16 @@ impl World {
 
     fn run(mut self) -> (u64, bool) {
         let began = self.now;
-        while self.now < began + STORM + CALM {
-            let storm = self.now < began + STORM;
-            if storm {
-                self.strike();
+        while self.now < began + FAULT_PHASE + RECOVERY_PHASE {
+            let has_faults = self.now < began + FAULT_PHASE;
+            if has_faults {
+                self.inject_fault();
             }
             self.expire_silent();
             let mut members = std::mem::take(&mut self.members);
             for member in &mut members {
                 if member.paused_until <= self.now {
-                    self.live(member, storm);
+                    self.live(member, has_faults);
                 }
             }
             members.append(&mut self.members);
@@ -167,11 +166,11 @@ impl World {
             self.check();
             self.now += STEP;
         }
-        self.check_settled();
+        self.check_stable();
         (self.tree.rebalances, self.warned)
     }
 
-    fn strike(&mut self) {
+    fn inject_fault(&mut self) {
         let roll: f64 = self.rng.random();
         let index = self.rng.random_range(0..self.members.len());
         if roll < 0.004 && self.members.len() < 12 {
@@ -227,13 +226,14 @@ impl World {
 
     fn wake_all(&mut self) {
         for member in &mut self.members {
-            // A watch may be lost; the look at the registries from time to time makes up for it.
+            // A watch may be lost; the periodic reread makes up for it.
             member.wake |= self.rng.random_bool(0.9);
         }
     }
 
-    fn live(&mut self, member: &mut Member, storm: bool) {
-        // A paused process finds out about its session only when it runs again; it may do one more thing before.
+    fn live(&mut self, member: &mut Member, has_faults: bool) {
+        // A paused process finds out about its session only when it runs again; it may do one more thing
+        // before.
         if !self.tree.live.contains(&member.session) && self.rng.random_bool(0.5) {
             self.new_session(member);
         }
@@ -253,7 +253,7 @@ impl World {
                 if matches!(action, Action::Read) {
                     self.tree.rebalances += 1;
                 }
-                let outcome = self.perform(member, action, storm);
+                let outcome = self.perform(member, action, has_faults);
                 if let Some(event) = outcome {
                     member.machine.step(self.now, event, &mut actions);
                     member.doing.extend(actions.drain(..));
@@ -265,8 +265,8 @@ impl World {
         self.consume(member);
     }
 
-    /// As the connector does it; with a failure before or after.
-    fn perform(&mut self, member: &mut Member, action: Action, storm: bool) -> Option<Event> {
+    /// Performs an action as the connector does, possibly failing before or after its effect.
+    fn perform(&mut self, member: &mut Member, action: Action, has_faults: bool) -> Option<Event> {
         let local = matches!(action, Action::Abandon(_) | Action::WarnCrowded(..) | Action::WarnContended(_));
         if let Action::Revoke(partitions) | Action::Abandon(partitions) = &action {
             // Reading ends at once, whatever happens to the rest.
@@ -276,7 +276,7 @@ impl World {
                 }
             }
         }
-        if !local && storm && self.rng.random_bool(0.05) {
+        if !local && has_faults && self.rng.random_bool(0.05) {
             return Some(Event::Failed);
         }
         let fenced = self.tree.ids.get(&member.me).is_none_or(|(session, _)| *session != member.session);
@@ -300,7 +300,7 @@ impl World {
             Action::Read => {
                 let consumers =
                     self.tree.ids.iter().map(|(id, (_, subscription))| (id.clone(), subscription.clone()));
-                if storm && self.rng.random_bool(0.05) {
+                if has_faults && self.rng.random_bool(0.05) {
                     return Some(Event::Failed);
                 }
                 member.generation = self.tree.generation;
@@ -330,7 +330,7 @@ impl World {
             }
             Action::Begin(mut claims) => {
                 // Some partitions have no leader.
-                claims.retain(|_, _| !storm || self.rng.random_bool(0.9));
+                claims.retain(|_, _| !has_faults || self.rng.random_bool(0.9));
                 for partition in claims.keys().cloned() {
                     let from = self.tree.offsets.get(&partition).copied().unwrap_or(0);
                     member.at.insert(partition, (from, from));
@@ -343,8 +343,8 @@ impl World {
                 Event::Deregistered
             }
         };
-        // The answer may be lost although all was done.
-        let lost = storm && !matches!(event, Event::Read(_)) && self.rng.random_bool(0.05);
+        // The response may be lost although the action took effect.
+        let lost = has_faults && !matches!(event, Event::Read(_)) && self.rng.random_bool(0.05);
         Some(if lost { Event::Failed } else { event })
     }
 
@@ -390,7 +390,8 @@ impl World {
                 let record = (partition.clone(), *next);
                 *next += 1;
                 let deliveries = self.delivered.entry(record).or_default();
-                // A member whose session has ended doesn't know it yet, and belongs to no generation any more.
+                // A member whose session has ended doesn't know it yet, and belongs to no generation any
+                // more.
                 if self.tree.live.contains(&member.session) {
                     deliveries.push((member.generation, member.me.clone()));
                 }
@@ -410,17 +411,17 @@ impl World {
                 assert_eq!(
                     owner,
                     Some(member.session),
-                    "seed {seed}: {partition} is read by one who has it not"
+                    "seed {seed}: {partition} is read by a member that doesn't own it"
                 );
             }
         }
     }
 
-    fn check_settled(&self) {
+    fn check_stable(&self) {
         let seed = self.seed;
         let mut owners: BTreeMap<TopicPartition, usize> = BTreeMap::new();
         for member in &self.members {
-            assert!(member.machine.is_settled(), "seed {seed}: {} has not come to rest", member.me);
+            assert!(member.machine.is_stable(), "seed {seed}: {} has not stabilized", member.me);
             for partition in member.machine.reading().keys() {
                 *owners.entry(partition.clone()).or_default() += 1;
             }
@@ -461,7 +462,7 @@ fn over_many_rebalances_with_kills_each_partition_has_one_owner_and_no_offset_go
         warned |= crowded;
     }
     if fixed.is_none() {
-        assert!(rebalances > 200, "only {rebalances} rebalances: the storm was too weak to tell anything");
+        assert!(rebalances > 200, "only {rebalances} rebalances: too few faults to prove anything");
         assert!(warned, "no topic was ever crowded");
     }
 }

@@ -1,4 +1,5 @@
-//! A stream of messages that never ends: for a thread, `for message in stream`; for a task, a `futures::Stream`.
+//! A stream of messages that never ends: for a thread, `for message in stream`; for a task, a
+//! `futures::Stream`.
 //!
 //! ```text
 //! for message in stream {                          while let Some(message) = stream.next().await {
@@ -7,7 +8,7 @@
 //! }                                                }
 //! ```
 //!
-//! With automatic commits, asking for the next message marks the previous one as processed, so that it may be
+//! With automatic commits, requesting the next message marks the previous one as processed, so that it may be
 //! committed. Use manual commits with adapters that read ahead (`ready_chunks`, `buffered`).
 
 use std::pin::Pin;
@@ -19,10 +20,10 @@ use crate::consumer::error::ConsumerError;
 use crate::consumer::prefetch::Receiver;
 use crate::consumer::received::Received;
 
-/// A stream of one topic's messages: those of the partitions that this stream has at the time, each in order.
+/// The messages of this stream's current partitions of one topic, each partition in order.
 ///
-/// It ends when its connector is closed or dropped, and not before. An error concerns one partition, which is not
-/// read on until it is rewound; the stream goes on with the others.
+/// It ends only when its connector is closed or dropped. An error stops one partition until it is rewound;
+/// the others continue.
 #[derive(Debug)]
 pub struct MessageStream {
     receiver: Receiver,

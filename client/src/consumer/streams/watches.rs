@@ -1,4 +1,4 @@
-//! Changes in the tree that a member waits for, gathered until it has time for them. Called by `member`.
+//! Watches the registries for a member, and collects the changes until it handles them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use tokio::time::sleep;
 
 use loggos_registry::{RegistryError, Session};
 
-/// Paths that are remembered; after that everything counts as changed.
+/// The most changed paths that are tracked. Beyond that, everything counts as changed.
 const PATHS_MAX: usize = 1000;
 
-/// Between attempts to set a watch again.
+/// The pause between attempts to restore a watch.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Watches, and what they have told.
+/// The watches, and the changes that they have reported.
 pub struct Watches {
     notifier: Notifier,
     watched: BTreeSet<String>,
@@ -33,7 +33,6 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// Tells that `path` has changed.
     pub fn notify(&self, path: String) {
         {
             let mut paths = self.paths.lock();
@@ -56,10 +55,7 @@ impl Watches {
         Self { notifier, watched: BTreeSet::new(), watches: JoinSet::new() }
     }
 
-    /// Watches `path`, unless it does already: the node alone, or everything below it too.
-    ///
-    /// # Errors
-    /// Those of the session.
+    /// Watches `path`, unless it is watched already: only the node if `alone`, otherwise its subtree.
     pub async fn watch(&mut self, session: &Session, path: &str, alone: bool) -> Result<(), RegistryError> {
         if self.watched.contains(path) {
             return Ok(());
@@ -74,11 +70,11 @@ impl Watches {
                         notifier.notify(changed);
                     }
                 }
-                // The connection was lost: whatever happened meanwhile, nobody tells it.
+                // The connection was lost, and changes in between are not reported.
                 watch = loop {
                     match session.watch_tree(&path).await {
                         Ok(again) => break again,
-                        Err(error) => tracing::debug!(%error, path, "a watch isn't set again yet"),
+                        Err(error) => tracing::debug!(%error, path, "failed to restore a watch; retrying"),
                     }
                     sleep(RETRY_PAUSE).await;
                 };
@@ -103,8 +99,8 @@ impl Watches {
         self.notifier.paths.lock().replace(BTreeSet::new())
     }
 
-    /// Watches nothing any more.
-    pub fn forget(&mut self) {
+    /// Removes all watches.
+    pub fn clear(&mut self) {
         self.watches.abort_all();
         self.watched.clear();
     }
