@@ -81,12 +81,11 @@ impl Admin {
         };
         let response = self.call("deleting ACLs", &request, code).await?;
         let deleted = response.filter_results.iter().flat_map(|result| &result.matching_acls).map(|acl| {
-            Ok(Acl {
-                pattern: ResourcePattern::from_wire(acl.resource_type, &acl.resource_name, acl.pattern_type)?,
-                entry: AclEntry::from_wire(&acl.principal, &acl.host, acl.operation, acl.permission_type)?,
-            })
+            let pattern = ResourcePattern::from_wire(acl.resource_type, &acl.resource_name, acl.pattern_type);
+            let entry = AclEntry::from_wire(&acl.principal, &acl.host, acl.operation, acl.permission_type);
+            Ok(Acl { pattern: pattern.map_err(malformed)?, entry: entry.map_err(malformed)? })
         });
-        deleted.collect::<Result<_, String>>().map_err(malformed)
+        deleted.collect()
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use loggos_protocol::frame::{FrameDecoder, make_room};
+use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
 use loggos_protocol::kafka::{
     self, ApiKey, KafkaRequest, VersionRange, api, decode_response, encode_request,
 };
@@ -378,7 +378,7 @@ async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: D
     let reason = tokio::select! {
         read = read_until_broken(&shared, &mut socket) => match read {
             Ok(()) => shared.state.lock().close_reason().to_owned(),
-            Err(reason) => reason,
+            Err(error) => error.to_string(),
         },
         () = idle => "it was idle".to_owned(),
     };
@@ -386,14 +386,27 @@ async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: D
     shared.ended.notify_one();
 }
 
-async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), String> {
+/// Why responses can no longer be read.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error("{}", explain(.0))]
+    Io(#[from] std::io::Error),
+    #[error("a response without a correlation id")]
+    NoCorrelationId,
+    #[error("a response to request {0}, which is not in flight")]
+    NotInFlight(i32),
+    #[error("the broker speaks TLS: set security.protocol to SASL_SSL or SSL")]
+    Tls,
+}
+
+async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), ReadError> {
     let decoder = FrameDecoder::default();
     let mut buffer = BytesMut::new();
     loop {
-        while let Some(frame) = decoder.decode(&mut buffer).map_err(|error| error.to_string())? {
-            let Some(correlation) = kafka::correlation_id(&frame) else {
-                return Err("an answer without a correlation id".to_owned());
-            };
+        while let Some(frame) = decoder.decode(&mut buffer)? {
+            let correlation = kafka::correlation_id(&frame).ok_or(ReadError::NoCorrelationId)?;
             let waiting = {
                 let mut state = shared.state.lock();
                 state.used = Instant::now();
@@ -402,16 +415,16 @@ async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(),
             match waiting {
                 // The caller may have stopped waiting.
                 Some(waiting) => drop(waiting.response.send(Ok(frame))),
-                None => return Err(format!("an answer to request {correlation}, which is not in flight")),
+                None => return Err(ReadError::NotInFlight(correlation)),
             }
         }
-        let missing = decoder.missing(&buffer).map_err(|error| error.to_string())?;
+        let missing = decoder.missing(&buffer)?;
         make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
-        if socket.read_buf(&mut buffer).await.map_err(|error| explain(&error))? == 0 {
+        if socket.read_buf(&mut buffer).await? == 0 {
             return Ok(());
         }
         if buffer.starts_with(&TLS_ALERT) {
-            return Err("the broker speaks TLS: set security.protocol to SASL_SSL or SSL".to_owned());
+            return Err(ReadError::Tls);
         }
     }
 }

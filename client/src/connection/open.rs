@@ -41,12 +41,13 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, ClientError> {
         let settings = security.settings();
-        let dialing =
-            async { settings.wrap(dial(address).await.map_err(|error| error.to_string())?, address).await };
-        let stream = timeout_at(deadline, dialing)
-            .await
-            .unwrap_or_else(|_| Err("no answer in time".to_owned()))
-            .map_err(|reason| ClientError::Connect { address: address.to_owned(), reason })?;
+        let failed = |reason| ClientError::Connect { address: address.to_owned(), reason };
+        let dialing = async {
+            let socket = dial(address).await.map_err(|error| failed(error.to_string()))?;
+            settings.wrap(socket, address).await.map_err(failed)
+        };
+        let stream =
+            timeout_at(deadline, dialing).await.map_err(|_| failed("no response in time".to_owned()))??;
         let mut connection = Self::over(stream, address, client_id, deadline).await?;
         if let Some(sasl) = &settings.sasl {
             let login = Box::pin(connection.log_in(security, sasl, deadline));
@@ -98,7 +99,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
 /// None of the caller's requests has been sent yet, so no outcome is unknown.
 fn not_connected(address: &str, error: ClientError) -> ClientError {
     let reason = match error {
-        ClientError::Timeout { .. } => "it accepts, and answers nothing".to_owned(),
+        ClientError::Timeout { .. } => "it accepts the connection, but doesn't respond".to_owned(),
         ClientError::Disconnected { reason, .. } => reason,
         other => return other,
     };

@@ -153,8 +153,10 @@ impl Session {
     /// `Unreachable`.
     pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
         let SessionOptions { timeout, security, near, grace, is_broker } = options;
-        let mut servers = Servers::parse(cluster)
-            .map_err(|reason| RegistryError::Unreachable { cluster: cluster.to_owned(), reason })?;
+        let mut servers = Servers::parse(cluster).map_err(|error| RegistryError::Unreachable {
+            cluster: cluster.to_owned(),
+            reason: error.to_string(),
+        })?;
         servers.security = security.clone();
         let dialer = lifecycle::Dialer { servers, near, is_broker };
         let established = dialer.first(timeout).await?;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use loggos_trust::client::properties::Properties;
-use loggos_trust::keystore::{KeyStore, TrustStore, certificate_to_pem, system_certificates};
+use loggos_trust::client::properties::{Properties, PropertiesError};
+use loggos_trust::keystore::{KeyStore, StoreError, TrustStore, certificate_to_pem, system_certificates};
 use loggos_trust::password::Password;
 use loggos_trust::{ClusterSecret, Credentials, Mode, Trust};
 use tokio::sync::watch;
@@ -24,6 +24,23 @@ pub struct RegistrySecurity {
     pub(super) external: Option<Trust>,
 }
 
+/// Why a ZooKeeper client's properties file can't be used.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error(transparent)]
+    Syntax(#[from] PropertiesError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Tls(#[from] zk::Error),
+    #[error("set zookeeper.client.secure to true or false; `loggos registry user create` writes such a file")]
+    SecureUnset,
+    #[error("set both digest.username and digest.password")]
+    IncompleteDigest,
+}
+
 impl RegistrySecurity {
     /// Reads the properties of a ZooKeeper client, as `loggos registry user create` writes them:
     /// `zookeeper.client.secure`, `zookeeper.ssl.trustStore.*`, `zookeeper.ssl.keyStore.*`, and
@@ -32,24 +49,21 @@ impl RegistrySecurity {
     /// # Errors
     /// A message that names the file and the setting.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, String> {
-        let bytes = std::fs::read(&path).map_err(|error| error.to_string());
-        let security = bytes.and_then(|bytes| {
-            Self::from_properties(&Properties::parse(&bytes).map_err(|error| error.to_string())?)
-        });
-        security.map_err(|why| format!("{}: {why}", path.as_ref().display()))
+        Self::read(path.as_ref()).map_err(|error| format!("{}: {error}", path.as_ref().display()))
     }
 
-    fn from_properties(properties: &Properties) -> Result<Self, String> {
+    fn read(path: &Path) -> Result<Self, FileError> {
+        let properties = &Properties::parse(&std::fs::read(path)?)?;
         let secure = properties.any(&["zookeeper.client.secure", "zookeeper.ssl.client.enable"]);
         let certificates = match secure.map(str::to_ascii_lowercase).as_deref() {
-            Some("true") => Some(stores(properties).map_err(|error| error.to_string())?),
+            Some("true") => Some(stores(properties)?),
             Some("false") => None,
-            _ => return Err("set zookeeper.client.secure to true or false; `loggos registry user create` writes such a file".to_owned()),
+            _ => return Err(FileError::SecureUnset),
         };
         let digest = match (properties.get("digest.username"), properties.get("digest.password")) {
             (Some(user), Some(password)) => Some(format!("{user}:{password}").into()),
             (None, None) => None,
-            _ => return Err("set both digest.username and digest.password".to_owned()),
+            _ => return Err(FileError::IncompleteDigest),
         };
         Ok(Self { certificates: certificates.map(zk::TlsDynamicCerts::new), digest, ..Self::default() })
     }
@@ -138,7 +152,7 @@ fn server_certificates(own: &Credentials) -> zk::TlsCerts {
     build().expect("the authority writes valid PEM")
 }
 
-fn stores(properties: &Properties) -> Result<zk::TlsCerts, Box<dyn std::error::Error>> {
+fn stores(properties: &Properties) -> Result<zk::TlsCerts, FileError> {
     let get = |key: &str| properties.get(&format!("zookeeper.{key}")).map(str::to_owned);
     let roots = TrustStore::from_config(&get)?
         .map_or_else(|| Ok(system_certificates()), |store| store.certificates())?;

@@ -22,25 +22,38 @@ pub(super) struct Servers {
     pub security: RegistrySecurity,
 }
 
+/// An invalid connection string.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ServersError {
+    #[error("'{0}' is not a path: give one chroot, after the last server")]
+    Chroot(String),
+    #[error("'{0}' is no HOST:PORT: there is a blank in it")]
+    Whitespace(String),
+    #[error("'{0}' is no HOST:PORT, as in zk1:2181")]
+    Address(String),
+    #[error("no server is named")]
+    Empty,
+}
+
 impl Servers {
     /// Parses `host:port,…[/chroot]`. As in ZooKeeper's clients, surrounding blanks and empty entries are
     /// ignored.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ServersError> {
         let (hosts, chroot) = text.split_at(text.find('/').unwrap_or(text.len()));
         let chroot = chroot.trim().trim_end_matches('/');
         if chroot.contains(',') {
-            return Err(format!("'{chroot}' is no path: it stands once, behind the last server"));
+            return Err(ServersError::Chroot(chroot.to_owned()));
         }
         let hosts: Vec<String> =
             hosts.split(',').map(str::trim).filter(|host| !host.is_empty()).map(str::to_owned).collect();
         if let Some(bad) = hosts.iter().find(|host| host.contains(char::is_whitespace)) {
-            return Err(format!("'{bad}' is no HOST:PORT: there is a blank in it"));
+            return Err(ServersError::Whitespace(bad.clone()));
         }
         if let Some(bad) = hosts.iter().find(|host| split(host).is_none()) {
-            return Err(format!("'{bad}' is no HOST:PORT, as in zk1:2181"));
+            return Err(ServersError::Address(bad.clone()));
         }
         if hosts.is_empty() {
-            return Err("no server is named".to_owned());
+            return Err(ServersError::Empty);
         }
         Ok(Self {
             text: text.to_owned(),
