@@ -96,20 +96,15 @@ impl Admin {
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
     pub async fn describe_group(&self, group: &GroupId) -> Result<GroupDescription, ClientError> {
-        let (key, ids, what) = (Key::Group(group.clone()), from_ref(group), "describing a group");
+        let (key, ids) = (Key::Group(group.clone()), from_ref(group));
         if self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some() {
-            let describe =
-                |broker| async move { only(BrokerAdmin::describe_consumer_groups(broker, ids).await?, what) };
+            let describe = |at| async move { only(BrokerAdmin::describe_consumer_groups(at, ids).await?) };
             match self.on_coordinator(key.clone(), describe).await {
                 Err(error) if is_other_kind(&error) => {}
                 result => return result,
             }
         }
-        self.on_coordinator(
-            key,
-            |broker| async move { only(broker.describe_classic_groups(ids).await?, what) },
-        )
-        .await
+        self.on_coordinator(key, |at| async move { only(at.describe_classic_groups(ids).await?) }).await
     }
 
     /// A group's committed offsets.
@@ -230,13 +225,12 @@ impl BrokerAdmin<'_> {
 
     /// The committed offsets of one group, also from older brokers.
     pub async fn group_offsets(self, id: &GroupId) -> Result<CommittedOffsets, ClientError> {
-        let what = format!("fetching the offsets of group '{id}'");
         if self.connection().await?.version_of(ApiKey::OffsetFetch) >= Some(BATCHED_VERSION) {
-            return only(self.fetch_offsets(from_ref(id)).await?, &what);
+            return only(self.fetch_offsets(from_ref(id)).await?);
         }
         let response =
             self.call(&OffsetFetchRequest::default().with_group_id(wire_id(id)).with_topics(None)).await?;
-        check(response.error_code, what)?;
+        check(response.error_code, format_args!("fetching the offsets of group '{id}'"))?;
         let offsets = response.topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();
             partitions.filter_map(|one| {

@@ -8,7 +8,6 @@ use loggos_protocol::kafka::messages::create_acls_request::AclCreation;
 use loggos_protocol::kafka::messages::delete_acls_request::DeleteAclsFilter;
 use loggos_protocol::kafka::messages::{
     CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
-    DescribeAclsResponse,
 };
 
 use super::Admin;
@@ -50,9 +49,8 @@ impl Admin {
             .with_host_filter(filter.host_filter)
             .with_operation(filter.operation)
             .with_permission_type(filter.permission_type);
-        let code = |response: &DescribeAclsResponse| (response.error_code, response.error_message.clone());
         let mut acls = Vec::new();
-        for found in self.call("listing ACLs", &request, code).await?.resources {
+        for found in self.call("listing ACLs", &request, error_of!()).await?.resources {
             let pattern =
                 ResourcePattern::from_wire(found.resource_type, &found.resource_name, found.pattern_type)
                     .map_err(malformed)?;

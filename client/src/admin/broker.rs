@@ -111,7 +111,7 @@ impl<'a> BrokerAdmin<'a> {
 }
 
 /// The result of a batch of one. A response without it is an error too.
-pub(crate) fn only<K, V>(results: Results<K, V>, what: &str) -> Result<V, ClientError> {
-    let missing = || Err(ClientError::refused(what, ErrorCode::UNKNOWN_SERVER_ERROR));
+pub(crate) fn only<K, V>(results: Results<K, V>) -> Result<V, ClientError> {
+    let missing = || Err(ClientError::refused("an empty response", ErrorCode::UNKNOWN_SERVER_ERROR));
     results.into_values().next().unwrap_or_else(missing)
 }

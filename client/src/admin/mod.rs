@@ -2,6 +2,19 @@
 //!
 //! Requests go to any broker, and to the controller after `NOT_CONTROLLER`.
 
+/// A closure that finds a response's error: its own, or that of the only item in its field `$items`.
+macro_rules! error_of {
+    () => {
+        |response| (response.error_code, response.error_message.clone())
+    };
+    ($items:ident) => {
+        |response| match response.$items.first() {
+            Some(item) => (item.error_code, item.error_message.clone()),
+            None => (loggos_protocol::kafka::ErrorCode::UNKNOWN_SERVER_ERROR.raw(), None),
+        }
+    };
+}
+
 mod acls;
 mod broker;
 mod compaction;
@@ -187,10 +200,7 @@ impl Admin {
         let request =
             CreateTopicsRequest::default().with_topics(vec![entry]).with_timeout_ms(self.timeout_ms());
         let what = format!("creating topic '{}'", topic.name);
-        let code = |response: &messages::CreateTopicsResponse| {
-            first(response.topics.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
-        };
-        self.call(&what, &request, code).await.map(|_| ())
+        self.call(&what, &request, error_of!(topics)).await.map(|_| ())
     }
 
     /// The metadata of all topics.
@@ -224,10 +234,7 @@ impl Admin {
         } else {
             request.with_topic_names(vec![wire_name(topic)])
         };
-        let code = |response: &messages::DeleteTopicsResponse| {
-            first(response.responses.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
-        };
-        self.call(&format!("deleting topic '{topic}'"), &request, code).await.map(|_| ())
+        self.call(&format!("deleting topic '{topic}'"), &request, error_of!(responses)).await.map(|_| ())
     }
 
     /// Raises a topic's number of partitions to `count`.
@@ -241,10 +248,7 @@ impl Admin {
             .with_assignments(None);
         let request =
             CreatePartitionsRequest::default().with_topics(vec![entry]).with_timeout_ms(self.timeout_ms());
-        let code = |response: &messages::CreatePartitionsResponse| {
-            first(response.results.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
-        };
-        self.call(&format!("adding partitions to '{topic}'"), &request, code).await.map(|_| ())
+        self.call(&format!("adding partitions to '{topic}'"), &request, error_of!(results)).await.map(|_| ())
     }
 
     /// All configs of a topic or a broker.
@@ -256,7 +260,7 @@ impl Admin {
         };
         let broker = BrokerAdmin::new(&self.cluster, broker);
         let results = broker.describe_configs(std::slice::from_ref(owner), &[], false).await?;
-        Ok(only(results, "describing a configuration")?.iter().map(config_value).collect())
+        Ok(only(results)?.iter().map(config_value).collect())
     }
 
     /// Changes some configurations, and leaves the others alone.
@@ -285,10 +289,7 @@ impl Admin {
             .with_resource_name(name)
             .with_configs(changes.iter().map(change).collect());
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let code = |response: &messages::IncrementalAlterConfigsResponse| {
-            first(response.responses.iter().map(|result| (result.error_code, result.error_message.clone())))
-        };
-        self.call(&what, &request, code).await.map(|_| ())
+        self.call(&what, &request, error_of!(responses)).await.map(|_| ())
     }
 
     /// Deletes a partition's records before `offset`, and returns the new log start offset.
@@ -318,10 +319,8 @@ impl Admin {
 
     /// The cluster's id, controller and brokers.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
-        let code = |response: &messages::DescribeClusterResponse| {
-            (response.error_code, response.error_message.clone())
-        };
-        let response = self.call("describing the cluster", &DescribeClusterRequest::default(), code).await?;
+        let response =
+            self.call("describing the cluster", &DescribeClusterRequest::default(), error_of!()).await?;
         let node = |broker: &messages::describe_cluster_response::DescribeClusterBroker| Node {
             id: BrokerId::new(broker.broker_id.0),
             host: broker.host.to_string(),
@@ -357,11 +356,6 @@ impl BrokerAdmin<'_> {
         });
         Ok(results.collect())
     }
-}
-
-/// The error of a request's only item. A response without it is an error too.
-fn first(mut codes: impl Iterator<Item = (i16, Option<StrBytes>)>) -> (i16, Option<StrBytes>) {
-    codes.next().unwrap_or((ErrorCode::UNKNOWN_SERVER_ERROR.raw(), None))
 }
 
 fn config_value(config: &DescribeConfigsResourceResult) -> ConfigValue {

@@ -5,13 +5,10 @@ use std::collections::BTreeMap;
 use loggos_protocol::error::WireError;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use loggos_protocol::kafka::messages::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
-    DescribeClientQuotasResponse,
-};
+use loggos_protocol::kafka::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use loggos_protocol::quota::{ClientEntity, QuotaType, Throttled};
 
-use super::{Admin, first};
+use super::Admin;
 use crate::error::ClientError;
 use crate::wire::{check, wire_text};
 
@@ -20,9 +17,8 @@ impl Admin {
     pub async fn describe_quotas(
         &self,
     ) -> Result<BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>, ClientError> {
-        let code =
-            |response: &DescribeClientQuotasResponse| (response.error_code, response.error_message.clone());
-        let response = self.call("listing quotas", &DescribeClientQuotasRequest::default(), code).await?;
+        let response =
+            self.call("listing quotas", &DescribeClientQuotasRequest::default(), error_of!()).await?;
         let mut quotas = BTreeMap::new();
         for entry in response.entries.unwrap_or_default() {
             let components: Vec<_> = entry
@@ -78,9 +74,6 @@ impl Admin {
         });
         let entry = EntryData::default().with_entity(components.collect()).with_ops(ops.collect());
         let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
-        let code = |response: &AlterClientQuotasResponse| {
-            first(response.entries.iter().map(|entry| (entry.error_code, entry.error_message.clone())))
-        };
-        self.call(&format!("changing the quotas of {entity}"), &request, code).await.map(drop)
+        self.call(&format!("changing the quotas of {entity}"), &request, error_of!(entries)).await.map(drop)
     }
 }

@@ -9,8 +9,8 @@ use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
 };
 use loggos_protocol::kafka::messages::elect_leaders_request::TopicPartitions;
 use loggos_protocol::kafka::messages::{
-    self, AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
-    ElectLeadersResponse, ListPartitionReassignmentsRequest,
+    self, AlterPartitionReassignmentsRequest, ElectLeadersRequest, ElectLeadersResponse,
+    ListPartitionReassignmentsRequest,
 };
 
 use super::{Admin, BrokerAdmin};
@@ -90,10 +90,7 @@ impl Admin {
         let request = AlterPartitionReassignmentsRequest::default()
             .with_topics(topics)
             .with_timeout_ms(self.timeout_ms());
-        let code = |response: &AlterPartitionReassignmentsResponse| {
-            (response.error_code, response.error_message.clone())
-        };
-        let response = self.call("moving partitions", &request, code).await?;
+        let response = self.call("moving partitions", &request, error_of!()).await?;
         let results = response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(|result| Outcome {
                 partition: partition_of(&topic.name, result.partition_index),

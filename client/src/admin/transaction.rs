@@ -93,13 +93,8 @@ impl Admin {
         &self,
         id: &TransactionalId,
     ) -> Result<TransactionDescription, ClientError> {
-        self.on_coordinator(Key::Transaction(id.clone()), |broker| async move {
-            only(
-                broker.describe_transactions(std::slice::from_ref(id)).await?,
-                "describing a transactional id",
-            )
-        })
-        .await
+        let (key, ids) = (Key::Transaction(id.clone()), std::slice::from_ref(id));
+        self.on_coordinator(key, |broker| async move { only(broker.describe_transactions(ids).await?) }).await
     }
 
     /// Fences an id's producer and aborts its ongoing transaction, if it has one. Returns the description

@@ -8,13 +8,12 @@ use loggos_protocol::kafka::messages::alter_user_scram_credentials_request::{
 };
 use loggos_protocol::kafka::messages::describe_user_scram_credentials_response::DescribeUserScramCredentialsResult;
 use loggos_protocol::kafka::messages::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
-    DescribeUserScramCredentialsResponse,
+    AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest,
 };
 use loggos_trust::sasl::nonce;
 use loggos_trust::sasl::scram::{Hash, ITERATIONS};
 
-use super::{Admin, first};
+use super::Admin;
 use crate::error::ClientError;
 use crate::wire::wire_text;
 
@@ -22,14 +21,11 @@ impl Admin {
     /// The users that have a password, each with the names of its mechanisms.
     pub async fn list_users(&self) -> Result<BTreeMap<String, Vec<&'static str>>, ClientError> {
         let request = DescribeUserScramCredentialsRequest::default().with_users(None);
-        let code = |response: &DescribeUserScramCredentialsResponse| {
-            (response.error_code, response.error_message.clone())
-        };
         let user = |result: &DescribeUserScramCredentialsResult| {
             let hashes = result.credential_infos.iter().filter_map(|info| Hash::from_code(info.mechanism));
             (result.user.to_string(), hashes.map(|hash| hash.mechanism().name()).collect())
         };
-        Ok(self.call("listing users", &request, code).await?.results.iter().map(user).collect())
+        Ok(self.call("listing users", &request, error_of!()).await?.results.iter().map(user).collect())
     }
 
     /// Creates a user or changes its password, for SCRAM-SHA-256 and SCRAM-SHA-512.
@@ -79,9 +75,6 @@ impl Admin {
         user: &str,
         request: AlterUserScramCredentialsRequest,
     ) -> Result<(), ClientError> {
-        let code = |response: &AlterUserScramCredentialsResponse| {
-            first(response.results.iter().map(|result| (result.error_code, result.error_message.clone())))
-        };
-        self.call(&format!("changing user '{user}'"), &request, code).await.map(drop)
+        self.call(&format!("changing user '{user}'"), &request, error_of!(results)).await.map(drop)
     }
 }

@@ -28,7 +28,7 @@ use crate::connection::Connection;
 use crate::error::ClientError;
 use crate::failover::FAILOVER_CHECK;
 use crate::metadata::LeaderHint;
-use crate::wire::{by_topic, millis, wire_text};
+use crate::wire::{by_topic, check, millis, wire_text};
 
 /// How often the supervisor checks for expired records.
 const SUPERVISOR_TICK: Duration = Duration::from_millis(100);
@@ -342,8 +342,7 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
         }
         Err(error) => return Err(error),
     };
-    let code = ErrorCode::new(response.error_code);
-    code.ok().map_err(|code| ClientError::refused("requesting a producer id", code))?;
+    check(response.error_code, "requesting a producer id")?;
     let (id, epoch) = (ProducerId::new(response.producer_id.0), ProducerEpoch::new(response.producer_epoch));
     shared.accumulator.lock().set_identity(id, epoch);
     shared.wake();

@@ -112,15 +112,13 @@ impl GroupCoordinator {
             .with_topics(topics);
         let timeout = self.cluster.config().request_timeout;
         let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
+        let group = &self.group;
         for topic in &response.topics {
             for partition in &topic.partitions {
                 if ErrorCode::new(partition.error_code) == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
                     deleted.insert(partition_of(&topic.name, partition.partition_index));
                 } else {
-                    check(
-                        partition.error_code,
-                        format_args!("committing offsets of group '{}'", self.group),
-                    )?;
+                    check(partition.error_code, format_args!("committing offsets of group '{group}'"))?;
                 }
             }
         }
