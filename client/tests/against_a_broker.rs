@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use loggos_client::admin::LATEST;
+use loggos_client::group_admin::is_other_kind;
 use loggos_client::{
-    Acks, Admin, ClientError, Cluster, ClusterConfig, Connection, ConsumerConfig, Message, OffsetSpec,
-    Producer, ProducerConfig, Reader, SimpleConsumer,
+    Acks, Admin, ClientError, Cluster, ClusterConfig, Connection, ConsumerConfig, Isolation, Message,
+    OffsetSpec, Producer, ProducerConfig, Reader, SimpleConsumer,
 };
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::MetadataRequest;
@@ -246,6 +248,32 @@ async fn groups_are_described_where_the_newer_protocol_is_switched_off() {
     let admin = Admin::new(Cluster::new(cluster(&stub)));
     let group = admin.describe_group(&GroupId::new("g")).await.expect("described");
     assert_eq!((group.kind.as_str(), group.state.as_str()), ("classic", "Empty"));
+}
+
+#[tokio::test]
+async fn batched_calls_have_a_result_per_broker_and_per_item() {
+    let stub = Stub::start(2).await;
+    send_all(&producer(&stub, ProducerConfig::default()), 3).await;
+    // It accepts connections, and never responds.
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    *stub.elsewhere.lock() = (BTreeSet::new(), i32::from(silent.local_addr().expect("an address").port()));
+    let connect_timeout = Duration::from_secs(2);
+    let admin = Admin::new(Cluster::new(ClusterConfig { connect_timeout, ..cluster(&stub) }));
+
+    let ids = [0, 1].map(|index| TopicPartition::new(TOPIC, PartitionId::new(index)));
+    let listed = admin.each_broker(|broker| broker.list_offsets(&ids, LATEST, Isolation::ReadUncommitted));
+    let mut by_broker = listed.await.expect("metadata").into_values();
+    let ends = by_broker.next().expect("broker 1").expect("a response").into_values();
+    assert_eq!(
+        ends.map(|end| end.expect("an offset").0.raw()).collect::<Vec<_>>(),
+        [stub.end(0), stub.end(1)]
+    );
+    assert!(matches!(by_broker.next(), Some(Err(ClientError::Connect { .. }))));
+
+    let groups = ["a", "b"].map(GroupId::new);
+    let coordinator = admin.group_coordinator(&groups[0]).await.expect("a coordinator");
+    let described = coordinator.describe_consumer_groups(&groups).await.expect("a response");
+    assert!(groups.iter().all(|id| described[id].as_ref().is_err_and(is_other_kind)));
 }
 
 #[tokio::test]
