@@ -1,5 +1,6 @@
-//! The tasks that find and repair corruption (docs/decisions/0028): the scrubber reads what is flushed again, steadily and
-//! slowly; the repairer takes corrupt replicas out of the ISR, and carries their fetches to the other replicas.
+//! The tasks that find and repair corruption (docs/decisions/0028): the scrubber reads what is flushed again,
+//! steadily and slowly; the repairer takes corrupt replicas out of the ISR, and carries their fetches to the
+//! other replicas.
 //!
 //! Run by `broker`. The decisions are in `partition::repair`.
 
@@ -22,7 +23,7 @@ use crate::dialer::Dialer;
 use crate::lifecycle::replaced_directory::{self, Distrusted};
 use crate::log::{LogError, ScrubPosition, Scrubbed};
 use crate::metadata::Metadata;
-use crate::partition::{Partition, Supplied, Table};
+use crate::partition::{Partition, RepairResponse, Table};
 
 loggos_metrics::declare! {
     SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",
@@ -51,7 +52,8 @@ const RETRY: Duration = Duration::from_secs(5);
 /// How long another replica is waited for.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const FETCH_VERSION: i16 = 17;
-/// The replica id with which any replica is read. An earlier version ignores the tag, and serves what a consumer may see.
+/// The replica id with which any replica is read. An earlier version ignores the tag, and serves what a
+/// consumer may see.
 const ANY_REPLICA: i32 = -2;
 
 /// Reads everything again and again, at `loggos.scrub.bytes.per.second`. A restart continues the pass.
@@ -168,7 +170,7 @@ impl Repairer {
                 self.repair(partition, &mut connections).await;
             }
             if !partitions.is_empty() {
-                self.table.look_again_at(&partitions);
+                self.table.notify(&partitions);
             }
             partitions.retain(|partition| !partition.log().holes().is_empty());
             CORRUPT_PARTITIONS.set(partitions.len() as f64);
@@ -201,7 +203,7 @@ impl Repairer {
             theirs.repair(me, table.dir(), &mut |source, offset| {
                 let (respond, response) = oneshot::channel();
                 let _ = requests.blocking_send((source, offset, respond));
-                response.blocking_recv().unwrap_or(Supplied::failed(ErrorCode::NETWORK_EXCEPTION))
+                response.blocking_recv().unwrap_or(RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION))
             })
         });
         while let Some((source, offset, respond)) = requested.recv().await {
@@ -226,9 +228,9 @@ impl Repairer {
         source: BrokerId,
         partition: &Partition,
         offset: Offset,
-    ) -> Supplied {
+    ) -> RepairResponse {
         if !self.metadata.view().brokers.contains_key(&source) {
-            return Supplied::failed(ErrorCode::BROKER_NOT_AVAILABLE);
+            return RepairResponse::failed(ErrorCode::BROKER_NOT_AVAILABLE);
         }
         let connection = match connections.entry(source) {
             Entry::Occupied(known) => known.into_mut(),
@@ -243,10 +245,10 @@ impl Repairer {
         };
         let Some(data) = response.and_then(|mut response| response.responses.pop()?.partitions.pop()) else {
             *connection = None;
-            return Supplied::failed(ErrorCode::NETWORK_EXCEPTION);
+            return RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION);
         };
         let (error, log_start) = (ErrorCode::new(data.error_code), Offset::new(data.log_start_offset));
-        Supplied { error, log_start, records: data.records.unwrap_or_default() }
+        RepairResponse { error, log_start, records: data.records.unwrap_or_default() }
     }
 }
 

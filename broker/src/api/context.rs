@@ -87,7 +87,7 @@ impl Context {
         if !partition.leads() || is_near(&self.me) {
             return None;
         }
-        partition.holders_of(offset).into_iter().find(is_near)
+        partition.replicas_with(offset).into_iter().find(is_near)
     }
 
     /// Waits until the view meets `condition` and the local partitions reflect it. Returns false on a

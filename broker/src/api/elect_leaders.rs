@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::{ElectLeadersRequest, ElectLeadersResponse
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
 use super::{RequestContext, code_and_message, names};
-use crate::controller::Named;
+use crate::controller::TopicPartition;
 
 /// Kafka's election types.
 const PREFERRED: i8 = 0;
@@ -63,12 +63,12 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
     if !matches!(kind, PREFERRED | UNCLEAN) {
         return ElectLeadersResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());
     }
-    let requested: Option<Vec<Named>> = request.topic_partitions.as_ref().map(|topics| {
-        let named = topics.iter().flat_map(|topic| {
+    let requested: Option<Vec<TopicPartition>> = request.topic_partitions.as_ref().map(|topics| {
+        let topic_partition = topics.iter().flat_map(|topic| {
             let name = names::topic(&topic.topic);
             topic.partitions.iter().map(move |partition| (name.clone(), PartitionId::new(*partition)))
         });
-        named.collect()
+        topic_partition.collect()
     });
     let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN).await;
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();

@@ -27,7 +27,7 @@ use super::{
     throttling,
 };
 use crate::log::LogSlice;
-use crate::partition::Asker;
+use crate::partition::FetchOrigin;
 use crate::rejection_log::{self, Kind, Reason};
 use crate::security::{Principal, Throttle};
 
@@ -72,7 +72,8 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let arrived = Instant::now();
     let (body, _) = call.admit::<FetchRequest>()?;
     let mut context = call.context.clone();
-    let is_broker = matches!(origin_of(&context.header, &body, false), Asker::Follower(..) | Asker::Repairer);
+    let is_broker =
+        matches!(origin_of(&context.header, &body, false), FetchOrigin::Follower(..) | FetchOrigin::Repairer);
     if is_broker {
         context.throttle = Throttle::default();
     }
@@ -99,10 +100,10 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
     let mut session = session.lock().await;
     let is_full = body.session_epoch <= 0;
     let rack = (header.version >= RACKS && !body.rack_id.is_empty()).then(|| body.rack_id.to_string());
-    let asker = origin_of(header, &body, rack.is_some());
-    session.is_follower = matches!(asker, Asker::Follower(..));
+    let origin = origin_of(header, &body, rack.is_some());
+    session.is_follower = matches!(origin, FetchOrigin::Follower(..));
     update(context, header, &body, &mut session);
-    if let Asker::Follower(follower, _) = asker {
+    if let FetchOrigin::Follower(follower, _) = origin {
         context.table.fencing().follower_fetched(follower, loggos_registry::clock::moment());
         session.recheck(follower, arrived.into_std());
     } else {
@@ -129,7 +130,7 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
         } else {
             usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1))
         },
-        asker,
+        origin,
         read_committed: body.isolation_level == READ_COMMITTED,
         rack,
         sends_high_watermark: session.is_follower && context.has_rack(),
@@ -226,9 +227,9 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
 /// exception is a live broker of an older release, which can't authenticate.
 fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), ErrorCode> {
     let id = match origin_of(&context.header, body, false) {
-        Asker::Follower(id, _) => id,
-        Asker::Repairer => BrokerId::new(DEBUGGING_REPLICA),
-        Asker::Consumer | Asker::NearConsumer => return Ok(()),
+        FetchOrigin::Follower(id, _) => id,
+        FetchOrigin::Repairer => BrokerId::new(DEBUGGING_REPLICA),
+        FetchOrigin::Consumer | FetchOrigin::RackConsumer => return Ok(()),
     };
     let is_older = || {
         context.metadata.view().brokers.get(&id).is_some_and(|broker| broker.endpoints.token_digest.is_none())
@@ -244,18 +245,18 @@ fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), Er
     Err(code)
 }
 
-fn origin_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Asker {
+fn origin_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> FetchOrigin {
     let (id, epoch) = if header.version >= 15 {
         (body.replica_state.replica_id.0, body.replica_state.replica_epoch)
     } else {
         (body.replica_id.0, -1)
     };
     match id {
-        DEBUGGING_REPLICA if body.unknown_tagged_fields.contains_key(&REPAIR_TAG) => Asker::Repairer,
-        DEBUGGING_REPLICA => Asker::NearConsumer,
-        0.. => Asker::Follower(BrokerId::new(id), BrokerEpoch::new(epoch)),
-        _ if has_rack => Asker::NearConsumer,
-        _ => Asker::Consumer,
+        DEBUGGING_REPLICA if body.unknown_tagged_fields.contains_key(&REPAIR_TAG) => FetchOrigin::Repairer,
+        DEBUGGING_REPLICA => FetchOrigin::RackConsumer,
+        0.. => FetchOrigin::Follower(BrokerId::new(id), BrokerEpoch::new(epoch)),
+        _ if has_rack => FetchOrigin::RackConsumer,
+        _ => FetchOrigin::Consumer,
     }
 }
 

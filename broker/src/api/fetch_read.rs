@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::fetch_session::{CachedPartition, FetchPartition, PartitionKey, Session};
 use super::{Context, Outcome, leader_hints};
 use crate::log::LogSlice;
-use crate::partition::{self, Asker, Partition};
+use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::Access;
 
 /// The result of a fetch for one partition.
@@ -35,7 +35,7 @@ pub(super) struct Limits {
     pub max_slices: usize,
     pub max_bytes: usize,
     pub min_bytes: usize,
-    pub asker: Asker,
+    pub origin: FetchOrigin,
     pub read_committed: bool,
     /// The consumer's rack, for fetching from the nearest replica (KIP-392).
     pub rack: Option<String>,
@@ -119,7 +119,7 @@ fn read_due(
 ) -> bool {
     session.take_moved();
     let mut must_respond = false;
-    let is_follower = matches!(limits.asker, Asker::Follower(..));
+    let is_follower = matches!(limits.origin, FetchOrigin::Follower(..));
     let mut due = session.take_due();
     while let Some(key) =
         (*slices < limits.max_slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
@@ -143,8 +143,8 @@ fn read_due(
         }
         let has_slot = *slices < limits.max_slices;
         let left = if has_slot { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
-        let throttled = match (limits.asker, &cached.partition) {
-            (Asker::Follower(follower, _), Some(partition)) => {
+        let throttled = match (limits.origin, &cached.partition) {
+            (FetchOrigin::Follower(follower, _), Some(partition)) => {
                 partition.is_throttled_for(context.me, follower)
             }
             _ => false,
@@ -152,10 +152,11 @@ fn read_due(
         // A consumer's response has at least one batch, however large. A follower gets one of each partition,
         // so that busy partitions can't keep the others out of sync.
         let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
-        let budget = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
+        let budget =
+            if throttled && !context.table.may_send_throttled() { (0, false) } else { (left, at_least_one) };
         let mut result = read(context, cached, budget, limits);
         if throttled {
-            context.table.gave(result.records.as_ref().map_or(0, LogSlice::len));
+            context.table.sent_throttled(result.records.as_ref().map_or(0, LogSlice::len));
         }
         if let (Some(rack), Some(partition)) = (&limits.rack, &cached.partition)
             && result.error.is_none()
@@ -214,13 +215,13 @@ fn read(
         (result.error, result.leader) = (absent.code, absent.leader);
         return result;
     };
-    let read_request = partition::Wanted {
+    let read_request = partition::ReadRequest {
         offset: requested.offset,
         last_epoch: requested.last_fetched_epoch,
         log_start: requested.log_start,
         max_bytes: requested.max_bytes.min(left),
         at_least_one,
-        asker: limits.asker,
+        origin: limits.origin,
         read_committed: limits.read_committed,
     };
     match partition.read(read_request, requested.current_leader_epoch) {
@@ -279,8 +280,10 @@ fn may_read(
     limits: &Limits,
 ) -> bool {
     let allows = |topic: &TopicName| limits.access.allows(Read, Resource::topic(topic.as_str()));
-    match (limits.asker, partition) {
-        (Asker::Follower(..) | Asker::Repairer, _) => limits.access.allows(ClusterAction, Resource::CLUSTER),
+    match (limits.origin, partition) {
+        (FetchOrigin::Follower(..) | FetchOrigin::Repairer, _) => {
+            limits.access.allows(ClusterAction, Resource::CLUSTER)
+        }
         (_, Some(partition)) => allows(partition.topic()),
         _ if requested.topic_id == TopicId::NONE => allows(&requested.topic),
         _ => context.metadata.view().names.get(&requested.topic_id).is_none_or(allows),

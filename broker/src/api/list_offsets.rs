@@ -98,7 +98,7 @@ fn list(
             Ok(led) => led,
             Err(code) => return failed(code),
         };
-    if !partition.knows_its_end() && !is_earliest {
+    if !partition.knows_high_watermark() && !is_earliest {
         // Right after an election, the high watermark may be too low (KIP-207).
         let newer = version >= NOT_AVAILABLE;
         return failed(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });

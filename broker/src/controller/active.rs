@@ -25,7 +25,7 @@ loggos_metrics::declare! {
 /// The pause after a failed registry request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often an unchanged view is processed again, to retry failed writes.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most states in one registry write.
 const STATES_MAX: usize = 400;
 /// The most concurrent writes.
@@ -75,7 +75,7 @@ impl Controller {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
         // We may have been elected before our view shows it.
-        let seen = self.metadata.wait_for(LOOK_AGAIN, |view| view.controller == Some(self.me)).await;
+        let seen = self.metadata.wait_for(RECHECK_INTERVAL, |view| view.controller == Some(self.me)).await;
         if seen.is_none() {
             return;
         }
@@ -86,7 +86,7 @@ impl Controller {
                 return;
             }
             let configs = self.configs(&view);
-            let mut done = self.look_after(&view, &configs, fence).await;
+            let mut done = self.process(&view, &configs, fence).await;
             let interval = configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
                 balanced = Instant::now();
@@ -105,7 +105,7 @@ impl Controller {
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 _ = generation.changed() => return,
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = tokio::time::sleep(RECHECK_INTERVAL) => {}
             }
         }
     }
@@ -119,12 +119,7 @@ impl Controller {
         })
     }
 
-    async fn look_after(
-        &self,
-        view: &View,
-        configs: &BrokerConfig,
-        fence: &Fence,
-    ) -> Result<(), Interrupted> {
+    async fn process(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
         // Elections go first, because clients wait for them.
         let topics = || view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
         let due: Vec<Due> =
@@ -193,7 +188,7 @@ impl Controller {
         });
         let last: Vec<_> = futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).try_collect().await?;
         self.metadata
-            .wait_for(LOOK_AGAIN, |view| last.iter().flatten().all(|(new, _)| shows(view, new)))
+            .wait_for(RECHECK_INTERVAL, |view| last.iter().flatten().all(|(new, _)| shows(view, new)))
             .await;
         Ok(())
     }
@@ -315,7 +310,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_topic_made_anew_is_not_hit_by_the_deletion_or_a_leader_of_the_old_one() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let options = CoordinatorOptions {
             data_dir: dir.path().to_owned(),
@@ -353,7 +348,7 @@ mod tests {
             last = made.id;
             let end = deletion.await;
             assert!(matches!(end, Ok(()) | Err(RegistryError::Conflict)), "{end:?}");
-            let found = fast.topic(&name).await.expect("an answer").expect("the new topic");
+            let found = fast.topic(&name).await.expect("a response").expect("the new topic");
             assert_eq!((found.id, &found.configs), (made.id, &made.configs), "after {waits} waits");
             let whole = found.partitions.values().filter(|partition| partition.state.is_some()).count();
             assert_eq!(whole, made.replicas.len(), "after {waits} waits");

@@ -1,5 +1,5 @@
-//! Fills in what a request for a new topic leaves open, and gives a topic that was created short of brokers its missing
-//! replicas later. The rules are in `durability`.
+//! Fills in what a request for a new topic leaves open, and gives a topic that was created short of brokers
+//! its missing replicas later. The rules are in `durability`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +20,8 @@ const FORMING: Duration = Duration::from_secs(5);
 const GROWTH_PAUSE: Duration = Duration::from_secs(1);
 
 impl Admin {
-    /// The topic with its number of partitions, its replication factor and the configs that go with them; and the view that
-    /// these fit.
+    /// The topic with its number of partitions, its replication factor and the configs that go with them; and
+    /// the view that these fit.
     pub(super) async fn with_defaults(&self, spec: &TopicSpec) -> Result<(TopicSpec, Arc<View>), AdminError> {
         let mut view = self.metadata.view();
         let Placement::Automatic { partitions, factor } = spec.placement else {
@@ -92,7 +92,8 @@ impl Admin {
         Ok((ClusterSize { live, in_use, ever, coordinators }, view))
     }
 
-    /// While this broker is the controller, adds the replicas that marked topics lack. Runs until it is aborted.
+    /// While this broker is the controller, adds the replicas that marked topics lack. Runs until it is
+    /// aborted.
     pub(crate) async fn grow_topics(self) {
         let is_marked = |topic: &TopicView| topic.configs.get(GROW).is_some_and(|value| value == "true");
         let is_due = |view: &View| {

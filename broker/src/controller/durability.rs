@@ -1,4 +1,5 @@
-//! How many replicas a new topic gets, and how many must be in sync, where nothing is configured (docs/decisions/0030). Pure.
+//! How many replicas a new topic gets, and how many must be in sync, where nothing is configured
+//! (docs/decisions/0030). Pure.
 
 use crate::config::{Configs, keys};
 
@@ -33,8 +34,8 @@ impl ClusterSize {
         self.live.clamp(1, REPLICAS)
     }
 
-    /// Whether a topic with `factor` replicas, which grows if it has too few, is to require two in sync from the start.
-    /// A cluster that stays at two brokers could then not restart one.
+    /// Whether a topic with `factor` replicas, which grows if it has too few, is to require two in sync from
+    /// the start. A cluster that stays at two brokers could then not restart one.
     pub fn requires_two_in_sync(self, factor: usize, grows: bool) -> bool {
         let has_third = self.in_use >= REPLICAS || self.ever.min(self.coordinators) >= REPLICAS;
         factor >= REPLICAS || (grows && factor >= MIN_IN_SYNC && has_third)

@@ -70,7 +70,7 @@ pub fn elect(
 /// awaited, since it has all acknowledged records. `None` if the broker was in neither set.
 pub fn disown(
     state: &PartitionState,
-    (broker, life): (BrokerId, &str),
+    (broker, incarnation): (BrokerId, &str),
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
     let mut next = without(state, broker)?;
@@ -78,7 +78,7 @@ pub fn disown(
         next.awaited.clear();
     } else {
         next.leader = BrokerId::NONE;
-        next.awaited.insert(broker, life.to_owned());
+        next.awaited.insert(broker, incarnation.to_owned());
     }
     Some(next)
 }
@@ -119,7 +119,7 @@ pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> b
     if partition.leader != BrokerId::NONE {
         return Vec::new();
     }
-    let back = partition.awaited.iter().filter(|(broker, life)| is_back(**broker, life));
+    let back = partition.awaited.iter().filter(|(broker, incarnation)| is_back(**broker, incarnation));
     back.map(|(broker, _)| *broker).filter(|broker| partition.replicas.contains(broker)).collect()
 }
 
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn who_begins_on_another_directory_is_awaited_unless_others_go_on() {
+    fn a_broker_on_another_directory_is_awaited_unless_a_leader_continues() {
         assert_eq!(disowned(2, &[2, 3], &[2, 3]), None);
         assert_eq!(disowned(2, &[1, 2], &[2]), Some((2, vec![2], vec![])));
         assert_eq!(disowned(2, &[1, 2], &[]), Some((-1, vec![2], vec![1])), "whoever comes first has all");
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_leads_in_place_of_who_is_awaited_but_uncleanly() {
+    fn only_an_unclean_election_replaces_an_awaited_replica() {
         let mut lost = partition(-1, &[]);
         lost.awaited.insert(BrokerId::new(1), "last".to_owned());
         assert_eq!(elected(&lost, &[1, 2, 3], false, false), None);
@@ -330,7 +330,7 @@ mod tests {
             "it has more than nothing"
         );
         assert_eq!(elected(&lost, &[1], false, true), Some((1, 6, vec![1])));
-        let back = |life: &'static str| returned(&lost, move |_, awaited| awaited == life);
+        let back = |incarnation: &'static str| returned(&lost, move |_, awaited| awaited == incarnation);
         assert_eq!((back("last"), back("older")), (vec![BrokerId::new(1)], vec![]));
     }
 
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_hands_over_to_somebody_in_sync_and_never_leaves_nobody() {
+    fn a_departure_elects_from_the_isr_and_never_empties_it() {
         let one = BrokerId::new(1);
         assert_eq!(leave(&partition(1, &[1, 2]), one, |_| true).map(shown), Some((2, 6, vec![2])));
         assert_eq!(leave(&partition(1, &[1, 2]), one, |_| false).map(shown), Some((-1, 6, vec![2])));

@@ -1,15 +1,14 @@
-//! Cluster-wide decisions: topic creation and deletion, leader election. Any broker takes an administrator's
-//! request and writes it to the registry; one broker at a time, the controller, looks after the rest. It
-//! speaks to the others through the registry alone.
+//! Cluster-wide decisions: topic creation and deletion, and leader election. Any broker writes an admin
+//! request to the registry, and the controller does the rest, also through the registry alone.
 //!
-//! | file | what it knows |
+//! | File | Job |
 //! |---|---|
-//! | `mod` | [`Admin`]: requests on topics, configs, producer ids |
-//! | `moves` | requested elections, reassignments, controlled shutdown |
-//! | `defaults` | what a new topic's request leaves open; replicas that are added later |
-//! | `active` | the controller's loop |
-//! | `states` | the partition states that elections lead to (pure) |
-//! | `placement`, `election`, `reassignment`, `balance`, `durability` | which brokers keep and lead what (pure) |
+//! | `mod` | [`Admin`]: requests on topics, configs and producer ids |
+//! | `moves` | Requested elections, reassignments and controlled shutdown |
+//! | `defaults` | A new topic's defaults; replicas that are added later |
+//! | `active` | The controller's loop |
+//! | `states` | The partition states that elections lead to (pure) |
+//! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
 
 mod active;
 mod balance;
@@ -35,10 +34,10 @@ use tokio::time::Instant;
 use crate::config::change::{Change, ConfigResourceType};
 use crate::config::{ChangeError, Configs};
 use crate::metadata::{Metadata, View};
-use placement::{Leads, Tally};
+use placement::{LeaderCounts, Leads};
 
 pub use active::Controller;
-pub use moves::{Named, Target};
+pub use moves::{Target, TopicPartition};
 
 /// The size of a broker's block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1000;
@@ -123,7 +122,7 @@ pub struct Admin {
     registry: Registry,
     metadata: Metadata,
     producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
-    tally: Arc<parking_lot::Mutex<Tally>>,
+    leader_counts: Arc<parking_lot::Mutex<LeaderCounts>>,
     /// The configs that the broker was started with, and when.
     start: Arc<Configs>,
     started: Instant,
@@ -133,7 +132,15 @@ impl Admin {
     /// Serves them on broker `me`.
     pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
         let (start, started) = (Arc::new(start), Instant::now());
-        Self { me, registry, metadata, producer_ids: Arc::default(), tally: Arc::default(), start, started }
+        Self {
+            me,
+            registry,
+            metadata,
+            producer_ids: Arc::default(),
+            leader_counts: Arc::default(),
+            start,
+            started,
+        }
     }
 
     /// Validates a requested topic and fills in the defaults, without creating it.
@@ -143,7 +150,7 @@ impl Admin {
     pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
         let view = self.metadata.view();
         let name = spec.name.as_str();
-        if let Some(problem) = wrong_name(name) {
+        if let Some(problem) = name_error(name) {
             let message = format!("Topic name is invalid: {problem}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
@@ -163,7 +170,7 @@ impl Admin {
         let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
-        let replicas = settle(&view, self.tally.lock().at(&view), &spec.placement)?;
+        let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
@@ -242,17 +249,17 @@ impl Admin {
         let unknown = || AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "There is no such topic.");
         let topic = view.topics.get(name).ok_or_else(unknown)?;
         let had = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        let refused = |message: String| Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
+        let rejected = |message: String| Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
         if total == had {
-            return refused(format!("Topic already has {had} partition(s)."));
+            return rejected(format!("Topic already has {had} partition(s)."));
         }
         if total < had {
-            return refused(format!(
+            return rejected(format!(
                 "The topic {name} currently has {had} partition(s); {total} would not be an increase."
             ));
         }
         if total > PARTITIONS_MAX {
-            return refused(format!("A topic may have {PARTITIONS_MAX} partitions, not {total}."));
+            return rejected(format!("A topic may have {PARTITIONS_MAX} partitions, not {total}."));
         }
         let added = total - had;
         let factor = topic.partitions.values().next().map_or(1, |partition| partition.replicas.len());
@@ -261,8 +268,8 @@ impl Admin {
                 let first = topic.partitions.values().map(|partition| partition.replicas.first());
                 let leaders: Vec<BrokerId> =
                     first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
-                let mut tally = self.tally.lock();
-                placement::place(&racks(&view), tally.at(&view), &leaders, added, factor)
+                let mut leader_counts = self.leader_counts.lock();
+                placement::assign(&racks(&view), leader_counts.at(&view), &leaders, added, factor)
                     .ok_or_else(|| too_few(&view, factor))?
             }
             Some(lists) if i32::try_from(lists.len()).ok() == Some(added) => {
@@ -271,10 +278,7 @@ impl Admin {
                 (had..total).map(PartitionId::new).zip(lists).collect()
             }
             Some(lists) => {
-                return Err(unassignable(format!(
-                    "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
-                    lists.len()
-                )));
+                return Err(unassignable(placement::AssignmentError::Count { added, given: lists.len() }));
             }
         };
         let lists = topic
@@ -287,9 +291,9 @@ impl Admin {
         }
         let fence = self.registry.current_fence().await?;
         match self.registry.add_partitions(name, &added, &fence).await {
-            Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => Err(
-                AdminError::new(ErrorCode::INVALID_PARTITIONS, "Somebody else has just changed this topic."),
-            ),
+            Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => {
+                Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, "The topic was changed concurrently."))
+            }
             other => other.map_err(AdminError::from),
         }
     }
@@ -381,7 +385,7 @@ impl Entity {
 }
 
 /// The reason why a topic name is invalid, if it is.
-fn wrong_name(name: &str) -> Option<String> {
+fn name_error(name: &str) -> Option<String> {
     match name {
         _ if TopicName::is_valid(name) => None,
         "" => Some("the empty string is not allowed".to_owned()),
@@ -430,16 +434,16 @@ fn too_few(view: &View, factor: usize) -> AdminError {
     AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
 }
 
-fn unassignable(message: String) -> AdminError {
-    AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
+fn unassignable(error: placement::AssignmentError) -> AdminError {
+    AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, error.to_string())
 }
 
-fn settle(
+fn assign_replicas(
     view: &View,
     leads: &mut Leads,
-    wanted: &Placement,
+    assignment: &Placement,
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
-    match wanted {
+    match assignment {
         Placement::Automatic { partitions, factor } => {
             let factor = usize::try_from(*factor).ok().filter(|factor| *factor > 0).ok_or_else(|| {
                 let message = "Replication factor must be larger than 0, or -1 to use the default value.";
@@ -454,7 +458,7 @@ fn settle(
                 };
                 return Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
             }
-            placement::place(&racks(view), leads, &[], partitions, factor)
+            placement::assign(&racks(view), leads, &[], partitions, factor)
                 .ok_or_else(|| too_few(view, factor))
         }
         Placement::Explicit(assigned) => {

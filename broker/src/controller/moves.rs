@@ -19,7 +19,7 @@ use crate::metadata::{PartitionView, TopicView, View};
 const STATES_MAX: usize = 400;
 
 /// A topic partition.
-pub type Named = (TopicName, PartitionId);
+pub type TopicPartition = (TopicName, PartitionId);
 
 /// A reassignment's target replicas; `None` cancels the one in progress.
 pub type Target = Option<Vec<BrokerId>>;
@@ -29,12 +29,12 @@ impl Admin {
     /// all partitions that need one.
     pub async fn elect_leaders(
         &self,
-        asked: Option<&[Named]>,
+        requested: Option<&[TopicPartition]>,
         unclean: bool,
-    ) -> Vec<(Named, Result<(), AdminError>)> {
+    ) -> Vec<(TopicPartition, Result<(), AdminError>)> {
         let view = self.metadata.view();
-        let all: Vec<Named> = match asked {
-            Some(asked) => asked.to_vec(),
+        let all: Vec<TopicPartition> = match requested {
+            Some(requested) => requested.to_vec(),
             None => view
                 .topics
                 .values()
@@ -45,15 +45,18 @@ impl Admin {
             Ok(fence) => fence,
             Err(error) => {
                 let error = AdminError::from(error);
-                return all.into_iter().map(|named| (named, Err(error.clone()))).collect();
+                return all
+                    .into_iter()
+                    .map(|topic_partition| (topic_partition, Err(error.clone())))
+                    .collect();
             }
         };
-        let (mut due, mut answers): (Vec<(Named, NewState)>, Vec<_>) = (Vec::new(), Vec::new());
-        for named in all {
-            match election_of(&view, &named, unclean, &fence) {
-                Ok(state) => due.push((named, state)),
-                Err(error) if asked.is_none() && error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
-                Err(error) => answers.push((named, Err(error))),
+        let (mut due, mut results): (Vec<(TopicPartition, NewState)>, Vec<_>) = (Vec::new(), Vec::new());
+        for topic_partition in all {
+            match election_of(&view, &topic_partition, unclean, &fence) {
+                Ok(state) => due.push((topic_partition, state)),
+                Err(error) if requested.is_none() && error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
+                Err(error) => results.push((topic_partition, Err(error))),
             }
         }
         for chunk in due.chunks(STATES_MAX) {
@@ -63,17 +66,17 @@ impl Admin {
                 Err(RegistryError::Refused { .. }) => Err(overtaken()),
                 Err(error) => Err(error.into()),
             };
-            answers.extend(chunk.iter().enumerate().map(|(at, (named, _))| {
+            results.extend(chunk.iter().enumerate().map(|(at, (topic_partition, _))| {
                 let done = match &fates {
                     Ok(fates) if fates[at] == Fate::Written => Ok(()),
                     Ok(_) => Err(overtaken()),
                     Err(error) => Err(error.clone()),
                 };
-                (named.clone(), done)
+                (topic_partition.clone(), done)
             }));
         }
-        answers.sort_by(|(a, _), (b, _)| a.cmp(b));
-        answers
+        results.sort_by(|(a, _), (b, _)| a.cmp(b));
+        results
     }
 
     /// Starts, changes or cancels reassignments of one topic, and returns each partition's result. It retries
@@ -88,8 +91,8 @@ impl Admin {
             AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again");
         loop {
             let view = self.metadata.view();
-            let (steps, refused) = steps_of(&view, name, targets);
-            let Some(topic) = view.topics.get(name).filter(|_| !steps.is_empty()) else { return refused };
+            let (steps, rejected) = steps_of(&view, name, targets);
+            let Some(topic) = view.topics.get(name).filter(|_| !steps.is_empty()) else { return rejected };
             if let Err(error) = check_size_after(topic, &steps) {
                 last = error;
                 break;
@@ -97,7 +100,7 @@ impl Admin {
             match self.write_steps(&view, topic, &steps).await {
                 Ok(()) => {
                     let done = steps.keys().map(|id| (*id, Ok(())));
-                    return refused.into_iter().chain(done).collect();
+                    return rejected.into_iter().chain(done).collect();
                 }
                 Err(RegistryError::Refused { .. } | RegistryError::Conflict) => {
                     // Our view was stale, so wait for the next one.
@@ -142,14 +145,14 @@ impl Admin {
     /// # Errors
     ///
     /// The registry's.
-    pub async fn leave(&self, partitions: &[Named]) -> Result<usize, AdminError> {
+    pub async fn leave(&self, partitions: &[TopicPartition]) -> Result<usize, AdminError> {
         let view = self.metadata.view();
         let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
-        let due = partitions.iter().filter_map(|named| {
-            let partition = view.topics.get(&named.0)?.partitions.get(&named.1)?;
+        let due = partitions.iter().filter_map(|topic_partition| {
+            let partition = view.topics.get(&topic_partition.0)?.partitions.get(&topic_partition.1)?;
             let elected = election::leave(partition, self.me, is_alive)?;
             // Staying is better than an offline partition.
-            (elected.leader != BrokerId::NONE).then(|| (named.clone(), elected))
+            (elected.leader != BrokerId::NONE).then(|| (topic_partition.clone(), elected))
         });
         Ok(self.write_elections(&view, due.collect()).await?.len())
     }
@@ -159,10 +162,10 @@ impl Admin {
     pub(crate) async fn write_elections(
         &self,
         view: &View,
-        elections: Vec<(Named, Elected)>,
+        elections: Vec<(TopicPartition, Elected)>,
     ) -> Result<Vec<NewState>, AdminError> {
         let fence = self.registry.current_fence().await?;
-        let state = |((name, id), elected): (Named, Elected)| {
+        let state = |((name, id), elected): (TopicPartition, Elected)| {
             new_state(view, view.topics.get(&name)?, id, elected, fence.epoch)
         };
         let (due, mut written): (Vec<NewState>, _) =
@@ -210,12 +213,12 @@ impl Admin {
     ///
     /// The registry's.
     pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
-        let mut given: BTreeMap<Named, NewState> = BTreeMap::new();
+        let mut given: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
         for _ in 0..ATTEMPTS {
             let view = self.metadata.view();
             let fence = self.registry.current_fence().await?;
-            let due = self.departures(&view, &fence, |named, partition| {
-                partition.leader == self.me && !given.contains_key(named)
+            let due = self.departures(&view, &fence, |topic_partition, partition| {
+                partition.leader == self.me && !given.contains_key(topic_partition)
             });
             let mut parts = vec![fence.check(), Registry::retire(self.me)];
             if view.controller == Some(self.me) {
@@ -223,7 +226,7 @@ impl Admin {
             }
             let last = due.len().saturating_sub(1) / STATES_MAX;
             let mut chunks = due.chunks(STATES_MAX).enumerate();
-            let refused = loop {
+            let rejected = loop {
                 let (at, chunk) = chunks.next().unwrap_or((last, &[]));
                 let with = if at == last { &parts[..] } else { &parts[..1] };
                 match self.registry.set_states(chunk, with).await {
@@ -238,7 +241,7 @@ impl Admin {
                     break false;
                 }
             };
-            if !refused {
+            if !rejected {
                 return Ok(given.into_values().collect());
             }
             // A leader or a new controller wrote first, so wait for the next view.
@@ -252,13 +255,13 @@ impl Admin {
         &self,
         view: &View,
         fence: &Fence,
-        is_asked: impl Fn(&Named, &PartitionView) -> bool,
+        is_selected: impl Fn(&TopicPartition, &PartitionView) -> bool,
     ) -> Vec<NewState> {
         let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
         let mut due = Vec::new();
         for topic in view.topics.values() {
             for (id, partition) in &topic.partitions {
-                let is_left = is_asked(&(topic.name.clone(), *id), partition);
+                let is_left = is_selected(&(topic.name.clone(), *id), partition);
                 let elected = is_left.then(|| election::leave(partition, self.me, is_alive)).flatten();
                 // Staying is better than an offline partition.
                 let elected = elected.filter(|elected| elected.leader != BrokerId::NONE);
@@ -271,7 +274,7 @@ impl Admin {
 
 fn election_of(
     view: &View,
-    (name, id): &Named,
+    (name, id): &TopicPartition,
     unclean: bool,
     fence: &Fence,
 ) -> Result<NewState, AdminError> {
@@ -295,7 +298,7 @@ fn steps_of(
 ) -> (BTreeMap<PartitionId, Step>, BTreeMap<PartitionId, Result<(), AdminError>>) {
     let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
     let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
-    let (mut steps, mut refused) = (BTreeMap::new(), BTreeMap::new());
+    let (mut steps, mut rejected) = (BTreeMap::new(), BTreeMap::new());
     for (id, target) in targets {
         let step = match topic.and_then(|topic| topic.partitions.get(id)) {
             None => Err(unknown()),
@@ -318,11 +321,11 @@ fn steps_of(
                 steps.insert(*id, step);
             }
             Err(error) => {
-                refused.insert(*id, Err(error));
+                rejected.insert(*id, Err(error));
             }
         }
     }
-    (steps, refused)
+    (steps, rejected)
 }
 
 fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> Result<(), AdminError> {
@@ -353,7 +356,7 @@ fn unknown() -> AdminError {
 }
 
 fn overtaken() -> AdminError {
-    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "Somebody else has just changed this partition.")
+    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The partition was changed concurrently.")
 }
 
 fn not_elected(reason: NotElected, partition: &PartitionView) -> AdminError {

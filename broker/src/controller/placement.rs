@@ -17,12 +17,12 @@ pub type Leads = BTreeMap<BrokerId, usize>;
 /// The preferred leaderships in a view plus those assigned since, so that topics created in a row are spread
 /// too.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct LeaderCounts {
     version: u64,
     leads: Leads,
 }
 
-impl Tally {
+impl LeaderCounts {
     /// The current counts, given the newest view.
     pub fn at(&mut self, view: &View) -> &mut Leads {
         if self.version != view.version {
@@ -39,7 +39,7 @@ impl Tally {
 
 /// Assigns `count` more partitions to a topic whose preferred leaders are `had`, and adds them to `leads`;
 /// `None` if there are fewer brokers than `factor`.
-pub fn place(
+pub fn assign(
     brokers: &BTreeMap<BrokerId, Option<String>>,
     leads: &mut Leads,
     had: &[BrokerId],
@@ -54,15 +54,15 @@ pub fn place(
     let mut led: Vec<(usize, usize)> =
         order.iter().map(|broker| (of_topic(broker), leads.get(broker).copied().unwrap_or(0))).collect();
     let first = i32::try_from(had.len()).ok()?;
-    let mut placed = BTreeMap::new();
+    let mut assignment = BTreeMap::new();
     for number in first..first.checked_add(count)? {
         let start = (0..order.len()).min_by_key(|at| led[*at])?;
         let (of_topic, of_all) = led[start];
-        placed.insert(PartitionId::new(number), replicas(brokers, &order, (start, of_all), factor));
+        assignment.insert(PartitionId::new(number), replicas(brokers, &order, (start, of_all), factor));
         led[start] = (of_topic + 1, of_all + 1);
         leads.insert(order[start], of_all + 1);
     }
-    Some(placed)
+    Some(assignment)
 }
 
 /// Adds brokers to a partition's `replicas` until there are `factor`: from new racks first, and of those the
@@ -88,58 +88,73 @@ pub fn widen(
     chosen
 }
 
+/// An invalid manual assignment, with Kafka's message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum AssignmentError {
+    #[error("The manual partition assignment includes an empty replica list.")]
+    Empty,
+    #[error("The manual partition assignment includes broker {0}, but no such broker is registered.")]
+    UnknownBroker(BrokerId),
+    #[error("The manual partition assignment includes the broker {0} more than once.")]
+    DuplicateBroker(BrokerId),
+    #[error(
+        "The manual partition assignment includes a partition with {found} replica(s), but this is not \
+         consistent with previous partitions, which have {factor} replica(s)."
+    )]
+    Inconsistent { found: usize, factor: usize },
+    #[error("Found multiple manual partition assignments for partition {0}")]
+    DuplicatePartition(PartitionId),
+    #[error("partitions should be a consecutive 0-based integer sequence")]
+    NotConsecutive,
+    #[error(
+        "Attempted to add {added} additional partition(s), but only {given} assignment(s) were specified."
+    )]
+    Count { added: i32, given: usize },
+}
+
 /// Validates replica lists of `factor` replicas each, or as many as the first has.
-pub fn check(
+pub(super) fn check(
     lists: &[Vec<BrokerId>],
     factor: Option<usize>,
-    is_there: impl Fn(&BrokerId) -> bool,
-) -> Result<(), String> {
+    is_registered: impl Fn(&BrokerId) -> bool,
+) -> Result<(), AssignmentError> {
     let Some(factor) = factor.or(lists.first().map(Vec::len)) else { return Ok(()) };
     for list in lists {
         if list.is_empty() {
-            return Err("The manual partition assignment includes an empty replica list.".to_owned());
+            return Err(AssignmentError::Empty);
         }
         let mut sorted = list.clone();
         sorted.sort_unstable();
-        if let Some(unknown) = sorted.iter().find(|broker| !is_there(broker)) {
-            return Err(format!(
-                "The manual partition assignment includes broker {unknown}, but no such broker is registered."
-            ));
+        if let Some(unknown) = sorted.iter().find(|broker| !is_registered(broker)) {
+            return Err(AssignmentError::UnknownBroker(*unknown));
         }
         if let Some(twice) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!(
-                "The manual partition assignment includes the broker {} more than once.",
-                twice[0]
-            ));
+            return Err(AssignmentError::DuplicateBroker(twice[0]));
         }
         if list.len() != factor {
-            return Err(format!(
-                "The manual partition assignment includes a partition with {} replica(s), but this is not consistent \
-                 with previous partitions, which have {factor} replica(s).",
-                list.len()
-            ));
+            return Err(AssignmentError::Inconsistent { found: list.len(), factor });
         }
     }
     Ok(())
 }
 
 /// A new topic's partitions as a request assigns them, if they are numbered from 0 on, each once.
-pub fn numbered(
+pub(super) fn numbered(
     assigned: &[(PartitionId, Vec<BrokerId>)],
-    is_there: impl Fn(&BrokerId) -> bool,
-) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, String> {
+    is_registered: impl Fn(&BrokerId) -> bool,
+) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AssignmentError> {
     let lists: Vec<Vec<BrokerId>> = assigned.iter().map(|(_, list)| list.clone()).collect();
-    check(&lists, None, is_there)?;
-    let mut placed = BTreeMap::new();
+    check(&lists, None, is_registered)?;
+    let mut assignment = BTreeMap::new();
     for (partition, list) in assigned {
-        if placed.insert(*partition, list.clone()).is_some() {
-            return Err(format!("Found multiple manual partition assignments for partition {partition}"));
+        if assignment.insert(*partition, list.clone()).is_some() {
+            return Err(AssignmentError::DuplicatePartition(*partition));
         }
     }
-    if placed.keys().zip(0..).any(|(partition, number)| partition.raw() != number) {
-        return Err("partitions should be a consecutive 0-based integer sequence".to_owned());
+    if assignment.keys().zip(0..).any(|(partition, number)| partition.raw() != number) {
+        return Err(AssignmentError::NotConsecutive);
     }
-    Ok(placed)
+    Ok(assignment)
 }
 
 fn replicas(
@@ -214,15 +229,15 @@ mod tests {
                 .map(|(id, rack)| (BrokerId::new(id as i32), rack.map(|rack| rack.to_string())))
                 .collect();
             let mut leads: Leads = brokers.keys().copied().zip(others).collect();
-            let Some(mut placed) = place(&brokers, &mut leads, &[], count, factor) else {
+            let Some(mut assignment) = assign(&brokers, &mut leads, &[], count, factor) else {
                 prop_assert!(brokers.len() < factor);
                 return Ok(());
             };
             // Some of its partitions may come later.
-            let had: Vec<BrokerId> = placed.values().map(|replicas| replicas[0]).collect();
-            placed.extend(place(&brokers, &mut leads, &had, added, factor).expect("as before"));
-            prop_assert!(placed.keys().map(|id| id.raw()).eq(0..count + added));
-            for replicas in placed.values() {
+            let had: Vec<BrokerId> = assignment.values().map(|replicas| replicas[0]).collect();
+            assignment.extend(assign(&brokers, &mut leads, &had, added, factor).expect("as before"));
+            prop_assert!(assignment.keys().map(|id| id.raw()).eq(0..count + added));
+            for replicas in assignment.values() {
                 let distinct: BTreeSet<_> = replicas.iter().collect();
                 prop_assert_eq!(distinct.len(), factor);
                 let known: BTreeSet<_> = replicas.iter().filter_map(|id| brokers[id].clone()).collect();
@@ -230,7 +245,7 @@ mod tests {
                 let nameless = replicas.iter().filter(|id| brokers[id].is_none()).count();
                 prop_assert!(known.len() + nameless >= factor.min(all.len()));
             }
-            prop_assert!(spread(&brokers, placed.values().map(|replicas| replicas[0])) <= 1);
+            prop_assert!(spread(&brokers, assignment.values().map(|replicas| replicas[0])) <= 1);
         }
 
         #[test]
@@ -243,13 +258,13 @@ mod tests {
                 (0..racks * of_each).map(|id| (BrokerId::new(id), Some((id % racks).to_string()))).collect();
             prop_assume!(brokers.len() >= factor);
             let mut leads = Leads::new();
-            let placed: Vec<Vec<BrokerId>> = topics
+            let assignment: Vec<Vec<BrokerId>> = topics
                 .into_iter()
-                .flat_map(|count| place(&brokers, &mut leads, &[], count, factor).expect("enough brokers"))
+                .flat_map(|count| assign(&brokers, &mut leads, &[], count, factor).expect("enough brokers"))
                 .map(|(_, replicas)| replicas)
                 .collect();
-            prop_assert!(spread(&brokers, placed.iter().map(|replicas| replicas[0])) <= 1);
-            prop_assert!(spread(&brokers, placed.into_iter().flatten()) <= factor);
+            prop_assert!(spread(&brokers, assignment.iter().map(|replicas| replicas[0])) <= 1);
+            prop_assert!(spread(&brokers, assignment.into_iter().flatten()) <= factor);
         }
     }
 
@@ -259,7 +274,7 @@ mod tests {
             let brokers = |list: &[i32]| list.iter().copied().map(BrokerId::new).collect();
             let given: Vec<_> =
                 given.iter().map(|(number, list)| (PartitionId::new(*number), brokers(list))).collect();
-            numbered(&given, |broker| broker.raw() < 4).map(|placed| placed.len())
+            numbered(&given, |broker| broker.raw() < 4).map(|assignment| assignment.len())
         };
         assert_eq!(assigned(&[(1, &[2, 1]), (0, &[1, 2])]), Ok(2));
         for (given, part) in [
@@ -270,8 +285,8 @@ mod tests {
             (&[(0, &[7])], "broker 7, but no such broker"),
             (&[(0, &[])], "empty replica list"),
         ] {
-            let refused = assigned(given).expect_err("refused");
-            assert!(refused.contains(part), "{refused}");
+            let rejected = assigned(given).expect_err("invalid").to_string();
+            assert!(rejected.contains(part), "{rejected}");
         }
     }
 
@@ -290,9 +305,10 @@ mod tests {
     fn topics_count_before_a_view_shows_them_and_once_when_it_does() {
         let brokers = (1..=3).map(|id| (BrokerId::new(id), None)).collect();
         let mut view = View { version: 1, ..View::default() };
-        let mut tally = Tally::default();
+        let mut leader_counts = LeaderCounts::default();
         let mut make = |view: &View| {
-            place(&brokers, tally.at(view), &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)].clone()
+            assign(&brokers, leader_counts.at(view), &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)]
+                .clone()
         };
         let made: Vec<Vec<BrokerId>> = (0..30).map(|_| make(&view)).collect();
         assert_eq!(spread(&brokers, made.iter().map(|replicas| replicas[0])), 0);

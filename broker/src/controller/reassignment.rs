@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_asked_for_a_leader_in_sync_is_left_and_the_last_target_is_reached(
+        fn any_reassignments_keep_an_in_sync_leader_and_reach_the_last_target(
             targets in proptest::collection::vec(proptest::sample::subsequence(vec![1, 2, 3, 4, 5, 6], 1..4), 1..5),
             synced in proptest::collection::vec(any::<bool>(), 32),
         ) {
@@ -148,11 +148,11 @@ mod tests {
                 }
             }
             moving.isr = moving.replicas.clone();
-            let wanted = moving.target();
+            let target_replicas = moving.target();
             if let Some(step) = complete(&moving, |_| true) {
                 apply(&mut moving, step);
             }
-            prop_assert_eq!(&moving.replicas, &wanted);
+            prop_assert_eq!(&moving.replicas, &target_replicas);
             prop_assert!(moving.isr.contains(&moving.leader) && !moving.is_reassigning());
         }
     }

@@ -64,8 +64,8 @@ fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elect
     let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
     let leader = view.brokers.get(&partition.leader);
     let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
-    let holds = |broker: BrokerId, life: &str| {
-        view.brokers.get(&broker).is_some_and(|known| known.held.iter().any(|held| held == life))
+    let holds = |broker: BrokerId, incarnation: &str| {
+        view.brokers.get(&broker).is_some_and(|known| known.held.iter().any(|held| held == incarnation))
     };
     let returned = election::returned(partition, holds);
     // It may have gone since, and its id may belong to another data directory: then the write must fail.

@@ -1,15 +1,15 @@
-//! A broker whose disk has failed, is full or hangs gives up its leaderships and leaves the ISRs, and comes back when the
-//! disk works again (docs/decisions/0029).
+//! A broker whose disk has failed, is full or hangs gives up its leaderships and leaves the ISRs, and returns
+//! when the disk works again (docs/decisions/0029).
 //!
-//! | file | what it knows |
+//! | File | Job |
 //! |---|---|
-//! | `mod` | which partitions the broker leaves |
-//! | `monitor` | which state the disk is in, and for how long (pure) |
-//! | `watchdog` | the threads that sample and probe the disk |
-//! | `stepping_aside` | the task that asks the other brokers about their disks, and writes to the registry |
-//! | `log_starts` | making room on a full disk while no longer replicating |
+//! | `mod` | Which partitions the broker leaves |
+//! | `monitor` | The disk's state, and its duration (pure) |
+//! | `watchdog` | The threads that sample and probe the disk |
+//! | `stepping_aside` | Queries the other brokers' disk health, and writes to the registry |
+//! | `log_starts` | Frees space on a full disk while the broker is not replicating |
 //!
-//! None of the deciding takes a lock that is held during I/O. Started by `broker`.
+//! No decision takes a lock that is held during I/O.
 
 mod log_starts;
 mod monitor;
@@ -20,7 +20,7 @@ use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::DiskState;
 
 use crate::config::{BrokerConfig, TopicConfig};
-use crate::controller::Named;
+use crate::controller::TopicPartition;
 use crate::controller::election::{self, Elected};
 use crate::metadata::{PartitionView, View};
 pub(crate) use log_starts::follow_log_starts;
@@ -29,16 +29,17 @@ pub(crate) use stepping_aside::SteppingAside;
 pub use watchdog::DISK_FAULT;
 pub(crate) use watchdog::Watchdog;
 
-/// The new states of the partitions that broker `me` leaves while its disk has the `fault` of [`Diagnosis::fault`].
+/// The new states of the partitions that broker `me` leaves while its disk has the `fault` of
+/// [`Diagnosis::fault`].
 ///
-/// A failed or full replica leaves wherever another live one is in sync. A hung one may still be of use, so it leaves
-/// only where `min.insync.replicas` replicas remain whose brokers' disks are healthy.
+/// A failed or full replica leaves wherever another live one is in sync. A hung one may still be of use, so
+/// it leaves only where `min.insync.replicas` replicas remain whose brokers' disks are healthy.
 pub fn departures(
     (me, fault): (BrokerId, DiskState),
     view: &View,
     configs: &BrokerConfig,
     has_healthy_disk: impl Fn(BrokerId) -> bool,
-) -> Vec<(Named, Elected)> {
+) -> Vec<(TopicPartition, Elected)> {
     let is_hung = fault == DiskState::Hung;
     let can_take_over = |broker: BrokerId| {
         broker != me && view.brokers.contains_key(&broker) && (!is_hung || has_healthy_disk(broker))

@@ -34,7 +34,7 @@ impl SteppingAside {
     pub async fn run(self) {
         let mut samples = self.shared.fault.subscribe();
         // The fault and the view with which there was nothing left to do.
-        let (mut settled, mut has_disconnected) = (None, false);
+        let (mut handled, mut has_disconnected) = (None, false);
         while samples.changed().await.is_ok() {
             let state = self.table.disk_health().borrow().state;
             let healthy = if matches!(state, DiskState::Slow | DiskState::Hung) {
@@ -46,10 +46,10 @@ impl SteppingAside {
             has_disconnected &= state.is_sick();
             let Some(fault) = *samples.borrow() else { continue };
             let situation = Some((fault, self.metadata.view().version, healthy.clone()));
-            if settled == situation || !self.leave(fault, &healthy).await {
+            if handled == situation || !self.leave(fault, &healthy).await {
                 continue;
             }
-            settled = situation;
+            handled = situation;
             // Requests can be stuck in a write, or behind the journal's backpressure.
             let is_stuck = (fault == DiskState::Hung && !healthy.is_empty())
                 || (self.table.dir().signs().is_starving && self.metadata.view().brokers.len() > 1);

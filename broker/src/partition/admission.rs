@@ -12,7 +12,7 @@ use loggos_registry::lease::Moment;
 use crate::log::ProducerState;
 
 /// How long a verification is valid after its request, which is far shorter than a marker is remembered.
-pub const GUARD_LIFE_MS: i64 = 2_000;
+pub const GUARD_VALIDITY_MS: i64 = 2_000;
 /// The most parked batches of one producer. Their bytes count against their connection's limit.
 const PARKED_MAX: usize = 64;
 
@@ -35,7 +35,7 @@ impl Guard {
     /// is fenced and a later one was waiting for it.
     pub fn holds(&self, leader_epoch: LeaderEpoch, producer: Option<&ProducerState>, now: Moment) -> bool {
         leader_epoch == self.leader_epoch
-            && now.since(self.since) < GUARD_LIFE_MS
+            && now.since(self.since) < GUARD_VALIDITY_MS
             && producer
                 .and_then(|state| state.last_marker)
                 .is_none_or(|marker| marker.offset < self.log_end || marker.ended_earlier_epoch)

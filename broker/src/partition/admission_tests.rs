@@ -21,12 +21,12 @@ use crate::log::{LogDir, LogDirOptions, MarkerSource};
 
 const ME: BrokerId = BrokerId::new(1);
 
-type Question = oneshot::Sender<Result<(), ErrorCode>>;
+type Verification = oneshot::Sender<Result<(), ErrorCode>>;
 
 struct Leader {
     partition: Arc<Partition>,
-    ask: mpsc::Sender<Question>,
-    asked: mpsc::Receiver<Question>,
+    requests: mpsc::Sender<Verification>,
+    received: mpsc::Receiver<Verification>,
     producer_epoch: ProducerEpoch,
     _dir: LogDir,
 }
@@ -37,15 +37,15 @@ impl Leader {
         let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
         let dir = LogDir::open(disk, Path::new("/data"), options, clock::now).unwrap();
         let config = Arc::new(TopicConfig::new(&BTreeMap::new(), &BrokerConfig::default()));
-        let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        let log = dir.create(&wanted, &config).unwrap().remove(0);
+        let logs = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&logs, &config).unwrap().remove(0);
         let fencing = Arc::new(Fencing::default());
         fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
-        let (ask, asked) = mpsc::channel(8);
+        let (requests, received) = mpsc::channel(8);
         let leader = Self {
             partition: Partition::new(ME, log, config, fencing),
-            ask,
-            asked,
+            requests,
+            received,
             producer_epoch: ProducerEpoch::new(0),
             _dir: dir,
         };
@@ -75,11 +75,11 @@ impl Leader {
         let mut batch =
             BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         batch.push(&RecordView::default());
-        let ask = self.ask.clone();
+        let requests = self.requests.clone();
         let verify = Box::new(move || {
-            let (question, answer) = oneshot::channel();
-            ask.try_send(question).unwrap();
-            answer.map(Result::unwrap).boxed()
+            let (verification, response) = oneshot::channel();
+            requests.try_send(verification).unwrap();
+            response.map(Result::unwrap).boxed()
         });
         let batch =
             TransactionalBatch { batch: batch.build(), acks: Acks::All, restarts_sequence: false, verify };
@@ -98,8 +98,8 @@ impl Leader {
         self.partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()).unwrap();
     }
 
-    async fn question(&mut self) -> Question {
-        tokio::time::timeout(Duration::from_secs(30), self.asked.recv()).await.unwrap().unwrap()
+    async fn verification(&mut self) -> Verification {
+        tokio::time::timeout(Duration::from_secs(30), self.received.recv()).await.unwrap().unwrap()
     }
 }
 
@@ -107,25 +107,25 @@ impl Leader {
 async fn parked_batches_keep_their_order_and_hold_up_no_other_producer() {
     let mut leader = Leader::new();
     let (first, second) = (leader.send(1, 0), leader.send(1, 1));
-    let slow = leader.question().await;
+    let slow = leader.verification().await;
     let other = leader.send(2, 0);
-    leader.question().await.send(Ok(())).unwrap();
+    leader.verification().await.send(Ok(())).unwrap();
     assert_eq!(other.await, Ok(0));
     slow.send(Ok(())).unwrap();
     assert_eq!([first.await, second.await, leader.send(1, 2).await], [Ok(1), Ok(2), Ok(3)]);
 }
 
 #[tokio::test]
-async fn an_answer_that_crossed_a_marker_or_an_election_does_not_count() {
+async fn a_verification_that_crossed_a_marker_or_an_election_is_void() {
     let mut leader = Leader::new();
     let late = leader.send(1, 0);
-    let question = leader.question().await;
+    let verification = leader.verification().await;
     leader.elect(2);
-    question.send(Ok(())).unwrap();
-    let question = leader.question().await;
+    verification.send(Ok(())).unwrap();
+    let verification = leader.verification().await;
     leader.abort();
-    question.send(Ok(())).unwrap();
-    leader.question().await.send(Err(ErrorCode::TRANSACTION_ABORTABLE)).unwrap();
+    verification.send(Ok(())).unwrap();
+    leader.verification().await.send(Err(ErrorCode::TRANSACTION_ABORTABLE)).unwrap();
     assert_eq!(late.await, Err(ErrorCode::TRANSACTION_ABORTABLE));
 }
 
@@ -133,11 +133,11 @@ async fn an_answer_that_crossed_a_marker_or_an_election_does_not_count() {
 async fn no_batch_overtakes_one_whose_coordinator_was_unavailable() {
     let mut leader = Leader::new();
     let (first, parked) = (leader.send(1, 0), leader.send(1, 1));
-    leader.question().await.send(Err(RETRY_BATCH)).unwrap();
+    leader.verification().await.send(Err(RETRY_BATCH)).unwrap();
     assert_eq!([first.await, parked.await], [Err(RETRY_BATCH); 2]);
     for (sequence, expected) in [(2, Err(RETRY_BATCH)), (0, Ok(0))] {
         let sent = leader.send(1, sequence);
-        leader.question().await.send(Ok(())).unwrap();
+        leader.verification().await.send(Ok(())).unwrap();
         assert_eq!(sent.await, expected);
     }
 }
@@ -147,13 +147,13 @@ async fn the_next_transaction_waits_for_the_marker_and_never_joins_the_open_one(
     let mut leader = Leader::new();
     for expected in [Ok(0), Err(ErrorCode::INVALID_TXN_STATE)] {
         let sent = leader.send(1, 0);
-        leader.question().await.send(Ok(())).unwrap();
+        leader.verification().await.send(Ok(())).unwrap();
         assert_eq!(sent.await, expected);
         leader.producer_epoch = ProducerEpoch::new(1);
     }
     let next = leader.send(1, 0);
-    let question = leader.question().await;
+    let verification = leader.verification().await;
     leader.abort();
-    question.send(Ok(())).unwrap();
+    verification.send(Ok(())).unwrap();
     assert_eq!(next.await, Ok(2));
 }

@@ -55,11 +55,11 @@ impl Partition {
         }
         let (role, mut cleaner) = (self.role(), self.cleaner.lock());
         // With consecutive epochs, no other broker has led in between.
-        let continues = |(life, epoch): &(BrokerEpoch, LeaderEpoch)| {
-            *life == by.life && role.leader_epoch <= epoch.next()
+        let continues = |(broker_epoch, epoch): &(BrokerEpoch, LeaderEpoch)| {
+            *broker_epoch == by.broker_epoch && role.leader_epoch <= epoch.next()
         };
         if by.end <= start || cleaner.first_copies.get(&by.broker).is_some_and(continues) {
-            cleaner.first_copies.insert(by.broker, (by.life, role.leader_epoch));
+            cleaner.first_copies.insert(by.broker, (by.broker_epoch, role.leader_epoch));
             return false;
         }
         // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a

@@ -15,7 +15,7 @@ pub trait Ends {
 
 /// The position in a fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct FetchOffset {
     /// The fetch offset.
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
@@ -43,19 +43,23 @@ pub enum Verdict {
 pub const COPY_ANEW: Offset = Offset::new(-1);
 
 /// Validates a fetch position on the leader.
-pub fn judge(asked: Asked, log: &impl Ends) -> Verdict {
-    if asked.last_epoch != LeaderEpoch::NONE {
-        let Some((epoch, end)) = log.epoch_end(asked.last_epoch) else { return Verdict::OutOfRange };
-        if epoch < asked.last_epoch || end < asked.offset {
+pub fn validate(requested: FetchOffset, log: &impl Ends) -> Verdict {
+    if requested.last_epoch != LeaderEpoch::NONE {
+        let Some((epoch, end)) = log.epoch_end(requested.last_epoch) else { return Verdict::OutOfRange };
+        if epoch < requested.last_epoch || end < requested.offset {
             return Verdict::Diverging { epoch, end };
         }
     }
-    if asked.offset < log.start() || asked.offset > log.end() { Verdict::OutOfRange } else { Verdict::Serve }
+    if requested.offset < log.start() || requested.offset > log.end() {
+        Verdict::OutOfRange
+    } else {
+        Verdict::Serve
+    }
 }
 
 /// A follower's reaction to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
+pub enum FollowerAction {
     /// Append the records.
     Append,
     /// Ignore the response, because the log has changed since the request.
@@ -70,31 +74,31 @@ pub enum Remedy {
 
 /// Decides a follower's reaction to the leader's `verdict` on `requested`. `latest` is the epoch of the
 /// follower's last record.
-pub fn remedy(
-    asked: Asked,
+pub fn follower_action(
+    requested: FetchOffset,
     verdict: Verdict,
     leader_start: Offset,
     (log, latest): (&impl Ends, LeaderEpoch),
-) -> Remedy {
-    if asked.offset != log.end() || asked.last_epoch != latest {
-        return Remedy::Ignore;
+) -> FollowerAction {
+    if requested.offset != log.end() || requested.last_epoch != latest {
+        return FollowerAction::Ignore;
     }
     match verdict {
-        Verdict::Serve => Remedy::Append,
+        Verdict::Serve => FollowerAction::Append,
         // Offsets before our log start are never filled again.
-        Verdict::OutOfRange => Remedy::RestartAt(leader_start.max(log.start())),
-        Verdict::Diverging { end: COPY_ANEW, .. } => Remedy::CopyAnew,
+        Verdict::OutOfRange => FollowerAction::RestartAt(leader_start.max(log.start())),
+        Verdict::Diverging { end: COPY_ANEW, .. } => FollowerAction::CopyAnew,
         Verdict::Diverging { epoch, end } => {
             // Our own log may end that epoch, or the one before it, earlier than the leader's.
             let ours = log.epoch_end(epoch).map_or(log.start(), |(_, ours)| ours);
-            Remedy::TruncateTo(ours.min(end).max(log.start()))
+            FollowerAction::TruncateTo(ours.min(end).max(log.start()))
         }
     }
 }
 
 /// A follower's fetch offset: its log end, once all of it is flushed, because the leader takes the fetch
 /// offset as the follower's flushed end. `None` while it isn't.
-pub fn asks_from(end: Offset, flushed: Offset, exposes_appended: bool) -> Option<Offset> {
+pub fn fetch_offset(end: Offset, flushed: Offset, exposes_appended: bool) -> Option<Offset> {
     (exposes_appended || flushed >= end).then_some(end)
 }
 
@@ -119,39 +123,52 @@ mod tests {
         }
     }
 
-    fn asked(offset: i64, last_epoch: i32) -> Asked {
-        Asked { offset: Offset::new(offset), last_epoch: LeaderEpoch::new(last_epoch) }
+    fn requested(offset: i64, last_epoch: i32) -> FetchOffset {
+        FetchOffset { offset: Offset::new(offset), last_epoch: LeaderEpoch::new(last_epoch) }
     }
 
     #[test]
     fn logs_are_compared_by_the_largest_epoch_that_both_may_know() {
         let leader = Known(5, vec![(1, 5), (3, 10), (4, 25)], 40);
-        assert_eq!(judge(asked(12, 3), &leader), Verdict::Serve);
-        assert_eq!(judge(asked(40, 4), &leader), Verdict::Serve);
+        assert_eq!(validate(requested(12, 3), &leader), Verdict::Serve);
+        assert_eq!(validate(requested(40, 4), &leader), Verdict::Serve);
         let diverging =
             |epoch, end| Verdict::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
-        assert_eq!(judge(asked(12, 2), &leader), diverging(1, 10));
-        assert_eq!(judge(asked(26, 3), &leader), diverging(3, 25));
-        assert_eq!(judge(asked(41, 4), &leader), diverging(4, 40));
-        assert_eq!(judge(asked(12, 0), &leader), Verdict::OutOfRange);
-        assert_eq!(judge(asked(4, -1), &leader), Verdict::OutOfRange);
-        assert_eq!(judge(asked(41, -1), &leader), Verdict::OutOfRange);
+        assert_eq!(validate(requested(12, 2), &leader), diverging(1, 10));
+        assert_eq!(validate(requested(26, 3), &leader), diverging(3, 25));
+        assert_eq!(validate(requested(41, 4), &leader), diverging(4, 40));
+        assert_eq!(validate(requested(12, 0), &leader), Verdict::OutOfRange);
+        assert_eq!(validate(requested(4, -1), &leader), Verdict::OutOfRange);
+        assert_eq!(validate(requested(41, -1), &leader), Verdict::OutOfRange);
     }
 
     #[test]
-    fn a_follower_cuts_where_the_first_of_both_ends() {
+    fn a_follower_truncates_to_the_lower_end_of_the_common_epoch() {
         let ours = Known(0, vec![(1, 0), (2, 8)], 12);
-        let told = |epoch, end| Verdict::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
-        let does =
-            |asked, verdict, start| remedy(asked, verdict, Offset::new(start), (&ours, LeaderEpoch::new(2)));
-        let cut = |verdict| does(asked(12, 2), verdict, 0);
-        assert_eq!(cut(told(1, 10)), Remedy::TruncateTo(Offset::new(8)));
-        assert_eq!(cut(told(1, 5)), Remedy::TruncateTo(Offset::new(5)));
-        assert_eq!(cut(told(0, 3)), Remedy::TruncateTo(Offset::ZERO), "nothing in common");
-        assert_eq!(cut(Verdict::Serve), Remedy::Append);
-        assert_eq!(cut(told(2, -1)), Remedy::CopyAnew);
-        assert_eq!(does(asked(12, 2), Verdict::OutOfRange, 20), Remedy::RestartAt(Offset::new(20)));
-        assert_eq!(does(asked(14, 2), told(1, 5), 0), Remedy::Ignore, "about a log that is no more");
-        assert_eq!(does(asked(12, 3), told(1, 5), 0), Remedy::Ignore);
+        let diverging =
+            |epoch, end| Verdict::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
+        let does = |requested, verdict, start| {
+            follower_action(requested, verdict, Offset::new(start), (&ours, LeaderEpoch::new(2)))
+        };
+        let truncation = |verdict| does(requested(12, 2), verdict, 0);
+        assert_eq!(truncation(diverging(1, 10)), FollowerAction::TruncateTo(Offset::new(8)));
+        assert_eq!(truncation(diverging(1, 5)), FollowerAction::TruncateTo(Offset::new(5)));
+        assert_eq!(
+            truncation(diverging(0, 3)),
+            FollowerAction::TruncateTo(Offset::ZERO),
+            "nothing in common"
+        );
+        assert_eq!(truncation(Verdict::Serve), FollowerAction::Append);
+        assert_eq!(truncation(diverging(2, -1)), FollowerAction::CopyAnew);
+        assert_eq!(
+            does(requested(12, 2), Verdict::OutOfRange, 20),
+            FollowerAction::RestartAt(Offset::new(20))
+        );
+        assert_eq!(
+            does(requested(14, 2), diverging(1, 5), 0),
+            FollowerAction::Ignore,
+            "about a log that is no more"
+        );
+        assert_eq!(does(requested(12, 3), diverging(1, 5), 0), FollowerAction::Ignore);
     }
 }

@@ -24,9 +24,9 @@ use crate::log::LogError;
 use crate::metadata::Metadata;
 
 /// How much longer than the fetch's maximum wait a response may take.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a connection attempt.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the next connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// An unreachable leader is logged after this time, by which a dead one has lost its registration.
@@ -42,14 +42,29 @@ const INLINE_PARTITIONS: usize = 256;
 /// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
 
+/// Why a fetch, or one partition of it, failed.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Connection(#[from] loggos_client::ClientError),
+    #[error("the leader responded {0:?}")]
+    Response(ErrorCode),
+    #[error(transparent)]
+    Batch(#[from] batch::BatchError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// Runs one fetcher for each broker that leads one of our replicas, until the task is aborted.
 pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Dialer) {
     let mut applied = table.applied();
-    let mut loops: BTreeMap<(BrokerId, BrokerEpoch), Loop> = BTreeMap::new();
+    let mut fetchers: BTreeMap<(BrokerId, BrokerEpoch), FetcherTask> = BTreeMap::new();
     loop {
         let view = metadata.view();
         let leaders = table.leaders();
-        let wanted: BTreeMap<(BrokerId, BrokerEpoch), String> = leaders
+        let needed: BTreeMap<(BrokerId, BrokerEpoch), String> = leaders
             .into_iter()
             .filter(|leader| *leader != me)
             .filter_map(|leader| {
@@ -57,17 +72,17 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                 Some(((leader, broker.epoch), broker.replication.clone()))
             })
             .collect();
-        loops.retain(|leader, _| wanted.contains_key(leader));
-        for (key, address) in wanted {
-            loops.entry(key).or_insert_with(|| {
-                let copier = ReplicaFetcher {
+        fetchers.retain(|leader, _| needed.contains_key(leader));
+        for (key, address) in needed {
+            fetchers.entry(key).or_insert_with(|| {
+                let fetcher = ReplicaFetcher {
                     me,
                     leader: key.0,
                     address,
                     table: Arc::clone(&table),
                     dialer: dialer.clone(),
                 };
-                Loop(tokio::spawn(copier.run()))
+                FetcherTask(tokio::spawn(fetcher.run()))
             });
         }
         if applied.changed().await.is_err() {
@@ -77,9 +92,9 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
 }
 
 /// A fetcher task that is aborted on drop.
-struct Loop(JoinHandle<()>);
+struct FetcherTask(JoinHandle<()>);
 
-impl Drop for Loop {
+impl Drop for FetcherTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -98,11 +113,11 @@ impl ReplicaFetcher {
     async fn run(self) {
         let mut report_at = Instant::now() + UNREACHABLE_AFTER;
         loop {
-            let deadline = Instant::now() + CONNECT_DEADLINE;
+            let deadline = Instant::now() + CONNECT_TIMEOUT;
             match self.dialer.connect(self.leader, deadline).await {
                 Ok(connection) => {
-                    if let Err(reason) = self.copy(&connection).await {
-                        tracing::debug!(leader = %self.leader, reason, "copying is interrupted");
+                    if let Err(error) = self.copy(&connection).await {
+                        tracing::debug!(leader = %self.leader, %error, "the replica fetcher reconnects");
                     }
                     report_at = Instant::now() + UNREACHABLE_AFTER;
                 }
@@ -121,37 +136,36 @@ impl ReplicaFetcher {
     }
 
     /// Fetches until the connection breaks.
-    async fn copy(&self, connection: &Connection) -> Result<(), String> {
-        let mut copying = FollowerSession::new(self.me, self.leader);
+    async fn copy(&self, connection: &Connection) -> Result<(), FetchError> {
+        let mut session = FollowerSession::new(self.me, self.leader);
         let mut applied = self.table.applied();
         let changes = self.table.subscribe();
         applied.mark_changed();
         loop {
             if applied.has_changed().unwrap_or(false) {
                 applied.mark_unchanged();
-                copying.take_up(&self.table, changes.take());
+                session.update_members(&self.table, changes.take());
             }
-            if copying.is_empty() {
+            if session.is_empty() {
                 if applied.changed().await.is_err() {
                     return Ok(());
                 }
                 applied.mark_changed();
                 continue;
             }
-            let request = copying.request(Instant::now().into_std(), || self.table.may_copy());
-            let answer = connection.call_at(&request, VERSION, FETCH_WAIT + ANSWER_DEADLINE).await;
-            let answer = answer.map_err(|error| error.to_string())?;
-            let code = ErrorCode::new(answer.error_code);
+            let request = session.request(Instant::now().into_std(), || self.table.may_fetch_throttled());
+            let response = connection.call_at(&request, VERSION, FETCH_WAIT + RESPONSE_TIMEOUT).await?;
+            let code = ErrorCode::new(response.error_code);
             if !code.is_none() {
-                return Err(format!("the session has ended: {code:?}"));
+                return Err(FetchError::Response(code));
             }
-            let failed = self.take(copying.answered(answer)).await?;
-            copying.rest(&failed, Instant::now().into_std());
+            let failed = self.take(session.partitions_of(response)).await?;
+            session.rest(&failed, Instant::now().into_std());
         }
     }
 
     /// Applies a response and briefly waits for its flush. Returns the members that failed.
-    async fn take(&self, parts: Vec<(Member, PartitionData)>) -> Result<Vec<Member>, String> {
+    async fn take(&self, parts: Vec<(Member, PartitionData)>) -> Result<Vec<Member>, FetchError> {
         if parts.is_empty() {
             return Ok(Vec::new());
         }
@@ -164,8 +178,7 @@ impl ReplicaFetcher {
             take(parts)
         } else {
             // Blocking or slow work stays off the network threads.
-            let taken = tokio::task::spawn_blocking(move || take(parts)).await;
-            taken.map_err(|error| error.to_string())?
+            tokio::task::spawn_blocking(move || take(parts)).await?
         };
         let flushed = async {
             for flushed in waits {
@@ -179,7 +192,7 @@ impl ReplicaFetcher {
 }
 
 /// The pending flushes, and the members that failed.
-pub type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Answer>>, Vec<Member>);
+pub type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Acknowledgement>>, Vec<Member>);
 
 /// Whether a response has only a few records, and neither truncates a log nor moves its start.
 pub fn is_small(parts: &[(Member, PartitionData)]) -> bool {
@@ -202,7 +215,7 @@ pub fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
             Ok(false) => {}
             Err(error) => {
                 let partition = &member.partition;
-                tracing::debug!(topic = %partition.topic(), partition = %partition.id(), error, "not copied");
+                tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
                 failed.push(member);
             }
         }
@@ -211,31 +224,30 @@ pub fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
 }
 
 /// Applies one partition of a response; returns whether it had records.
-fn take_one(member: &Member, data: PartitionData) -> Result<bool, String> {
+fn take_one(member: &Member, data: PartitionData) -> Result<bool, FetchError> {
     let (partition, epoch) = (&member.partition, member.epoch);
-    let told = |error: LogError| error.to_string();
     let start = Offset::new(data.log_start_offset);
     let verdict = match ErrorCode::new(data.error_code) {
         ErrorCode::OFFSET_OUT_OF_RANGE => Verdict::OutOfRange,
-        code if !code.is_none() => return Err(format!("{code:?}")),
+        code if !code.is_none() => return Err(FetchError::Response(code)),
         _ if data.diverging_epoch.epoch >= 0 => Verdict::Diverging {
             epoch: LeaderEpoch::new(data.diverging_epoch.epoch),
             end: Offset::new(data.diverging_epoch.end_offset),
         },
         _ => Verdict::Serve,
     };
-    if !partition.reconcile(member.asked(), (verdict, start), epoch).map_err(told)? {
+    if !partition.reconcile(member.requested(), (verdict, start), epoch)? {
         return Ok(false);
     }
     let mut has_records = false;
     if let Some(records) = data.records.filter(|records| !records.is_empty()) {
-        let batches = batch::validate(records, &Limits::replicated()).map_err(|error| error.to_string())?;
+        let batches = batch::validate(records, &Limits::replicated())?;
         has_records = !batches.is_empty();
-        partition.copy(&batches, epoch, clock::now()).map_err(told)?;
+        partition.copy(&batches, epoch, clock::now())?;
     }
-    partition.leader_says(Offset::new(data.high_watermark), epoch).map_err(told)?;
+    partition.follow_high_watermark(Offset::new(data.high_watermark), epoch)?;
     if start > partition.log().log_start() && start <= partition.log().log_end() {
-        partition.log().delete_records_before(start).map_err(told)?;
+        partition.log().delete_records_before(start)?;
     }
     Ok(has_records)
 }

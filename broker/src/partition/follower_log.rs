@@ -9,8 +9,8 @@ use loggos_registry::clock;
 use parking_lot::RwLockWriteGuard;
 use tokio::sync::oneshot;
 
-use super::divergence::{self, Asked, Remedy, Verdict};
-use super::waiters::Answer;
+use super::divergence::{self, FetchOffset, FollowerAction, Verdict};
+use super::waiters::Acknowledgement;
 use super::{Acks, Partition};
 use crate::log::LogError;
 
@@ -50,13 +50,13 @@ impl Partition {
     }
 
     /// The next fetch offset, once the whole log is flushed.
-    pub fn asks_from(&self) -> Option<Offset> {
+    pub fn fetch_offset(&self) -> Option<Offset> {
         let exposes = self.config.read().exposes_appended();
-        divergence::asks_from(self.log.log_end(), self.log.flushed_end(), exposes)
+        divergence::fetch_offset(self.log.log_end(), self.log.flushed_end(), exposes)
     }
 
     /// Completes when the current log end is flushed.
-    pub fn flushed(&self) -> Option<oneshot::Receiver<Answer>> {
+    pub fn flushed(&self) -> Option<oneshot::Receiver<Acknowledgement>> {
         self.wait(Acks::Leader, self.log.log_end(), false)
     }
 
@@ -68,17 +68,17 @@ impl Partition {
     /// The log's; `Closed` if the leader has changed.
     pub fn reconcile(
         &self,
-        asked: Asked,
+        requested: FetchOffset,
         (verdict, leader_start): (Verdict, Offset),
         epoch: LeaderEpoch,
     ) -> Result<bool, LogError> {
         let _turn = self.follows(epoch)?;
         let (topic, partition, end) = (&self.topic, self.id, self.log.log_end());
         let latest = self.log.latest_epoch().unwrap_or(LeaderEpoch::NONE);
-        match divergence::remedy(asked, verdict, leader_start, (self.log.as_ref(), latest)) {
-            Remedy::Append => return Ok(true),
-            Remedy::Ignore => return Ok(false),
-            Remedy::TruncateTo(offset) => {
+        match divergence::follower_action(requested, verdict, leader_start, (self.log.as_ref(), latest)) {
+            FollowerAction::Append => return Ok(true),
+            FollowerAction::Ignore => return Ok(false),
+            FollowerAction::TruncateTo(offset) => {
                 if offset < self.high_watermark() {
                     tracing::error!(%topic, %partition, %offset, "data loss: truncating below the high watermark to match the leader");
                 } else {
@@ -91,17 +91,17 @@ impl Partition {
                     self.log.restart_at(self.log.log_start())?;
                 }
             }
-            Remedy::CopyAnew => {
+            FollowerAction::CopyAnew => {
                 tracing::warn!(%topic, %partition, %end, "the leader has removed tombstones or markers that this replica lacks; copying the log anew");
                 self.log.restart_at(self.log.log_start())?;
             }
-            Remedy::RestartAt(offset) => {
+            FollowerAction::RestartAt(offset) => {
                 tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
                 self.put_aside(offset)?;
                 self.log.restart_at(offset)?;
             }
         }
-        self.settle_cut();
+        self.after_truncation();
         Ok(false)
     }
 
@@ -114,16 +114,16 @@ impl Partition {
             return Ok(());
         }
         match self.log.move_aside(offset, clock::now()) {
-            Ok(folder) => {
-                let folder = folder.display();
-                tracing::warn!(%topic, %partition, first = %offset, next = %end, %folder, "truncated records that the leader lacks; a copy is put aside in this folder");
+            Ok(directory) => {
+                let directory = directory.display();
+                tracing::warn!(%topic, %partition, first = %offset, next = %end, %directory, "truncated records that the leader lacks; a copy is put aside in this directory");
                 Ok(())
             }
             Err(error) => {
-                static TOLD: AtomicI64 = AtomicI64::new(i64::MIN);
+                static LOGGED_AT: AtomicI64 = AtomicI64::new(i64::MIN);
                 let now = clock::now().raw();
-                if now.saturating_sub(TOLD.load(Ordering::Relaxed)) >= LOG_EVERY_MS {
-                    TOLD.store(now, Ordering::Relaxed);
+                if now.saturating_sub(LOGGED_AT.load(Ordering::Relaxed)) >= LOG_EVERY_MS {
+                    LOGGED_AT.store(now, Ordering::Relaxed);
                     tracing::error!(%topic, %partition, %error, "can't save divergent records before truncation; retrying, the replica stays out of sync");
                 }
                 Err(error)
@@ -131,7 +131,7 @@ impl Partition {
         }
     }
 
-    pub(super) fn settle_cut(&self) {
+    pub(super) fn after_truncation(&self) {
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
         let mut replication = self.progress.replication.lock();
@@ -144,9 +144,9 @@ impl Partition {
     /// # Errors
     ///
     /// `Closed` if `epoch` is no longer the leader epoch.
-    pub fn leader_says(&self, high_watermark: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
+    pub fn follow_high_watermark(&self, high_watermark: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
-        self.progress.change(|replication| replication.leader_says(high_watermark));
+        self.progress.change(|replication| replication.follow_high_watermark(high_watermark));
         self.log.replicated(self.high_watermark());
         self.log.leader_cleans_before(high_watermark);
         Ok(())

@@ -13,7 +13,7 @@ use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 
 use super::changes::PartitionSet;
-use super::divergence::Asked;
+use super::divergence::FetchOffset;
 use super::{Partition, Table};
 
 /// The fetch's maximum wait. It is short because partitions that the leader takes over meanwhile join only
@@ -43,7 +43,7 @@ pub struct Member {
     /// Its leader epoch.
     pub epoch: LeaderEpoch,
     /// The position last sent to the leader, while it is in the session.
-    told: Option<FetchPosition>,
+    sent: Option<FetchPosition>,
 }
 
 impl Member {
@@ -52,9 +52,9 @@ impl Member {
     }
 
     /// The position of the last fetch.
-    pub(super) fn asked(&self) -> Asked {
-        let none = Asked { offset: Offset::new(-1), last_epoch: LeaderEpoch::NONE };
-        self.told.map_or(none, |told| Asked { offset: told.offset, last_epoch: told.last_epoch })
+    pub(super) fn requested(&self) -> FetchOffset {
+        let none = FetchOffset { offset: Offset::new(-1), last_epoch: LeaderEpoch::NONE };
+        self.sent.map_or(none, |sent| FetchOffset { offset: sent.offset, last_epoch: sent.last_epoch })
     }
 }
 
@@ -66,7 +66,7 @@ struct FetchPosition {
     start: Offset,
     epoch: LeaderEpoch,
     /// The partition's maximum bytes in one response.
-    most: i32,
+    max_bytes: i32,
 }
 
 /// A partition's back-off after a failure.
@@ -79,7 +79,7 @@ struct Backoff {
 /// A follower's side of a session.
 pub struct FollowerSession {
     me: BrokerId,
-    life: BrokerEpoch,
+    broker_epoch: BrokerEpoch,
     leader: BrokerId,
     session: i32,
     turn: i32,
@@ -99,7 +99,7 @@ impl FollowerSession {
     pub fn new(me: BrokerId, leader: BrokerId) -> Self {
         Self {
             me,
-            life: BrokerEpoch::new(-1),
+            broker_epoch: BrokerEpoch::new(-1),
             leader,
             session: 0,
             turn: 0,
@@ -112,30 +112,30 @@ impl FollowerSession {
     }
 
     /// Adds those of the `changed` partitions that follow this leader now, and removes the others.
-    pub fn take_up(&mut self, table: &Table, changed: PartitionSet) {
-        let life = table.epoch();
-        if std::mem::replace(&mut self.life, life) != life {
+    pub fn update_members(&mut self, table: &Table, changed: PartitionSet) {
+        let broker_epoch = table.epoch();
+        if std::mem::replace(&mut self.broker_epoch, broker_epoch) != broker_epoch {
             // Positions sent in an earlier broker epoch don't count in this one.
-            let told = self.members.iter_mut().filter_map(|(key, member)| member.told.take().map(|_| *key));
-            self.left.extend(told);
+            let sent = self.members.iter_mut().filter_map(|(key, member)| member.sent.take().map(|_| *key));
+            self.left.extend(sent);
             self.joining = self.members.keys().copied().collect();
         }
         for (key, partition) in changed {
             // The change may have removed the cause of a back-off.
             self.backoffs.remove(&key);
-            let told = self.members.remove(&key).and_then(|known| known.told);
+            let sent = self.members.remove(&key).and_then(|known| known.sent);
             let (leader, epoch) = partition.leader();
-            let can_not = || partition.log().failure().is_some() || !partition.may_fetch_in(epoch);
-            if leader != self.leader || !table.follows(&partition) || can_not() {
-                self.left.extend(told.map(|_| key));
+            let is_blocked = || partition.log().failure().is_some() || !partition.may_fetch_in(epoch);
+            if leader != self.leader || !table.follows(&partition) || is_blocked() {
+                self.left.extend(sent.map(|_| key));
                 continue;
             }
-            if told.is_some() {
+            if sent.is_some() {
                 self.due.insert(key);
             } else {
                 self.joining.push_back(key);
             }
-            self.members.insert(key, Member { partition, epoch, told });
+            self.members.insert(key, Member { partition, epoch, sent });
         }
     }
 
@@ -145,11 +145,11 @@ impl FollowerSession {
     }
 
     /// The next request. It omits partitions that are backing off, not fully flushed, or throttled by
-    /// `may_copy`.
-    pub fn request(&mut self, now: Instant, may_copy: impl Fn() -> bool) -> FetchRequest {
+    /// `may_fetch_throttled`.
+    pub fn request(&mut self, now: Instant, may_fetch_throttled: impl Fn() -> bool) -> FetchRequest {
         let (mut topics, mut forgotten) = (Vec::new(), Vec::new());
         for (topic, partition) in std::mem::take(&mut self.left) {
-            forget(&mut forgotten, (topic, partition));
+            add_forgotten(&mut forgotten, (topic, partition));
         }
         self.due.extend(self.joining.drain(..self.joining.len().min(JOINS_MAX)));
         let mut wait = if self.joining.is_empty() { FETCH_WAIT } else { Duration::ZERO };
@@ -157,34 +157,35 @@ impl FollowerSession {
         for key in std::mem::take(&mut self.due) {
             let Some(member) = self.members.get_mut(&key) else { continue };
             let log = member.partition.log();
-            let rests = self.backoffs.get(&key).map(|rest| rest.until.saturating_duration_since(now));
-            let rests = rests.filter(|left| !left.is_zero());
+            let backoff_left = self.backoffs.get(&key).map(|rest| rest.until.saturating_duration_since(now));
+            let backoff_left = backoff_left.filter(|left| !left.is_zero());
             let is_throttled = member.partition.is_throttled_here(self.me);
-            let is_held_back = rests.is_some() || is_throttled && !may_copy();
-            let Some(offset) = member.partition.asks_from().filter(|_| !is_held_back) else {
-                wait = wait.min(rests.unwrap_or(HELD_WAIT));
+            let is_held_back = backoff_left.is_some() || is_throttled && !may_fetch_throttled();
+            let Some(offset) = member.partition.fetch_offset().filter(|_| !is_held_back) else {
+                wait = wait.min(backoff_left.unwrap_or(HELD_WAIT));
                 // While it is in the session, the leader would resend the same records.
-                if member.told.take().is_some() {
-                    forget(&mut forgotten, key);
+                if member.sent.take().is_some() {
+                    add_forgotten(&mut forgotten, key);
                 }
                 held.insert(key);
                 continue;
             };
-            let told = FetchPosition {
+            let sent = FetchPosition {
                 offset,
                 last_epoch: log.latest_epoch().unwrap_or(LeaderEpoch::NONE),
                 start: log.log_start(),
                 epoch: member.epoch,
-                most: if is_throttled { THROTTLED_BYTES } else { PARTITION_BYTES },
+                max_bytes: if is_throttled { THROTTLED_BYTES } else { PARTITION_BYTES },
             };
-            if member.told != Some(told) {
-                member.told = Some(told);
-                ask(&mut topics, key, told);
+            if member.sent != Some(sent) {
+                member.sent = Some(sent);
+                add_partition(&mut topics, key, sent);
             }
         }
         self.due = held;
-        let state =
-            ReplicaState::default().with_replica_id(self.me.raw().into()).with_replica_epoch(self.life.raw());
+        let state = ReplicaState::default()
+            .with_replica_id(self.me.raw().into())
+            .with_replica_epoch(self.broker_epoch.raw());
         let request = FetchRequest::default()
             .with_replica_state(state)
             .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX).max(1))
@@ -211,10 +212,10 @@ impl FollowerSession {
     }
 
     /// Pairs the partitions of a response with their members.
-    pub fn answered(&mut self, answer: FetchResponse) -> Vec<(Member, PartitionData)> {
-        self.session = answer.session_id;
+    pub fn partitions_of(&mut self, response: FetchResponse) -> Vec<(Member, PartitionData)> {
+        self.session = response.session_id;
         let mut parts = Vec::new();
-        for topic in answer.responses {
+        for topic in response.responses {
             for data in topic.partitions {
                 let key = (TopicId::new(topic.topic_id), PartitionId::new(data.partition_index));
                 let Some(member) = self.members.get(&key) else { continue };
@@ -226,23 +227,23 @@ impl FollowerSession {
     }
 }
 
-fn ask(topics: &mut Vec<FetchTopic>, (topic, partition): Key, told: FetchPosition) {
-    let asked = FetchPartition::default()
+fn add_partition(topics: &mut Vec<FetchTopic>, (topic, partition): Key, sent: FetchPosition) {
+    let requested = FetchPartition::default()
         .with_partition(partition.raw())
-        .with_current_leader_epoch(told.epoch.raw())
-        .with_fetch_offset(told.offset.raw())
-        .with_last_fetched_epoch(told.last_epoch.raw())
-        .with_log_start_offset(told.start.raw())
-        .with_partition_max_bytes(told.most);
+        .with_current_leader_epoch(sent.epoch.raw())
+        .with_fetch_offset(sent.offset.raw())
+        .with_last_fetched_epoch(sent.last_epoch.raw())
+        .with_log_start_offset(sent.start.raw())
+        .with_partition_max_bytes(sent.max_bytes);
     match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
-        Some(last) => last.partitions.push(asked),
+        Some(last) => last.partitions.push(requested),
         None => {
-            topics.push(FetchTopic::default().with_topic_id(topic.raw()).with_partitions(vec![asked]));
+            topics.push(FetchTopic::default().with_topic_id(topic.raw()).with_partitions(vec![requested]));
         }
     }
 }
 
-fn forget(topics: &mut Vec<ForgottenTopic>, (topic, partition): Key) {
+fn add_forgotten(topics: &mut Vec<ForgottenTopic>, (topic, partition): Key) {
     match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
         Some(last) => last.partitions.push(partition.raw()),
         None => topics.push(

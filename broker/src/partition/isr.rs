@@ -23,7 +23,7 @@ loggos_metrics::declare! {
 }
 
 /// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// All partitions are checked this often per `replica.lag.time.max.ms`, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
 /// The most states in one registry write.
@@ -34,20 +34,20 @@ const CHANGES_MAX: usize = 4;
 /// Maintains the ISRs until the task is aborted.
 pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     let (mut applied, subscription) = (table.applied(), table.subscribe());
-    let (mut unsettled, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
-    let (mut next_look, mut swept) = (Instant::now(), Instant::now());
+    let (mut pending, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
+    let (mut next_check, mut swept) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
-            () = tokio::time::sleep_until(next_look) => {}
+            () = tokio::time::sleep_until(next_check) => {}
             changed = applied.changed() => if changed.is_err() { return },
         }
         let lag = table.configs().replica_lag_time_max;
         let (mut candidates, view) = (subscription.take(), metadata.view());
-        if Instant::now() >= next_look {
-            next_look = Instant::now() + LOOK;
+        if Instant::now() >= next_check {
+            next_check = Instant::now() + CHECK_INTERVAL;
             // Where both have a partition, the subscription has the newer replica.
-            unsettled.append(&mut candidates);
-            candidates = std::mem::take(&mut unsettled);
+            pending.append(&mut candidates);
+            candidates = std::mem::take(&mut pending);
         }
         let candidates = if view.brokers != brokers || swept.elapsed() >= lag / SWEEPS_PER_LAG {
             (brokers, swept) = (view.brokers.clone(), Instant::now());
@@ -55,7 +55,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         } else {
             candidates.into_values().collect()
         };
-        let mut due = check(&view, candidates, lag, &mut unsettled).await;
+        let mut due = check(&view, candidates, lag, &mut pending).await;
         let mut chunks = Vec::new();
         while !due.is_empty() {
             chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));
@@ -71,13 +71,13 @@ async fn check(
     view: &View,
     partitions: Vec<Arc<Partition>>,
     lag: Duration,
-    unsettled: &mut PartitionSet,
+    pending: &mut PartitionSet,
 ) -> Vec<Due> {
     let (lag_ms, mut found) = (i64::try_from(lag.as_millis()).unwrap_or(i64::MAX), Vec::new());
     for partition in partitions {
         let change = due(view, &partition, lag_ms);
         if change.is_some() || partition.awaits_follower(|broker| view.brokers.contains_key(broker)) {
-            changes::add(unsettled, [partition]);
+            changes::add(pending, [partition]);
         }
         found.extend(change);
         consume_budget().await;
@@ -98,8 +98,8 @@ pub struct Due {
 
 /// The change that is due for a partition, if this broker leads it.
 pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
-    let life_of = |broker: BrokerId| view.brokers.get(&broker).map(|broker| broker.epoch);
-    let mut change = partition.isr_change(lag_ms, life_of)?;
+    let broker_epoch_of = |broker: BrokerId| view.brokers.get(&broker).map(|broker| broker.epoch);
+    let mut change = partition.isr_change(lag_ms, broker_epoch_of)?;
     if view.lacks(change.leader, features::ELR) {
         // An older leader would advance the high watermark past the eligible replicas.
         change.elr = Elr::NONE;
@@ -108,14 +108,17 @@ pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> 
     let topic = view.topic_by_id(partition.topic_id());
     // The partition of a deleted topic needs no change.
     let known = topic.and_then(|topic| topic.partitions.get(&partition.id()))?;
-    let lives = |(broker, life): &(BrokerId, BrokerEpoch)| {
-        view.brokers.get(broker).filter(|known| known.epoch == *life).map(|known| (*broker, known.lives))
+    let incarnations = |(broker, broker_epoch): &(BrokerId, BrokerEpoch)| {
+        view.brokers
+            .get(broker)
+            .filter(|known| known.epoch == *broker_epoch)
+            .map(|known| (*broker, known.lives))
     };
     // A joining replica whose broker epoch has ended may return with less data: cancel the change.
-    let joining: Option<Vec<_>> = change.joining.iter().map(lives).collect();
+    let joining: Option<Vec<_>> = change.joining.iter().map(incarnations).collect();
     let is_cancelled = joining.is_none();
     let checks = joining.unwrap_or_default().into_iter();
-    let checks = checks.map(|(broker, lives)| Registry::check_life(broker, lives)).collect();
+    let checks = checks.map(|(broker, incarnations)| Registry::check_life(broker, incarnations)).collect();
     let state = |change: &IsrChange| {
         let isr = role.replicas.iter().copied().filter(|replica| change.isr.contains(replica)).collect();
         let epoch = if change.leader == role.leader { role.leader_epoch } else { role.leader_epoch.next() };

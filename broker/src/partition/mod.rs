@@ -1,24 +1,24 @@
-//! A partition as this broker sees it: its log, its role, who waits for it.
+//! This broker's replica of a topic partition: its log, its role, and the requests that wait for it.
 //!
-//! | file | what it knows |
+//! | File | Job |
 //! |---|---|
-//! | `mod` | [`Partition`]: append, read, roles |
-//! | `read` | what consumers and followers are given |
-//! | `retention` | records that expire, or are deleted on request |
-//! | `compaction` | how far the log may be cleaned; failures of the cleaner |
-//! | `replication` | what consumers may see (pure) |
-//! | `fencing` | whether a leader may act, with or without a lease (pure) |
-//! | `divergence` | where two replicas' logs part, and what is done about it (pure) |
-//! | `waiters` | parked producers and fetches |
-//! | `refusals` | what was refused and is on its way again (pure) |
-//! | `transactions`, `admission` | transactional batches and markers; when a batch may open a transaction (pure) |
-//! | `table`, `changes` | all partitions of this broker; which of them a new view changes |
-//! | `follower`, `follower_session` | copies from leaders elsewhere; what it asks them for |
-//! | `follower_log` | what that does to a partition: copied, cut, begun again |
-//! | `repair` | what a corrupt replica does |
-//! | `isr` | writes ISR changes to the registry |
+//! | `mod` | [`Partition`]: appends and roles |
+//! | `read` | Reads for consumers and followers |
+//! | `retention` | Retention and DeleteRecords |
+//! | `compaction` | How far the log may be cleaned; failures of the cleaner |
+//! | `replication` | The high watermark, the ISR and the ELR (pure) |
+//! | `fencing` | Whether a leader may act, with or without a lease (pure) |
+//! | `divergence` | Log divergence between a follower and its leader (pure) |
+//! | `waiters` | Parked produces and fetches |
+//! | `rejections` | Rejected batches whose retry is expected (pure) |
+//! | `transactions`, `admission` | Transactional batches and markers; their verification (pure) |
+//! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
+//! | `follower`, `follower_session` | The replica fetchers and their fetch sessions |
+//! | `follower_log` | A follower's appends and truncations |
+//! | `repair` | Repair of a corrupt replica |
+//! | `isr` | Writes ISR changes to the registry |
 //!
-//! Calls go down to the log and never up; answers return through futures. Called by the api.
+//! Calls go down to the log and never up; results return through futures.
 
 pub mod admission;
 #[cfg(test)]
@@ -32,7 +32,7 @@ mod follower_log;
 pub mod follower_session;
 pub mod isr;
 mod read;
-mod refusals;
+mod rejections;
 mod repair;
 pub mod replication;
 mod retention;
@@ -58,13 +58,13 @@ use crate::config::TopicConfig;
 use crate::log::{Appended, Log, LogError, LogListener, SequenceError};
 use admission::Parked;
 use fencing::Fencing;
-use refusals::Refusals;
+use rejections::Rejections;
 use replication::{IsrChange, Policy, Replication, Role};
-use waiters::{Answer, FetchWatch, Goal, Waiters};
+use waiters::{Acknowledgement, FetchWatch, Goal, Waiters};
 
-pub use read::{Asker, Read, Wanted};
-pub(crate) use refusals::RETRY_WAIT_MS;
-pub use repair::{FetchFrom, Supplied};
+pub use read::{FetchOrigin, Read, ReadRequest};
+pub(crate) use rejections::RETRY_WAIT_MS;
+pub use repair::{FetchFrom, RepairResponse};
 pub use table::Table;
 pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
@@ -101,7 +101,7 @@ pub struct Ticket {
     /// The first offset that can be read.
     pub log_start: Offset,
     /// The pending acknowledgement; `None` if there is nothing to wait for.
-    pub answer: Option<oneshot::Receiver<Answer>>,
+    pub response: Option<oneshot::Receiver<Acknowledgement>>,
 }
 
 impl Ticket {
@@ -110,10 +110,10 @@ impl Ticket {
     /// # Errors
     ///
     /// Kafka's error code; `REQUEST_TIMED_OUT` at `deadline`.
-    pub async fn acknowledged(&mut self, deadline: Instant) -> Answer {
-        let Some(answer) = self.answer.take() else { return Ok(()) };
-        let answer = timeout_at(deadline, answer).await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)?;
-        answer.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+    pub async fn acknowledged(&mut self, deadline: Instant) -> Acknowledgement {
+        let Some(response) = self.response.take() else { return Ok(()) };
+        let response = timeout_at(deadline, response).await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)?;
+        response.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
     }
 }
 
@@ -127,7 +127,7 @@ pub struct Partition {
     turn: RwLock<()>,
     progress: Arc<Progress>,
     config: RwLock<Arc<TopicConfig>>,
-    refusals: Mutex<Refusals>,
+    rejections: Mutex<Rejections>,
     parked: Mutex<Parked<transactions::Pending>>,
     is_closed: AtomicBool,
     /// The last leader epoch in which this replica has fetched.
@@ -168,7 +168,7 @@ impl Progress {
     }
 
     /// The response to a producer whose goal is reached.
-    fn verdict(&self, goal: Goal, reached: replication::Progress) -> Answer {
+    fn verdict(&self, goal: Goal, reached: replication::Progress) -> Acknowledgement {
         // Every possible successor has a committed record, so that needs no lease.
         let needs_lease = goal == Goal::Flushed || self.needs_lease.load(Ordering::Relaxed);
         if needs_lease && (reached.is_resigning || !self.fencing.lease().holds(clock::moment())) {
@@ -184,11 +184,11 @@ impl Progress {
     /// Whether a goal is reached and may be acknowledged.
     fn is_reached(&self, goal: Goal, end: Offset) -> bool {
         let reached = self.replication.lock().progress();
-        let mark = match goal {
+        let reached_end = match goal {
             Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
             Goal::Committed => reached.high_watermark,
         };
-        mark >= end && self.verdict(goal, reached).is_ok()
+        reached_end >= end && self.verdict(goal, reached).is_ok()
     }
 }
 
@@ -224,7 +224,7 @@ impl Partition {
             turn: RwLock::new(()),
             progress,
             config: RwLock::new(Arc::clone(&config)),
-            refusals: Mutex::default(),
+            rejections: Mutex::default(),
             parked: Mutex::new(Parked::new()),
             traffic: traffic::TrafficCounters::default(),
             is_closed: AtomicBool::new(false),
@@ -319,8 +319,8 @@ impl Partition {
     }
 
     /// Whether consumers may learn the log end, which is not so just after an election (KIP-207).
-    pub fn knows_its_end(&self) -> bool {
-        self.progress.replication.lock().knows_its_end()
+    pub fn knows_high_watermark(&self) -> bool {
+        self.progress.replication.lock().knows_high_watermark()
     }
 
     /// Checks a client's current leader epoch (KIP-320).
@@ -329,8 +329,8 @@ impl Partition {
     ///
     /// `NOT_LEADER_OR_FOLLOWER`, also if the lease has expired; `FENCED_LEADER_EPOCH` if the client's epoch
     /// is older, and `UNKNOWN_LEADER_EPOCH` if it is newer.
-    pub fn check_leader(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
-        self.check_role(believed, self.has_lease())
+    pub fn check_leader(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(current_epoch, self.has_lease())
     }
 
     /// As [`Partition::check_leader`], for a request about the log's end. Without a lease it is served while
@@ -338,9 +338,9 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::check_leader`].
-    pub fn check_latest(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+    pub fn check_latest(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         self.check_role(
-            believed,
+            current_epoch,
             self.is_confirmed() || self.progress.fencing.has_redirected(clock::moment()),
         )
     }
@@ -350,18 +350,18 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::check_leader`].
-    pub fn check_committed(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
-        self.check_role(believed, true)
+    pub fn check_committed(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(current_epoch, true)
     }
 
     /// As [`Partition::check_leader`], for an append that is acknowledged only when it is committed.
-    fn check_writable(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+    fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         let needs_lease = self.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.has_lease() } else { self.is_confirmed() };
-        self.check_role(believed, is_confirmed && !self.awaits_comparison())
+        self.check_role(current_epoch, is_confirmed && !self.awaits_comparison())
     }
 
-    fn check_role(&self, believed: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
+    fn check_role(&self, current_epoch: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
         let (leads, epoch) = {
             let replication = self.progress.replication.lock();
             (replication.leads(), replication.role().leader_epoch)
@@ -369,7 +369,7 @@ impl Partition {
         if !leads || !may_act {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        check_epoch(epoch, believed)?;
+        check_epoch(epoch, current_epoch)?;
         Ok(epoch)
     }
 
@@ -410,31 +410,31 @@ impl Partition {
         if config.uses_append_time() {
             batch.restamp_append_time(now);
         }
-        let mut refusals = self.refusals.lock();
-        let predecessor = refusals.predecessor(&header, moment);
+        let mut rejections = self.rejections.lock();
+        let predecessor = rejections.predecessor(&header, moment);
         let turn = self.turn.read();
         let has_gap = || self.is_replicated() && self.log.producers().has_gap_before(&header);
         let epoch = self
             .check_writable(epoch)
             .ok()
-            .filter(|epoch| !refusals.defers(*epoch, &header, moment, has_gap));
-        let mut refuse = |code| {
-            refusals.refused(&header, code, moment);
+            .filter(|epoch| !rejections.defers(*epoch, &header, moment, has_gap));
+        let mut reject = |code| {
+            rejections.rejected(&header, code, moment);
             code
         };
-        let epoch = epoch.ok_or_else(|| refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        let epoch = epoch.ok_or_else(|| reject(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
         // Without a lease, only the followers can prove that a record will outlast this leader.
         let is_leased = self.progress.fencing.lease().holds(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
         if acks == Acks::All && !self.has_enough_in_sync() {
-            return Err(refuse(ErrorCode::NOT_ENOUGH_REPLICAS));
+            return Err(reject(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
-        let written = self.log.append_after(predecessor.map(|refused| refused.first), batch, epoch, now);
+        let written = self.log.append_after(predecessor.map(|rejected| rejected.first), batch, epoch, now);
         let appended = written.map_err(|error| match (&error, predecessor) {
-            (LogError::Sequence(SequenceError::Overtaking { .. }), Some(refused)) => refused.code,
-            _ => refuse(code_of(&error)),
+            (LogError::Sequence(SequenceError::Overtaking { .. }), Some(rejected)) => rejected.code,
+            _ => reject(code_of(&error)),
         })?;
-        refusals.taken(&header);
+        rejections.appended(&header);
         self.progress.change(|replication| {
             replication.appended(appended.end, clock::moment());
             if acks == Acks::Leader {
@@ -443,11 +443,16 @@ impl Partition {
         });
         drop(turn);
         self.progress.waiters.appended();
-        let answer = self.wait(acks, appended.end, config.exposes_appended());
-        Ok(Ticket { appended, append_time, log_start: self.log.log_start(), answer })
+        let response = self.wait(acks, appended.end, config.exposes_appended());
+        Ok(Ticket { appended, append_time, log_start: self.log.log_start(), response })
     }
 
-    fn wait(&self, acks: Acks, end: Offset, exposes_appended: bool) -> Option<oneshot::Receiver<Answer>> {
+    fn wait(
+        &self,
+        acks: Acks,
+        end: Offset,
+        exposes_appended: bool,
+    ) -> Option<oneshot::Receiver<Acknowledgement>> {
         let goal = match acks {
             Acks::None => return None,
             Acks::Leader if exposes_appended => return None,
@@ -457,7 +462,7 @@ impl Partition {
         if self.progress.is_reached(goal, end) {
             return None;
         }
-        let answer = self.progress.waiters.wait(goal, end);
+        let response = self.progress.waiters.wait(goal, end);
         // The goal may have been reached between the check and the registration.
         self.progress.change(|_| ());
         if self.log.failure().is_some() {
@@ -465,22 +470,22 @@ impl Partition {
         } else if !self.leads() && goal == Goal::Committed {
             self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        Some(answer)
+        Some(response)
     }
 
     /// The ISR change that is due, if any; or an earlier one whose outcome in the registry is unknown.
     pub fn isr_change(
         &self,
         lag_ms: i64,
-        life_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
+        broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
         // A proposal never advances the high watermark, so no waiter needs waking.
         let mut replication = self.progress.replication.lock();
         if !replication.leads() {
             return None;
         }
-        let asked = replication.pending_change().cloned();
-        asked.or_else(|| replication.isr_change(clock::moment(), lag_ms, life_of))
+        let requested = replication.pending_change().cloned();
+        requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, broker_epoch_of))
     }
 
     /// Whether this broker leads, and a live replica is outside the ISR or has yet to report its offset.
@@ -488,7 +493,7 @@ impl Partition {
         let replication = self.progress.replication.lock();
         let Role { replicas, isr, .. } = replication.role();
         let is_missing = |replica| !isr.contains(replica) && is_alive(replica);
-        replication.leads() && (replicas.iter().any(is_missing) || !replication.knows_its_end())
+        replication.leads() && (replicas.iter().any(is_missing) || !replication.knows_high_watermark())
     }
 
     /// Whether this broker leads, and knows that `follower` has flushed everything.
@@ -547,11 +552,11 @@ impl Partition {
 }
 
 /// Compares a client's current leader epoch with ours.
-fn check_epoch(ours: LeaderEpoch, believed: LeaderEpoch) -> Result<(), ErrorCode> {
-    match believed {
+fn check_epoch(ours: LeaderEpoch, current_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
+    match current_epoch {
         LeaderEpoch::NONE => Ok(()),
-        _ if believed < ours => Err(ErrorCode::FENCED_LEADER_EPOCH),
-        _ if believed > ours => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+        _ if current_epoch < ours => Err(ErrorCode::FENCED_LEADER_EPOCH),
+        _ if current_epoch > ours => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
         _ => Ok(()),
     }
 }

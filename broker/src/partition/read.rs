@@ -6,7 +6,7 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
-use super::divergence::{self, Asked, Ends, Verdict};
+use super::divergence::{self, Ends, FetchOffset, Verdict};
 use super::replication::Fetched;
 use super::{Partition, check_epoch, code_of};
 use crate::log::{AbortedTransaction, Log, LogSlice};
@@ -35,11 +35,11 @@ pub struct Read {
 
 /// The sender of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum FetchOrigin {
     /// A consumer that fetches from the leader.
     Consumer,
     /// A consumer that may be served by any replica (KIP-392).
-    NearConsumer,
+    RackConsumer,
     /// A broker that repairs its log, from a replica in any role.
     Repairer,
     /// A follower, with its broker epoch.
@@ -48,7 +48,7 @@ pub enum Asker {
 
 /// One partition of a fetch request.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct ReadRequest {
     /// The fetch offset.
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
@@ -60,7 +60,7 @@ pub struct Wanted {
     /// Whether the first batch is returned even if it exceeds the limit.
     pub at_least_one: bool,
     /// The sender.
-    pub asker: Asker,
+    pub origin: FetchOrigin,
     /// Whether the isolation level is `read_committed`.
     pub read_committed: bool,
 }
@@ -84,30 +84,32 @@ impl Partition {
     ///
     /// # Errors
     /// Kafka's error code.
-    pub fn read(&self, wanted: Wanted, believed: LeaderEpoch) -> Result<Read, ErrorCode> {
+    pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<Read, ErrorCode> {
         // The lock keeps role changes and truncations out until the result is complete.
         let _turn = self.turn.read();
-        let leads = match wanted.asker {
-            Asker::Repairer => return self.read_flushed(wanted),
-            Asker::NearConsumer => self.check_replica(believed)?,
-            Asker::Consumer | Asker::Follower(..) => self.check_committed(believed).map(|_| true)?,
+        let leads = match request.origin {
+            FetchOrigin::Repairer => return self.read_flushed(request),
+            FetchOrigin::RackConsumer => self.check_replica(current_epoch)?,
+            FetchOrigin::Consumer | FetchOrigin::Follower(..) => {
+                self.check_committed(current_epoch).map(|_| true)?
+            }
         };
-        if let Asker::Follower(broker, _) = wanted.asker
+        if let FetchOrigin::Follower(broker, _) = request.origin
             && !self.progress.replication.lock().role().replicas.contains(&broker)
         {
             // Its view may be newer than ours, and only an error makes it repeat the position of an idle
             // partition.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let mut asked = Asked { offset: wanted.offset, last_epoch: wanted.last_epoch };
-        let is_follower = matches!(wanted.asker, Asker::Follower(..));
-        if !is_follower && asked.offset == self.log.log_start() {
+        let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
+        let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
+        if !is_follower && requested.offset == self.log.log_start() {
             // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
-            asked.last_epoch = LeaderEpoch::NONE;
+            requested.last_epoch = LeaderEpoch::NONE;
         }
-        let verdict = divergence::judge(asked, self.log.as_ref());
+        let verdict = divergence::validate(requested, self.log.as_ref());
         if leads {
-            self.check_verdict(verdict, &wanted, believed)?;
+            self.check_verdict(verdict, &request, current_epoch)?;
         }
         match verdict {
             Verdict::Serve => {}
@@ -116,31 +118,31 @@ impl Partition {
             }
             // The leader may have records that this follower lacks so far.
             Verdict::Diverging { .. } => return Err(ErrorCode::OFFSET_NOT_AVAILABLE),
-            Verdict::OutOfRange if !leads && wanted.offset > self.log.log_end() => {
+            Verdict::OutOfRange if !leads && request.offset > self.log.log_end() => {
                 return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
             }
             Verdict::OutOfRange => return Err(ErrorCode::OFFSET_OUT_OF_RANGE),
         }
-        if let Asker::Follower(broker, life) = wanted.asker {
-            let by = Fetched { broker, life, end: wanted.offset };
-            if self.must_copy_anew(by, wanted.log_start) {
-                let epoch = wanted.last_epoch.max(LeaderEpoch::new(0));
+        if let FetchOrigin::Follower(broker, broker_epoch) = request.origin {
+            let by = Fetched { broker, broker_epoch, end: request.offset };
+            if self.must_copy_anew(by, request.log_start) {
+                let epoch = request.last_epoch.max(LeaderEpoch::new(0));
                 return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
             }
             self.progress.change(|replication| {
                 replication.fetched(by, clock::moment());
-                replication.starts_at(by, wanted.log_start);
+                replication.starts_at(by, request.log_start);
             });
         }
         self.log.note_fetch();
         let read = self.empty_read();
-        let limit = (wanted.max_bytes, wanted.at_least_one);
+        let limit = (request.max_bytes, request.at_least_one);
         let found = if is_follower {
-            self.log.read(wanted.offset, self.log.log_end(), limit).map(|slice| (slice, Vec::new()))
-        } else if wanted.read_committed {
-            self.log.read_committed(wanted.offset, read.last_stable_offset, limit)
+            self.log.read(request.offset, self.log.log_end(), limit).map(|slice| (slice, Vec::new()))
+        } else if request.read_committed {
+            self.log.read_committed(request.offset, read.last_stable_offset, limit)
         } else {
-            self.log.read_records(wanted.offset, read.high_watermark, limit).map(|slice| (slice, Vec::new()))
+            self.log.read_records(request.offset, read.high_watermark, limit).map(|slice| (slice, Vec::new()))
         };
         let (slice, aborted) = found.map_err(|error| self.read_error(&error))?;
         if !leads && slice.is_some() {
@@ -149,8 +151,8 @@ impl Partition {
         Ok(Read { slice, aborted, ..read })
     }
 
-    fn read_flushed(&self, wanted: Wanted) -> Result<Read, ErrorCode> {
-        let slice = self.log.read(wanted.offset, self.log.flushed_end(), (wanted.max_bytes, true));
+    fn read_flushed(&self, request: ReadRequest) -> Result<Read, ErrorCode> {
+        let slice = self.log.read(request.offset, self.log.flushed_end(), (request.max_bytes, true));
         Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 
@@ -158,19 +160,21 @@ impl Partition {
     fn check_verdict(
         &self,
         verdict: Verdict,
-        wanted: &Wanted,
-        believed: LeaderEpoch,
+        request: &ReadRequest,
+        current_epoch: LeaderEpoch,
     ) -> Result<(), ErrorCode> {
-        let is_beyond = verdict != Verdict::Serve && wanted.offset >= self.log.log_start();
-        let is_refused = match wanted.asker {
-            Asker::Follower(broker, life) => {
-                is_beyond && self.yields_to(Fetched { broker, life, end: wanted.offset }, wanted.last_epoch)
+        let is_beyond = verdict != Verdict::Serve && request.offset >= self.log.log_start();
+        let is_rejected = match request.origin {
+            FetchOrigin::Follower(broker, broker_epoch) => {
+                is_beyond
+                    && self
+                        .yields_to(Fetched { broker, broker_epoch, end: request.offset }, request.last_epoch)
             }
             // The consumer would reset a position that a successor can serve.
             _ if is_beyond => !self.is_confirmed() || self.awaits_comparison(),
-            _ => wanted.offset >= self.high_watermark() && self.check_latest(believed).is_err(),
+            _ => request.offset >= self.high_watermark() && self.check_latest(current_epoch).is_err(),
         };
-        if is_refused { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
+        if is_rejected { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
     }
 
     fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
@@ -194,15 +198,15 @@ impl Partition {
     }
 
     /// Checks that a consumer may read this replica; returns whether it leads.
-    fn check_replica(&self, believed: LeaderEpoch) -> Result<bool, ErrorCode> {
+    fn check_replica(&self, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
-            return self.check_committed(believed).map(|_| true);
+            return self.check_committed(current_epoch).map(|_| true);
         }
         let (leader, epoch) = self.leader();
         if leader == BrokerId::NONE {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        check_epoch(epoch, believed)?;
+        check_epoch(epoch, current_epoch)?;
         Ok(false)
     }
 
@@ -217,7 +221,7 @@ impl Partition {
     }
 
     /// The in-sync replicas that have everything before `offset`, furthest first.
-    pub fn holders_of(&self, offset: Offset) -> Vec<BrokerId> {
-        self.progress.replication.lock().holders_of(offset)
+    pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
+        self.progress.replication.lock().replicas_with(offset)
     }
 }

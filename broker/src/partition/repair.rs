@@ -15,7 +15,7 @@ use crate::log::{LogDir, LogError, LogSlice, Uncertain};
 
 /// Another replica's response to a fetch for a repair.
 #[derive(Clone, Debug)]
-pub struct Supplied {
+pub struct RepairResponse {
     /// Its error; `BROKER_NOT_AVAILABLE` for a broker that isn't registered.
     pub error: ErrorCode,
     /// Its log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
@@ -24,7 +24,7 @@ pub struct Supplied {
     pub records: Bytes,
 }
 
-impl Supplied {
+impl RepairResponse {
     /// No records, for this reason.
     pub const fn failed(error: ErrorCode) -> Self {
         Self { error, log_start: Offset::new(-1), records: Bytes::new() }
@@ -36,8 +36,9 @@ impl Supplied {
     }
 }
 
-/// Fetches this partition from a replica, from an offset on, as [`Asker::Repairer`](super::Asker::Repairer).
-pub type FetchFrom<'a> = dyn FnMut(BrokerId, Offset) -> Supplied + 'a;
+/// Fetches this partition from a replica, from an offset on, as
+/// [`FetchOrigin::Repairer`](super::Asker::Repairer).
+pub type FetchFrom<'a> = dyn FnMut(BrokerId, Offset) -> RepairResponse + 'a;
 
 impl Partition {
     /// Checks a slice that [isn't checked](LogSlice::is_checked). Waits for the disk.
@@ -143,7 +144,7 @@ impl Partition {
                 self.copy_again_from(self.log.log_start(), epoch)?;
                 let _turn = self.follows(epoch)?;
                 self.log.restart_at(leader_start)?;
-                self.settle_cut();
+                self.after_truncation();
             }
         }
         self.log.trust();
@@ -161,9 +162,9 @@ impl Partition {
         let first = if self.log.is_compacted() { self.log.log_start() } else { offset };
         let (topic, partition, next) = (&self.topic, self.id, self.log.log_end());
         let moved = self.log.move_aside(first, clock::now());
-        self.settle_cut();
-        let folder = moved?;
-        tracing::warn!(%topic, %partition, %first, %next, folder = %folder.display(), "truncated a corrupt log; fetching these offsets again from the leader");
+        self.after_truncation();
+        let directory = moved?;
+        tracing::warn!(%topic, %partition, %first, %next, directory = %directory.display(), "truncated a corrupt log; fetching these offsets again from the leader");
         Ok(())
     }
 

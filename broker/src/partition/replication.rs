@@ -71,7 +71,7 @@ pub struct Fetched {
     /// Its broker.
     pub broker: BrokerId,
     /// Its broker epoch, because an earlier incarnation's records may be gone (KIP-903).
-    pub life: BrokerEpoch,
+    pub broker_epoch: BrokerEpoch,
     /// Its flushed end offset.
     pub end: Offset,
 }
@@ -79,7 +79,7 @@ pub struct Fetched {
 /// A follower, as its leader knows it.
 #[derive(Clone, Copy, Debug)]
 struct Follower {
-    life: BrokerEpoch,
+    broker_epoch: BrokerEpoch,
     /// Its flushed end offset.
     flushed: Offset,
     /// Its log start offset.
@@ -181,14 +181,14 @@ impl Replication {
 
     /// Whether a new leader has reached its predecessor's high watermark; until then it must not report the
     /// log end (KIP-207).
-    pub fn knows_its_end(&self) -> bool {
+    pub fn knows_high_watermark(&self) -> bool {
         self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
     }
 
     /// Whether we lead with a recovered log that may have lost its end without a trace, as on a restored
     /// snapshot.
     pub fn awaits_comparison(&self) -> bool {
-        !self.is_compared && self.leads() && !self.knows_its_end()
+        !self.is_compared && self.leads() && !self.knows_high_watermark()
     }
 
     /// Where our log ended when we took over from another leader.
@@ -210,7 +210,7 @@ impl Replication {
         if self.pending.is_none() {
             let isr: BTreeSet<BrokerId> = self.in_sync_followers().chain([by.broker]).collect();
             let elr = self.role.elr.filtered(|broker| *broker != by.broker && isr.len() < self.min_in_sync());
-            let (joining, version) = (vec![(by.broker, by.life)], self.role.version);
+            let (joining, version) = (vec![(by.broker, by.broker_epoch)], self.role.version);
             self.pending = Some(IsrChange { leader: by.broker, isr, elr, joining, version });
         }
         true
@@ -235,7 +235,9 @@ impl Replication {
 
     /// Notes the log start offset of a follower that has just [`fetched`](Self::fetched).
     pub fn starts_at(&mut self, by: Fetched, start: Offset) {
-        if let Some(known) = self.followers.get_mut(&by.broker).filter(|known| known.life == by.life) {
+        if let Some(known) =
+            self.followers.get_mut(&by.broker).filter(|known| known.broker_epoch == by.broker_epoch)
+        {
             known.start = known.start.max(start);
         }
     }
@@ -324,13 +326,17 @@ impl Replication {
         }
         // Its log is a prefix of ours.
         self.is_compared |= self.role.is_electable(by.broker);
-        let fresh =
-            Follower { life: by.life, flushed: by.end, start: Offset::ZERO, caught_up: self.led_since };
+        let fresh = Follower {
+            broker_epoch: by.broker_epoch,
+            flushed: by.end,
+            start: Offset::ZERO,
+            caught_up: self.led_since,
+        };
         let known = self.followers.entry(by.broker).or_insert(fresh);
-        if known.life > by.life {
+        if known.broker_epoch > by.broker_epoch {
             return;
         }
-        if known.life < by.life {
+        if known.broker_epoch < by.broker_epoch {
             *known = fresh;
         }
         (known.flushed, self.fetched_at) = (by.end, now);
@@ -347,14 +353,15 @@ impl Replication {
         &mut self,
         now: Moment,
         lag_ms: i64,
-        life_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
+        broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
         if !self.leads() || self.pending.is_some() {
             return None;
         }
         let lags = |broker: &BrokerId| {
             let caught_up = self.followers.get(broker).map_or(self.led_since, |known| known.caught_up);
-            life_of(*broker).is_none() || (!self.is_replicated_to(*broker) && now.since(caught_up) > lag_ms)
+            broker_epoch_of(*broker).is_none()
+                || (!self.is_replicated_to(*broker) && now.since(caught_up) > lag_ms)
         };
         let mut isr: BTreeSet<BrokerId> =
             self.role.isr.iter().copied().filter(|broker| *broker == self.me || !lags(broker)).collect();
@@ -366,15 +373,15 @@ impl Replication {
             && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
         let mut joining = Vec::new();
         for (broker, known) in self.followers.iter().filter(|_| !is_waiting) {
-            let lives = life_of(*broker) == Some(known.life);
+            let is_current = broker_epoch_of(*broker) == Some(known.broker_epoch);
             let is_replica = self.role.replicas.contains(broker);
-            if lives && is_replica && known.flushed >= reached && !lags(broker) && isr.insert(*broker) {
-                joining.push((*broker, known.life));
+            if is_current && is_replica && known.flushed >= reached && !lags(broker) && isr.insert(*broker) {
+                joining.push((*broker, known.broker_epoch));
             }
         }
         joining.retain(|(broker, _)| !self.role.isr.contains(broker));
         assert_eq!(isr.contains(&self.me), self.is_in_sync(), "a leader changes its own place in the ISR");
-        let is_alive = |broker: &BrokerId| life_of(*broker).is_some();
+        let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
         let mut leader = self.me;
         if isr == self.role.isr
             && let Some(successor) = self.successor(now, lag_ms, is_alive)
@@ -396,7 +403,7 @@ impl Replication {
             return Elr::NONE;
         }
         let mut elr = self.role.elr.joined_by(self.role.isr.iter().copied(), |broker| !isr.contains(broker));
-        if self.knows_its_end() {
+        if self.knows_high_watermark() {
             elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
         } else if now.since(self.led_since) > ELR_WAIT_MS && !elr.replicas.iter().any(is_alive) {
             // The inherited records may be acknowledged and must be served, but the eligible replicas may
@@ -425,7 +432,7 @@ impl Replication {
     }
 
     /// Updates a follower's high watermark from its leader's.
-    pub fn leader_says(&mut self, high_watermark: Offset) {
+    pub fn follow_high_watermark(&mut self, high_watermark: Offset) {
         if !self.leads() {
             self.is_compared |= high_watermark > Offset::ZERO && self.own_end >= high_watermark;
             self.announced = self.announced.max(high_watermark.min(self.own_end));
@@ -449,7 +456,7 @@ impl Replication {
 
     /// The in-sync replicas that have flushed everything before `offset`, furthest first, for follower
     /// fetching (KIP-392).
-    pub fn holders_of(&self, offset: Offset) -> Vec<BrokerId> {
+    pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
         let mut holders: Vec<(Offset, BrokerId)> = self
             .followers
             .iter()

@@ -5,7 +5,7 @@ use super::*;
 const ME: BrokerId = BrokerId::new(1);
 const TWO: BrokerId = BrokerId::new(2);
 const THREE: BrokerId = BrokerId::new(3);
-const LIFE: BrokerEpoch = BrokerEpoch::new(7);
+const BROKER_EPOCH: BrokerEpoch = BrokerEpoch::new(7);
 const AT: Moment = Moment::new(1000);
 
 fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
@@ -26,12 +26,12 @@ fn replica(flushed: i64, end: i64) -> Replication {
 }
 
 fn fetched(replica: &mut Replication, broker: BrokerId, end: i64, at: i64) -> i64 {
-    replica.fetched(Fetched { broker, life: LIFE, end: Offset::new(end) }, Moment::new(at));
+    replica.fetched(Fetched { broker, broker_epoch: BROKER_EPOCH, end: Offset::new(end) }, Moment::new(at));
     replica.high_watermark().raw()
 }
 
-fn lives(_: BrokerId) -> Option<BrokerEpoch> {
-    Some(LIFE)
+fn broker_epochs(_: BrokerId) -> Option<BrokerEpoch> {
+    Some(BROKER_EPOCH)
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
     let mut replica = replica(5, 5);
     assert!(replica.set_role(role(1, 0, &[1], 0), AT));
     assert_eq!(replica.high_watermark(), Offset::new(5));
-    assert!(replica.knows_its_end());
+    assert!(replica.knows_high_watermark());
     replica.appended(Offset::new(9), AT);
     assert_eq!(replica.high_watermark(), Offset::new(5));
     replica.flushed(Offset::new(7));
@@ -53,7 +53,7 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
 }
 
 /// The leader of three replicas, of which two must be in sync, after both followers have lagged at offset 10.
-fn deserted() -> Replication {
+fn without_followers() -> Replication {
     let mut replica = replica(10, 10);
     replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
     replica.set_role(role(1, 3, &[1, 2, 3], 0), AT);
@@ -61,7 +61,7 @@ fn deserted() -> Replication {
     fetched(&mut replica, THREE, 10, 1000);
     replica.appended(Offset::new(12), AT);
     replica.flushed(Offset::new(12));
-    let change = replica.isr_change(Moment::new(1600), 500, lives).expect("both lag");
+    let change = replica.isr_change(Moment::new(1600), 500, broker_epochs).expect("both lag");
     assert_eq!(change.elr, Elr { replicas: vec![TWO, THREE], high_watermark: Some(Offset::new(10)) });
     replica.set_role(Role { elr: change.elr, ..role(1, 3, &[1], 1) }, AT);
     replica
@@ -69,22 +69,24 @@ fn deserted() -> Replication {
 
 #[test]
 fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes() {
-    let mut replica = deserted();
+    let mut replica = without_followers();
     replica.set_policy(Policy::default());
     assert_eq!(replica.high_watermark(), Offset::new(10));
-    assert_eq!(replica.isr_change(AT, 500, lives).map(|change| change.elr), Some(Elr::NONE));
+    assert_eq!(replica.isr_change(AT, 500, broker_epochs).map(|change| change.elr), Some(Elr::NONE));
     replica.set_role(role(1, 3, &[1], 2), AT);
     assert_eq!(replica.high_watermark(), Offset::new(12));
 }
 
 #[test]
-fn a_leader_that_nobody_reaches_resigns_unless_that_truncates_acknowledged_records() {
+fn an_unreachable_leader_resigns_unless_that_truncates_acknowledged_records() {
     let leader_at = |mut replica: Replication, at| {
-        replica.isr_change(Moment::new(at), 500, lives).map(|change| (change.leader, change.elr.replicas))
+        replica
+            .isr_change(Moment::new(at), 500, broker_epochs)
+            .map(|change| (change.leader, change.elr.replicas))
     };
-    assert_eq!(leader_at(deserted(), 2000), None);
-    assert_eq!(leader_at(deserted(), 2001), Some((TWO, vec![ME, THREE])));
-    let mut replica = deserted();
+    assert_eq!(leader_at(without_followers(), 2000), None);
+    assert_eq!(leader_at(without_followers(), 2001), Some((TWO, vec![ME, THREE])));
+    let mut replica = without_followers();
     replica.acknowledges_alone(Offset::new(12));
     assert_eq!(leader_at(replica, 9000), None);
 }
@@ -96,7 +98,7 @@ fn a_restarted_leader_yields_to_a_longer_log_until_a_candidate_has_followed_it()
         replica.set_role(role(1, 3, &[1, 2], 0), AT);
         replica
     };
-    let longer = |broker| Fetched { broker, life: LIFE, end: Offset::new(12) };
+    let longer = |broker| Fetched { broker, broker_epoch: BROKER_EPOCH, end: Offset::new(12) };
     let mut replica = restarted();
     assert!(replica.awaits_comparison());
     assert!(replica.yields_to(longer(THREE)));
@@ -115,9 +117,9 @@ fn a_restarted_leader_waits_for_an_eligible_replica_before_another_one_joins() {
     replica
         .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark: None }, ..role(1, 3, &[1], 0) }, AT);
     fetched(&mut replica, THREE, 10, 1100);
-    assert_eq!(replica.isr_change(Moment::new(1100), 500, lives), None);
+    assert_eq!(replica.isr_change(Moment::new(1100), 500, broker_epochs), None);
     fetched(&mut replica, THREE, 10, 6001);
-    let change = replica.isr_change(Moment::new(6001), 500, lives).expect("the wait is bounded");
+    let change = replica.isr_change(Moment::new(6001), 500, broker_epochs).expect("the wait is bounded");
     assert_eq!(change.isr, BTreeSet::from([ME, THREE]));
 }
 
@@ -130,12 +132,12 @@ fn a_lone_successor_serves_what_may_have_been_acknowledged() {
             .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark }, ..role(1, 4, &[1], 5) }, AT);
         replica
     };
-    let (alone, later) = (|broker| (broker == ME).then_some(LIFE), Moment::new(9000));
+    let (alone, later) = (|broker| (broker == ME).then_some(BROKER_EPOCH), Moment::new(9000));
     let mut knows = elected(Some(Offset::new(10)));
-    assert_eq!((knows.high_watermark(), knows.knows_its_end()), (Offset::new(10), true));
+    assert_eq!((knows.high_watermark(), knows.knows_high_watermark()), (Offset::new(10), true));
     assert_eq!(knows.isr_change(later, 500, alone), None);
     let mut unsure = elected(None);
-    assert_eq!((unsure.high_watermark(), unsure.knows_its_end()), (Offset::ZERO, false));
+    assert_eq!((unsure.high_watermark(), unsure.knows_high_watermark()), (Offset::ZERO, false));
     assert_eq!(unsure.isr_change(AT, 500, alone), None);
     assert_eq!(unsure.isr_change(later, 500, alone).map(|change| change.elr), Some(Elr::NONE));
     unsure.set_role(role(1, 4, &[1], 6), later);
@@ -146,7 +148,7 @@ fn a_lone_successor_serves_what_may_have_been_acknowledged() {
 fn the_slowest_replica_in_sync_decides() {
     let mut replica = replica(10, 10);
     replica.set_role(role(1, 3, &[1, 2, 3], 4), AT);
-    assert!(!replica.knows_its_end());
+    assert!(!replica.knows_high_watermark());
     assert_eq!(fetched(&mut replica, TWO, 8, 1000), 0);
     assert_eq!(fetched(&mut replica, THREE, 6, 1000), 6);
     replica.set_role(role(1, 3, &[1, 2], 5), AT);
@@ -160,7 +162,7 @@ fn the_slowest_replica_in_sync_decides() {
 fn a_follower_sees_what_it_has_flushed_itself() {
     let mut replica = replica(4, 9);
     replica.set_role(role(2, 1, &[1, 2], 1), AT);
-    replica.leader_says(Offset::new(8));
+    replica.follow_high_watermark(Offset::new(8));
     assert_eq!(replica.high_watermark(), Offset::new(4));
     replica.flushed(Offset::new(9));
     assert_eq!(replica.high_watermark(), Offset::new(8));
@@ -169,24 +171,24 @@ fn a_follower_sees_what_it_has_flushed_itself() {
 }
 
 #[test]
-fn who_lags_goes_and_who_has_caught_up_comes_back() {
+fn a_lagging_follower_leaves_the_isr_and_rejoins_when_caught_up() {
     let mut replica = replica(10, 10);
     replica.set_role(role(1, 3, &[1, 2, 3], 0), AT);
     fetched(&mut replica, TWO, 10, 1400);
     fetched(&mut replica, THREE, 4, 1400);
-    assert_eq!(replica.isr_change(Moment::new(1500), 500, lives), None);
-    let smaller = replica.isr_change(Moment::new(1600), 500, lives).expect("three has lagged");
+    assert_eq!(replica.isr_change(Moment::new(1500), 500, broker_epochs), None);
+    let smaller = replica.isr_change(Moment::new(1600), 500, broker_epochs).expect("three has lagged");
     assert_eq!((smaller.isr.clone(), smaller.joining.is_empty()), (BTreeSet::from([ME, TWO]), true));
     assert_eq!(replica.high_watermark(), Offset::new(4), "until the registry has taken it");
-    assert_eq!(replica.isr_change(Moment::new(1600), 500, lives), None, "one change at a time");
+    assert_eq!(replica.isr_change(Moment::new(1600), 500, broker_epochs), None, "one change at a time");
     assert_eq!(replica.pending_change(), Some(&smaller));
     replica.set_role(role(1, 3, &[1, 2], 1), AT);
     assert_eq!(replica.high_watermark(), Offset::new(10));
     assert_eq!(replica.pending_change(), None);
     fetched(&mut replica, TWO, 10, 1700);
     fetched(&mut replica, THREE, 10, 1700);
-    let larger = replica.isr_change(Moment::new(1700), 500, lives).expect("three has caught up");
-    assert_eq!(larger.joining, [(THREE, LIFE)]);
+    let larger = replica.isr_change(Moment::new(1700), 500, broker_epochs).expect("three has caught up");
+    assert_eq!(larger.joining, [(THREE, BROKER_EPOCH)]);
     replica.appended(Offset::new(12), Moment::new(1700));
     replica.flushed(Offset::new(12));
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 10, "who joins counts at once");
@@ -194,40 +196,40 @@ fn who_lags_goes_and_who_has_caught_up_comes_back() {
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 10, "an old view, read again, decides nothing");
     replica.set_role(role(1, 3, &[1, 2], 2), AT);
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 12, "a later state, and three isn't in it");
-    let alone = replica.isr_change(Moment::new(1700), 500, |broker| (broker == ME).then_some(LIFE));
+    let alone = replica.isr_change(Moment::new(1700), 500, |broker| (broker == ME).then_some(BROKER_EPOCH));
     assert_eq!(alone.expect("the dead go at once").isr, BTreeSet::from([ME]));
 }
 
 #[test]
-fn who_caught_up_in_an_earlier_life_does_not_join() {
+fn a_follower_that_caught_up_in_an_earlier_broker_epoch_does_not_join() {
     let mut replica = replica(10, 10);
     replica.set_role(role(1, 3, &[1], 0), AT);
     fetched(&mut replica, TWO, 10, 1100);
-    let reborn = |_| Some(BrokerEpoch::new(8));
-    assert_eq!(replica.isr_change(Moment::new(1200), 500, reborn), None);
-    replica.fetched(Fetched { broker: TWO, life: BrokerEpoch::new(8), end: Offset::ZERO }, AT);
-    assert_eq!(replica.isr_change(Moment::new(1200), 500, reborn), None);
-    assert_eq!(fetched(&mut replica, TWO, 10, 1300), 10, "a question of the earlier life, come late");
-    assert_eq!(replica.isr_change(Moment::new(1300), 500, reborn), None);
+    let restarted = |_| Some(BrokerEpoch::new(8));
+    assert_eq!(replica.isr_change(Moment::new(1200), 500, restarted), None);
+    replica.fetched(Fetched { broker: TWO, broker_epoch: BrokerEpoch::new(8), end: Offset::ZERO }, AT);
+    assert_eq!(replica.isr_change(Moment::new(1200), 500, restarted), None);
+    assert_eq!(fetched(&mut replica, TWO, 10, 1300), 10, "a late fetch of the earlier broker epoch");
+    assert_eq!(replica.isr_change(Moment::new(1300), 500, restarted), None);
 }
 
 #[test]
-fn consumers_are_sent_to_who_has_it_all() {
+fn consumers_are_sent_only_to_in_sync_replicas_with_the_offset() {
     let mut replica = replica(10, 10);
     replica.set_role(role(1, 3, &[1, 2], 0), AT);
     fetched(&mut replica, TWO, 8, 1100);
     fetched(&mut replica, THREE, 10, 1100);
-    assert_eq!(replica.holders_of(Offset::new(8)), [TWO], "three isn't in sync");
-    assert_eq!(replica.holders_of(Offset::new(9)), []);
+    assert_eq!(replica.replicas_with(Offset::new(8)), [TWO], "three isn't in sync");
+    assert_eq!(replica.replicas_with(Offset::new(9)), []);
 }
 
 #[test]
-fn who_had_everything_begins_to_lag_with_the_next_append() {
+fn a_caught_up_follower_begins_to_lag_with_the_next_append() {
     let mut replica = replica(10, 10);
     replica.set_role(role(1, 3, &[1, 2], 0), AT);
     fetched(&mut replica, TWO, 10, 1100);
-    assert_eq!(replica.isr_change(Moment::new(99_000), 500, lives), None, "idle for long");
+    assert_eq!(replica.isr_change(Moment::new(99_000), 500, broker_epochs), None, "idle for long");
     replica.appended(Offset::new(11), Moment::new(99_000));
-    assert_eq!(replica.isr_change(Moment::new(99_500), 500, lives), None);
-    assert!(replica.isr_change(Moment::new(99_501), 500, lives).is_some());
+    assert_eq!(replica.isr_change(Moment::new(99_500), 500, broker_epochs), None);
+    assert!(replica.isr_change(Moment::new(99_501), 500, broker_epochs).is_some());
 }

@@ -30,7 +30,7 @@ const CREATED_AT_ONCE: usize = 1000;
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// A partition that needs a log.
-type WantedLog = (TopicId, TopicName, PartitionId);
+type MissingLog = (TopicId, TopicName, PartitionId);
 /// The partitions of one topic.
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
@@ -50,7 +50,7 @@ pub struct Table {
     copied: Mutex<TokenBucket>,
     applying: Mutex<Arc<View>>,
     /// Topics with a log that could not be created yet.
-    unmade: Mutex<BTreeSet<TopicId>>,
+    uncreated: Mutex<BTreeSet<TopicId>>,
     /// Stray replicas that could not be set aside yet.
     strays: Mutex<Vec<Arc<Log>>>,
     applied: watch::Sender<u64>,
@@ -76,7 +76,7 @@ impl Table {
             given: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             copied: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             applying: Mutex::new(Arc::new(View::default())),
-            unmade: Mutex::default(),
+            uncreated: Mutex::default(),
             strays: Mutex::default(),
             applied: watch::Sender::new(0),
             is_interrupted: AtomicBool::new(false),
@@ -147,12 +147,12 @@ impl Table {
     }
 
     /// Notifies the subscribers of a change that no view shows.
-    pub fn look_again(&self) {
-        self.look_again_at(&self.all());
+    pub fn notify_all(&self) {
+        self.notify(&self.all());
     }
 
     /// The same for some partitions.
-    pub(crate) fn look_again_at(&self, partitions: &[Arc<Partition>]) {
+    pub(crate) fn notify(&self, partitions: &[Arc<Partition>]) {
         self.subscribers.publish(partitions);
         self.applied.send_modify(|_| ());
     }
@@ -187,7 +187,7 @@ impl Table {
             self.disk_health.send_replace(health);
         }
         if before.state != state && (before.state.is_sick() || state.is_sick()) {
-            self.look_again();
+            self.notify_all();
         }
         before
     }
@@ -217,17 +217,17 @@ impl Table {
     }
 
     /// Whether `leader.replication.throttled.rate` allows sending more to throttled followers.
-    pub fn may_give(&self) -> bool {
+    pub fn may_send_throttled(&self) -> bool {
         self.given.lock().has_token(self.configs().leader_replication_throttled_rate as f64, Instant::now())
     }
 
     /// Counts bytes sent to throttled followers.
-    pub fn gave(&self, bytes: usize) {
+    pub fn sent_throttled(&self, bytes: usize) {
         self.given.lock().take(bytes as f64, Instant::now());
     }
 
     /// Whether `follower.replication.throttled.rate` allows fetching more for throttled replicas.
-    pub fn may_copy(&self) -> bool {
+    pub fn may_fetch_throttled(&self) -> bool {
         self.copied
             .lock()
             .has_token(self.configs().follower_replication_throttled_rate as f64, Instant::now())
@@ -258,19 +258,19 @@ impl Table {
         let began = Instant::now();
         let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
         let is_whole = self.take_configs(view) || was_interrupted || !is_continuous(&last, view);
-        let wanted = if is_whole {
+        let changed = if is_whole {
             view.topics.values().map(ChangedTopic::whole).collect()
         } else {
             changed_topics(&last, view)
         };
         // Deletions go first, because a new topic of the same name uses the same directories.
         if is_whole || self.loses_replicas(&last, view) {
-            self.drop_unwanted(&last, view)?;
+            self.drop_unassigned(&last, view)?;
         }
         self.dir.set_aside(&mut self.strays.lock())?;
-        self.make_missing(&wanted)?;
+        self.create_missing(&changed)?;
         let (mut taken, mut given) = (0, 0);
-        for topic in &wanted {
+        for topic in &changed {
             let led = self.update(topic);
             (taken, given) = (taken + led.0, given + led.1);
         }
@@ -289,16 +289,16 @@ impl Table {
     /// Retries the logs that could not be created. Waits for the disk.
     pub fn retry(&self) {
         let last = self.applying.lock();
-        let unmade = std::mem::take(&mut *self.unmade.lock());
+        let uncreated = std::mem::take(&mut *self.uncreated.lock());
         let topics: Vec<_> =
-            unmade.iter().filter_map(|id| last.topic_by_id(*id)).map(ChangedTopic::whole).collect();
+            uncreated.iter().filter_map(|id| last.topic_by_id(*id)).map(ChangedTopic::whole).collect();
         if topics.is_empty() {
             return;
         }
         let freed = self.dir.set_aside(&mut self.strays.lock());
-        if let Err(error) = freed.and_then(|()| self.make_missing(&topics)) {
+        if let Err(error) = freed.and_then(|()| self.create_missing(&topics)) {
             tracing::warn!(%error, "can't create partition logs; retrying");
-            self.unmade.lock().extend(unmade);
+            self.uncreated.lock().extend(uncreated);
         }
         for topic in &topics {
             self.update(topic);
@@ -366,7 +366,7 @@ impl Table {
     }
 
     /// Opens or creates the missing logs of `topics`, and notes the topics for which that failed.
-    fn make_missing(&self, topics: &[ChangedTopic<'_>]) -> Result<(), LogError> {
+    fn create_missing(&self, topics: &[ChangedTopic<'_>]) -> Result<(), LogError> {
         let mut missing = Vec::new();
         for ChangedTopic { topic, partitions } in topics {
             for &(id, partition) in partitions {
@@ -385,14 +385,14 @@ impl Table {
                 Ok(made) => logs.extend(made),
                 // The failure is logged already, and the other partitions need their roles.
                 Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
-                    let (made, unmade) = self.find_logs(chunk.to_vec());
+                    let (made, uncreated) = self.find_logs(chunk.to_vec());
                     logs.extend(made);
-                    failed.extend(unmade.into_iter().map(|(topic, ..)| topic));
+                    failed.extend(uncreated.into_iter().map(|(topic, ..)| topic));
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.unmade.lock().extend(failed);
+        self.uncreated.lock().extend(failed);
         let configs = self.configs();
         let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
             .iter()
@@ -410,8 +410,8 @@ impl Table {
     }
 
     /// The existing logs of these partitions, and the partitions that have none.
-    fn find_logs(&self, wanted: Vec<WantedLog>) -> (Vec<Arc<Log>>, Vec<WantedLog>) {
-        let topics: BTreeSet<TopicId> = wanted.iter().map(|(topic, ..)| *topic).collect();
+    fn find_logs(&self, partitions: Vec<MissingLog>) -> (Vec<Arc<Log>>, Vec<MissingLog>) {
+        let topics: BTreeSet<TopicId> = partitions.iter().map(|(topic, ..)| *topic).collect();
         let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = self
             .dir
             .logs()
@@ -420,10 +420,10 @@ impl Table {
             .map(|log| ((log.id().topic_id, log.id().partition), log))
             .collect();
         let (mut logs, mut absent) = (Vec::new(), Vec::new());
-        for wish in wanted {
-            match found.remove(&(wish.0, wish.2)) {
+        for missing in partitions {
+            match found.remove(&(missing.0, missing.2)) {
                 Some(log) => logs.push(log),
-                None => absent.push(wish),
+                None => absent.push(missing),
             }
         }
         (logs, absent)
@@ -461,7 +461,7 @@ impl Table {
 
     /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has
     /// seen the replica go, between two views of one connection; the others are set aside.
-    fn drop_unwanted(&self, last: &View, view: &View) -> Result<(), LogError> {
+    fn drop_unassigned(&self, last: &View, view: &View) -> Result<(), LogError> {
         let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
         let assigns = |view: &View, log: &Log| self.is_assigned(view, log.id().topic_id, log.id().partition);
         let (mut strays, mut deleted) = (self.strays.lock(), Ok(()));
@@ -563,8 +563,8 @@ mod tests {
 
     #[test]
     fn subscribers_get_all_partitions_once_and_then_only_those_that_change() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = table(folder.path());
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = table(dir.path());
         table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
         let subscription = table.subscribe();
         let changed_by = |view: Arc<View>| -> Vec<String> {
@@ -579,22 +579,22 @@ mod tests {
         assert_eq!(changed_by(Arc::new(elected.clone())), ["a"]);
         assert_eq!(table.leaders(), [ME, BrokerId::new(2)].into());
         table.set_epoch(BrokerEpoch::new(2));
-        assert_eq!(changed_by(Arc::new(elected)), ["a", "c"], "a new life rechecks every role");
+        assert_eq!(changed_by(Arc::new(elected)), ["a", "c"], "a new broker epoch rechecks every role");
     }
 
     #[test]
-    fn a_folder_that_can_not_be_made_holds_up_no_other_topic_and_is_tried_again() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = table(folder.path());
+    fn a_directory_that_can_not_be_created_blocks_no_other_topic_and_is_retried() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = table(dir.path());
         // No file system allows such a name.
         let endless = "n".repeat(300);
         table.apply(&view(1, &[("a", 1), (&endless, 2), ("z", 3)])).expect("the others are there");
         assert!(has(&table, "a") && has(&table, "z") && !has(&table, &endless));
         table.apply(&view(2, &[("b", 4), (&endless, 2)])).expect("the next view, too");
         assert!(has(&table, "b") && !has(&table, "a") && !has(&table, "z"));
-        assert!(!folder.path().join("a-0").exists());
+        assert!(!dir.path().join("a-0").exists());
         table.retry();
-        assert_eq!(table.unmade.lock().len(), 1);
+        assert_eq!(table.uncreated.lock().len(), 1);
         table.apply(&view(3, &[("b", 4)])).expect("given up");
         table.retry();
         assert!(has(&table, "b"));
@@ -602,8 +602,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_vanishes_during_a_reconnect_is_set_aside() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = table(folder.path());
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = table(dir.path());
         table.apply(&view(1, &[("a", 1)])).expect("made");
         let mut builder = loggos_protocol::batch::BatchBuilder::new(Default::default());
         builder.push(&loggos_protocol::batch::RecordView {
@@ -617,21 +617,21 @@ mod tests {
             .append_as_leader(builder.build(), loggos_protocol::ids::LeaderEpoch::new(0), clock::now())
             .expect("appended");
         table.apply(&Arc::new(View { read_whole_at: 2, ..View::clone(&view(2, &[])) })).expect("applied");
-        assert!(!has(&table, "a") && folder.path().join("stray").exists());
+        assert!(!has(&table, "a") && dir.path().join("stray").exists());
     }
 
     #[test]
     fn the_longest_name_is_made_deleted_and_made_again() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let longest = "n".repeat(249);
         for round in 0..2 {
-            let table = table(folder.path());
+            let table = table(dir.path());
             for id in 1..4u8 {
                 let id = round * 10 + id;
                 table.apply(&view(u64::from(id) * 2, &[(&longest, id)])).expect("made");
                 assert!(has(&table, &longest));
                 table.apply(&view(u64::from(id) * 2 + 1, &[])).expect("deleted");
-                let left = std::fs::read_dir(folder.path()).expect("a folder").flatten();
+                let left = std::fs::read_dir(dir.path()).expect("a directory").flatten();
                 assert_eq!(
                     left.filter(|entry| entry.file_name().to_string_lossy().contains("nnn")).count(),
                     0

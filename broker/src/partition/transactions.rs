@@ -67,7 +67,7 @@ impl Partition {
         let mut parked = self.parked.lock();
         if parked.is_blocked(header.producer_id) {
             if let Some(excess) = parked.push(header.producer_id, pending) {
-                let _ = excess.reply.send(Err(self.refuse(&header, RETRY_BATCH)));
+                let _ = excess.reply.send(Err(self.reject(&header, RETRY_BATCH)));
             }
         } else if let Attempt::Done(result) = self.attempt(&pending.request, None) {
             let _ = pending.reply.send(result);
@@ -80,14 +80,14 @@ impl Partition {
 
     /// Admits `first` and the batches parked after it. Those of a rejected transaction get the same error.
     async fn admit_in_order(self: Arc<Self>, first: Pending) {
-        let (mut next, mut refused) = (Some(first), None);
+        let (mut next, mut rejected) = (Some(first), None);
         while let Some(Pending { request, deadline, reply }) = next {
             let header = &request.batch.header;
-            let result = match refused {
+            let result = match rejected {
                 Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
                 _ => timeout_at(deadline, self.admit(&request)).await.unwrap_or(Err(RETRY_BATCH)),
             };
-            refused = result.as_ref().err().map(|code| (header.producer_epoch, self.refuse(header, *code)));
+            rejected = result.as_ref().err().map(|code| (header.producer_epoch, self.reject(header, *code)));
             // This precedes the response, so that a retry is not parked as a successor of the rejected batch.
             next = self.parked.lock().next(header.producer_id);
             let _ = reply.send(result);
@@ -113,7 +113,7 @@ impl Partition {
         let (header, now) = (&request.batch.header, clock::moment());
         let epoch = match self.check_writable(LeaderEpoch::NONE) {
             Ok(epoch) => epoch,
-            Err(code) => return Attempt::Done(Err(self.refuse(header, code))),
+            Err(code) => return Attempt::Done(Err(self.reject(header, code))),
         };
         let producers = self.log.producers();
         let state = producers.state(header.producer_id);
@@ -127,16 +127,16 @@ impl Partition {
             && header.base_sequence != Sequence::new(0);
         drop(producers);
         Attempt::Done(if skips {
-            let predecessor = self.refusals.lock().predecessor(header, now);
-            Err(predecessor.map_or(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, |refused| refused.code))
+            let predecessor = self.rejections.lock().predecessor(header, now);
+            Err(predecessor.map_or(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, |rejected| rejected.code))
         } else {
             self.append_in_epoch(request.batch.clone(), request.acks, epoch, clock::now())
         })
     }
 
     /// Keeps the producer's later batches from overtaking this one's retry.
-    fn refuse(&self, header: &BatchHeader, code: ErrorCode) -> ErrorCode {
-        self.refusals.lock().refused(header, code, clock::moment());
+    fn reject(&self, header: &BatchHeader, code: ErrorCode) -> ErrorCode {
+        self.rejections.lock().rejected(header, code, clock::moment());
         code
     }
 
@@ -191,7 +191,7 @@ impl Partition {
         self.progress.change(|replication| replication.appended(appended.end, clock::moment()));
         drop(turn);
         self.progress.waiters.appended();
-        let answer = self.wait(Acks::All, appended.end, false);
-        Ok(Ticket { appended, append_time: now, log_start: self.log.log_start(), answer })
+        let response = self.wait(Acks::All, appended.end, false);
+        Ok(Ticket { appended, append_time: now, log_start: self.log.log_start(), response })
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 /// The outcome of a parked produce.
-pub type Answer = Result<(), ErrorCode>;
+pub type Acknowledgement = Result<(), ErrorCode>;
 
 /// The condition that a producer waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Goal {
 
 struct Producer {
     end: Offset,
-    tell: oneshot::Sender<Answer>,
+    sender: oneshot::Sender<Acknowledgement>,
 }
 
 /// A waiting fetch. It stays registered until it is dropped, so a fetch session registers only once.
@@ -54,7 +54,7 @@ impl FetchWatch {
         }
     }
 
-    fn tell(&self, token: u32) {
+    fn advanced(&self, token: u32) {
         let mut moved = self.moved.lock();
         if moved.known.insert(token) {
             moved.order.push(token);
@@ -82,16 +82,16 @@ struct Registered {
 
 impl Waiters {
     /// Waits for `end`. The caller checks again afterwards, since it may have been reached meanwhile.
-    pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Answer> {
-        let (tell, answer) = oneshot::channel();
+    pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Acknowledgement> {
+        let (sender, response) = oneshot::channel();
         let producers = &mut self.producers.lock()[goal as usize];
         if producers.len() == producers.capacity() {
             // A coordinator retries a marker until it is replicated, and abandons the earlier attempts.
-            producers.retain(|producer| !producer.tell.is_closed());
+            producers.retain(|producer| !producer.sender.is_closed());
             producers.reserve(producers.len());
         }
-        producers.insert(producers.partition_point(|other| other.end <= end), Producer { end, tell });
-        answer
+        producers.insert(producers.partition_point(|other| other.end <= end), Producer { end, sender });
+        response
     }
 
     /// Registers a fetch under `token`; of a follower, if it `follows`.
@@ -113,45 +113,46 @@ impl Waiters {
     }
 
     /// Completes the produces whose goal is reached, with the result of `verdict`.
-    pub fn reached(&self, flushed: Offset, committed: Offset, verdict: impl Fn(Goal) -> Answer) {
+    pub fn reached(&self, flushed: Offset, committed: Offset, verdict: impl Fn(Goal) -> Acknowledgement) {
         let mut producers = self.producers.lock();
         for (goal, reached) in [(Goal::Flushed, flushed), (Goal::Committed, committed)] {
             let queue = &mut producers[goal as usize];
             for producer in queue.drain(..queue.partition_point(|producer| producer.end <= reached)) {
                 // The receiver may be gone.
-                let _ = producer.tell.send(verdict(goal));
+                let _ = producer.sender.send(verdict(goal));
             }
         }
     }
 
     /// Notifies all fetches that the high watermark or the log start has advanced.
     pub fn moved(&self) {
-        self.tell(|_| true);
+        self.notify_fetches(|_| true);
     }
 
     /// Notifies the followers of an append.
     pub fn appended(&self) {
-        self.tell(|known| known.follows);
+        self.notify_fetches(|known| known.follows);
     }
 
-    fn tell(&self, whom: impl Fn(&Registered) -> bool) {
+    fn notify_fetches(&self, is_selected: impl Fn(&Registered) -> bool) {
         // Fetches that have ended are dropped on the way.
         self.fetches.lock().retain(|known| {
-            !whom(known) || known.watch.upgrade().inspect(|watch| watch.tell(known.token)).is_some()
+            !is_selected(known)
+                || known.watch.upgrade().inspect(|watch| watch.advanced(known.token)).is_some()
         });
     }
 
     /// Fails the produces that wait for all replicas.
     pub fn fail_committed(&self, code: ErrorCode) {
         for producer in self.producers.lock()[Goal::Committed as usize].drain(..) {
-            let _ = producer.tell.send(Err(code));
+            let _ = producer.sender.send(Err(code));
         }
     }
 
     /// Fails all produces, and wakes all fetches.
     pub fn fail(&self, code: ErrorCode) {
         for producer in self.producers.lock().iter_mut().flat_map(|queue| queue.drain(..)) {
-            let _ = producer.tell.send(Err(code));
+            let _ = producer.sender.send(Err(code));
         }
         self.moved();
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use loggos_broker::log::MarkerSource;
-use loggos_broker::partition::{Acks, Asker, Partition, Ticket, Wanted};
+use loggos_broker::partition::{Acks, FetchOrigin, Partition, ReadRequest, Ticket};
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
 };
@@ -59,7 +59,8 @@ pub struct Attempt {
 }
 
 impl Producer {
-    /// In a compacted topic a record that was never acknowledged could hide one that was, so there all producers retry.
+    /// In a compacted topic a record that was never acknowledged could hide one that was, so there all
+    /// producers retry.
     pub fn all(is_compacted: bool) -> Vec<Self> {
         let kinds = [Kind::Idempotent, Kind::Transactional, Kind::Plain];
         let kinds = kinds.into_iter().filter(|kind| !is_compacted || *kind != Kind::Plain);
@@ -100,16 +101,16 @@ pub fn consume(
     max_bytes: usize,
     read_committed: bool,
 ) -> Result<Consumed, ErrorCode> {
-    let wanted = Wanted {
+    let read_request = ReadRequest {
         offset: from,
         last_epoch: LeaderEpoch::NONE,
         log_start: Offset::new(-1),
         max_bytes,
         at_least_one: true,
-        asker: Asker::NearConsumer,
+        origin: FetchOrigin::RackConsumer,
         read_committed,
     };
-    let (mut read, bytes) = replication::read(partition, wanted, LeaderEpoch::NONE)?;
+    let (mut read, bytes) = replication::read(partition, read_request, LeaderEpoch::NONE)?;
     let (mut consumed, mut hidden) = (Consumed { records: Vec::new(), next: from }, BTreeSet::new());
     for batch in split(bytes) {
         let batch = batch.expect("a response has only whole batches and one partial one");
@@ -147,7 +148,7 @@ impl World {
         self.enqueue(at);
         self.send_queued(at, leader);
         self.wake_fetches(leader.broker);
-        self.settle(leader.broker);
+        self.run_due_work(leader.broker);
     }
 
     /// Gives a producer its next batch or marker, if it may have one.
@@ -252,7 +253,7 @@ impl World {
                 else {
                     continue;
                 };
-                match attempt.ticket.answer.as_mut().map_or(Ok(Ok(())), |response| response.try_recv()) {
+                match attempt.ticket.response.as_mut().map_or(Ok(Ok(())), |response| response.try_recv()) {
                     Err(TryRecvError::Empty) => {}
                     Ok(Ok(())) => {
                         let attempt = request.attempt.take().unwrap();

@@ -1,4 +1,5 @@
-//! Corrupts the files of a broker that is down: flipped bits, and files that are truncated, emptied or removed.
+//! Corrupts the files of a broker that is down: flipped bits, and files that are truncated, emptied or
+//! removed.
 
 use std::path::Path;
 

@@ -42,26 +42,31 @@ impl Directory {
         self.lives.begin(name.to_string());
     }
 
-    fn holds(&self, life: &str) -> bool {
-        if self.is_copy { self.lives.clone().copied().hold(life) } else { self.lives.hold(life) }
+    fn holds(&self, incarnation: &str) -> bool {
+        if self.is_copy {
+            self.lives.clone().copied().hold(incarnation)
+        } else {
+            self.lives.hold(incarnation)
+        }
     }
 }
 
 impl World {
     pub fn back_up(&mut self, broker: BrokerId) {
-        self.shelf.push((broker, self.directories[&broker].copy()));
+        self.spare_directories.push((broker, self.directories[&broker].copy()));
     }
 
     /// Takes a block-level snapshot of a directory in use, which is indistinguishable from the original.
     pub fn take_snapshot(&mut self, broker: BrokerId) {
         if self.running.contains_key(&broker) {
-            self.shelf = vec![(broker, Directory { is_copy: false, ..self.directories[&broker].copy() })];
+            self.spare_directories =
+                vec![(broker, Directory { is_copy: false, ..self.directories[&broker].copy() })];
         }
     }
 
     /// Puts a broker that is down back on its snapshot.
     pub fn restore_snapshot(&mut self) {
-        if let Some((broker, snapshot)) = self.shelf.pop() {
+        if let Some((broker, snapshot)) = self.spare_directories.pop() {
             self.trace(format_args!("broker {broker} is restored from a snapshot"));
             self.count("snapshot restored");
             self.faults.corrupted = Some(broker);
@@ -73,13 +78,15 @@ impl World {
     /// record.
     pub fn replace_directory(&mut self, broker: BrokerId) {
         let other = self.any(&self.brokers());
-        let next =
-            match (self.rng.random_range(0..5), self.shelf.iter().rposition(|(owner, _)| *owner == broker)) {
-                (0, _) => Directory::empty(self.rng.random()),
-                (1, _) => Directory { lives: Lives::none(), ..self.directories[&other].copy() },
-                (_, Some(at)) => self.shelf.remove(at).1,
-                (_, None) => return self.back_up(broker),
-            };
+        let next = match (
+            self.rng.random_range(0..5),
+            self.spare_directories.iter().rposition(|(owner, _)| *owner == broker),
+        ) {
+            (0, _) => Directory::empty(self.rng.random()),
+            (1, _) => Directory { lives: Lives::none(), ..self.directories[&other].copy() },
+            (_, Some(at)) => self.spare_directories.remove(at).1,
+            (_, None) => return self.back_up(broker),
+        };
         self.count("directory replaced");
         self.exchange(broker, next);
     }
@@ -89,13 +96,13 @@ impl World {
         self.crash(broker, is_power_cut, downtime);
         self.trace(format_args!("broker {broker} gets the directory of {:?}", next.lives));
         let before = self.directories.insert(broker, next).unwrap();
-        self.shelf.insert(0, (broker, before));
-        self.apply_disease(broker);
+        self.spare_directories.insert(0, (broker, before));
+        self.apply_disk_fault(broker);
     }
 
     /// A start may fail only on a sick disk, and is then tried again.
     pub fn start_failed(&mut self, broker: BrokerId, error: &LogError) {
-        assert!(self.faults.diseases.contains_key(&broker), "broker {broker} does not start: {error}");
+        assert!(self.faults.disk_faults.contains_key(&broker), "broker {broker} does not start: {error}");
         self.crash(broker, false, 0);
         self.after(200, Event::Start(broker));
     }
@@ -103,7 +110,7 @@ impl World {
     /// Plays the operator, who reads why a partition has no leader and brings back the directory that it
     /// waits for.
     pub fn operate(&mut self) {
-        let delay = if self.is_peace { 600 } else { self.rng.random_range(300..1_200) };
+        let delay = if self.is_healing { 600 } else { self.rng.random_range(300..1_200) };
         self.after(delay, Event::Operate);
         self.brokers().into_iter().for_each(|broker| self.recover(broker));
         if self.scenario == Scenario::Corruption {
@@ -111,17 +118,17 @@ impl World {
         }
         let mut states = self.registry.states.values();
         let Some(state) = states.find(|state| state.isr.is_empty() && state.elr.is_empty()) else { return };
-        if state.awaited.iter().any(|(broker, life)| self.directories[broker].holds(life)) {
+        if state.awaited.iter().any(|(broker, incarnation)| self.directories[broker].holds(incarnation)) {
             return;
         }
         let is_awaited = |(owner, directory): &(BrokerId, Directory)| {
-            state.awaited.get(owner).is_some_and(|life| directory.holds(life))
+            state.awaited.get(owner).is_some_and(|incarnation| directory.holds(incarnation))
         };
-        if let Some(at) = self.shelf.iter().position(is_awaited) {
-            if self.copy_lone_replica(self.shelf[at].0) {
+        if let Some(at) = self.spare_directories.iter().position(is_awaited) {
+            if self.copy_lone_replica(self.spare_directories[at].0) {
                 return;
             }
-            let (broker, directory) = self.shelf.remove(at);
+            let (broker, directory) = self.spare_directories.remove(at);
             self.count("directory returned");
             self.exchange(broker, directory);
         }

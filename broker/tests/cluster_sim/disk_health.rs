@@ -28,7 +28,7 @@ impl World {
         let reachable = self.running.iter().filter(|(other, process)| {
             **other != broker
                 && process.paused_until <= self.now
-                && !self.faults.cuts.contains(&(broker, **other))
+                && !self.faults.broken_links.contains(&(broker, **other))
         });
         let others: Vec<_> =
             reachable.map(|(other, process)| (*other, process.table.disk_health().borrow().state)).collect();

@@ -51,7 +51,7 @@ impl Scenario {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disease {
+pub enum DiskFault {
     Hung,
     Slow,
     Full,
@@ -67,10 +67,10 @@ pub struct Faults {
     pub is_lossy: bool,
     pub has_quorum: bool,
     /// The first broker of each pair can't connect to the second.
-    pub cuts: BTreeSet<(BrokerId, BrokerId)>,
+    pub broken_links: BTreeSet<(BrokerId, BrokerId)>,
     /// Brokers that can't reach the coordinator.
     pub isolated: BTreeSet<BrokerId>,
-    pub diseases: BTreeMap<BrokerId, Disease>,
+    pub disk_faults: BTreeMap<BrokerId, DiskFault>,
     pub has_had_sick_disk: bool,
     /// The broker whose files have been corrupted.
     pub corrupted: Option<BrokerId>,
@@ -85,9 +85,9 @@ impl Faults {
             changed_at: 0,
             is_lossy,
             has_quorum: true,
-            cuts: BTreeSet::new(),
+            broken_links: BTreeSet::new(),
             isolated: BTreeSet::new(),
-            diseases: BTreeMap::new(),
+            disk_faults: BTreeMap::new(),
             has_had_sick_disk: false,
             corrupted: None,
             idle_until: 0,
@@ -96,9 +96,9 @@ impl Faults {
 
     /// The longest that a partition may take no write.
     pub fn gap_max_ms(&self) -> i64 {
-        match self.diseases.get(&self.victim) {
-            Some(Disease::Full | Disease::Failed) => 1_000,
-            Some(Disease::Hung | Disease::Slow) => 5_000,
+        match self.disk_faults.get(&self.victim) {
+            Some(DiskFault::Full | DiskFault::Failed) => 1_000,
+            Some(DiskFault::Hung | DiskFault::Slow) => 5_000,
             None => 2_000,
         }
     }
@@ -111,7 +111,7 @@ impl World {
         let pause = match self.scenario {
             Scenario::Storm => self.storm(),
             Scenario::Network => self.network_fault(victim),
-            Scenario::SickDisk => self.disk_fault(victim),
+            Scenario::SickDisk => self.next_disk_fault(victim),
             Scenario::Corruption => self.corruption_fault(victim),
         };
         self.trace(format_args!("{:?}", self.faults));
@@ -128,7 +128,7 @@ impl World {
             6..8 => self.pause(broker, downtime),
             8..11 => self
                 .faults
-                .cuts
+                .broken_links
                 .extend([(broker, other), if is_power_cut { (other, broker) } else { (broker, other) }]),
             11..13 => self.faults.isolated.extend([broker]),
             13 => self.faults.has_quorum = false,
@@ -138,7 +138,7 @@ impl World {
             21 => self.delete_records(broker),
             22..24 => self.back_up(broker),
             24..29 => self.replace_directory(broker),
-            29 => self.infect(broker),
+            29 => self.break_disk(broker),
             _ => self.administer(broker),
         }
         self.rng.random_range(20..260)
@@ -153,8 +153,8 @@ impl World {
             _ if !self.faults.has_quorum => self.heal(),
             0..4 if is_calm => self.faults.has_quorum = false,
             0 | 1 => self.heal(),
-            2..=4 => self.faults.cuts.extend(others.map(|other| (other, victim))),
-            5 => self.faults.cuts.extend(others.map(|other| (victim, other))),
+            2..=4 => self.faults.broken_links.extend(others.map(|other| (other, victim))),
+            5 => self.faults.broken_links.extend(others.map(|other| (victim, other))),
             6 => self.faults.isolated.extend([victim]),
             7 => self.pause(victim, pause),
             _ => self.crash(victim, is_long, pause),
@@ -162,9 +162,9 @@ impl World {
         pause
     }
 
-    fn disk_fault(&mut self, victim: BrokerId) -> i64 {
-        if self.faults.diseases.is_empty() {
-            self.infect(victim);
+    fn next_disk_fault(&mut self, victim: BrokerId) -> i64 {
+        if self.faults.disk_faults.is_empty() {
+            self.break_disk(victim);
         } else if self.rng.random_bool(0.2) {
             self.crash(victim, true, 100);
         } else {
@@ -197,7 +197,7 @@ impl World {
                 .get(&broker)
                 .is_some_and(|process| process.paused_until + 500 < self.now || process.paused_until == 0)
         };
-        self.faults.cuts.is_empty()
+        self.faults.broken_links.is_empty()
             && self.faults.isolated.is_empty()
             && self.brokers().into_iter().all(|broker| {
                 is_well(broker) && self.registry.owner(broker) == Some(self.running[&broker].session)
@@ -211,26 +211,26 @@ impl World {
         if !std::mem::replace(&mut self.faults.has_quorum, true) {
             self.registry.touch_all(self.now);
         }
-        self.faults.cuts.clear();
+        self.faults.broken_links.clear();
         self.faults.isolated.clear();
         self.faults.idle_until = 0;
-        for broker in std::mem::take(&mut self.faults.diseases).into_keys() {
-            self.apply_disease(broker);
+        for broker in std::mem::take(&mut self.faults.disk_faults).into_keys() {
+            self.apply_disk_fault(broker);
         }
     }
 
-    fn infect(&mut self, broker: BrokerId) {
-        let disease = self.any(&[Disease::Hung, Disease::Slow, Disease::Full, Disease::Failed]);
-        self.faults.diseases.entry(broker).or_insert(disease);
+    fn break_disk(&mut self, broker: BrokerId) {
+        let disk_fault = self.any(&[DiskFault::Hung, DiskFault::Slow, DiskFault::Full, DiskFault::Failed]);
+        self.faults.disk_faults.entry(broker).or_insert(disk_fault);
         self.faults.has_had_sick_disk = true;
-        self.apply_disease(broker);
+        self.apply_disk_fault(broker);
     }
 
-    pub fn apply_disease(&self, broker: BrokerId) {
-        let disease = self.faults.diseases.get(&broker).copied();
+    pub fn apply_disk_fault(&self, broker: BrokerId) {
+        let disk_fault = self.faults.disk_faults.get(&broker).copied();
         self.directories[&broker].disk.set_faults(disk_sim::Faults {
-            is_failed: disease == Some(Disease::Failed),
-            capacity: (disease == Some(Disease::Full)).then_some(0),
+            is_failed: disk_fault == Some(DiskFault::Failed),
+            capacity: (disk_fault == Some(DiskFault::Full)).then_some(0),
             ..disk_sim::Faults::default()
         });
     }
@@ -250,7 +250,7 @@ impl World {
         } else {
             disk.after_kill()
         };
-        self.apply_disease(broker);
+        self.apply_disk_fault(broker);
         if self.running.remove(&broker).is_some() {
             self.count(if is_power_cut { "power cut" } else { "kill" });
             self.after(downtime, Event::Start(broker));
@@ -265,7 +265,7 @@ impl World {
     }
 
     fn stop(&mut self, broker: BrokerId, downtime: i64) {
-        if !self.faults.diseases.contains_key(&broker) {
+        if !self.faults.disk_faults.contains_key(&broker) {
             self.shut_down(broker, downtime);
         }
     }

@@ -1,6 +1,6 @@
-//! A cluster's data path in one thread and in virtual time. Each broker is the production `Table` over a real `LogDir` on a
-//! simulated disk, with its journal, checkpoints, recovery, replication, elections, compaction and producer state. Only the
-//! coordinator, the network and the tasks that drive that code are modelled.
+//! A cluster's data path in one thread and in virtual time. Each broker is the production `Table` over a real
+//! `LogDir` on a simulated disk, with its journal, checkpoints, recovery, replication, elections, compaction
+//! and producer state. Only the coordinator, the network and the tasks that drive that code are modelled.
 //!
 //! | file | job |
 //! |---|---|
@@ -13,8 +13,8 @@
 //! | `faults`, `directories`, `corruption` | what goes wrong |
 //! | `oracle` | what must hold |
 //!
-//! `LOGGOS_REPLICA_SEED` replays one seed with a trace. `LOGGOS_REPLICA_SEEDS` is a number of seeds, or a range `A..B`, and
-//! `LOGGOS_REPLICA_SCENARIO` keeps to one [`Scenario`].
+//! `LOGGOS_REPLICA_SEED` replays one seed with a trace. `LOGGOS_REPLICA_SEEDS` is a number of seeds, or a
+//! range `A..B`, and `LOGGOS_REPLICA_SCENARIO` keeps to one [`Scenario`].
 
 #![expect(clippy::print_stderr, reason = "the line that replays a failure is for whoever runs it")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the seed")]

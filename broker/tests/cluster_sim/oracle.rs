@@ -1,5 +1,6 @@
-//! What must hold: every acknowledged record is served at its offset, all replicas in sync give the same `read_committed`
-//! view, and with one faulty server of three every partition takes writes again within a bounded time.
+//! What must hold: every acknowledged record is served at its offset, all replicas in sync give the same
+//! `read_committed` view, and with one faulty server of three every partition takes writes again within a
+//! bounded time.
 
 use std::collections::BTreeMap;
 
@@ -138,7 +139,8 @@ impl World {
         }
     }
 
-    /// A response has the known records at their offsets, leaves none out, and shows no aborted or open transaction.
+    /// A response has the known records at their offsets, leaves none out, and shows no aborted or open
+    /// transaction.
     pub fn check_consumed(
         &mut self,
         (broker, id): (BrokerId, PartitionId),
@@ -173,7 +175,7 @@ impl World {
     /// A partition takes writes again soon after the last change of the faults.
     pub fn check_progress(&self, id: PartitionId) {
         let gap = self.now - self.histories[&id].acknowledged_at.max(self.faults.changed_at);
-        let is_promised = self.scenario != Scenario::Storm && !self.is_peace;
+        let is_promised = self.scenario != Scenario::Storm && !self.is_healing;
         let state = &self.registry.states[&id];
         assert!(
             !is_promised || gap <= self.faults.gap_max_ms(),

@@ -20,7 +20,7 @@ use rand::RngExt;
 
 use crate::Bug;
 use crate::disk_health::Watchdog;
-use crate::faults::Disease;
+use crate::faults::DiskFault;
 use crate::registry::{SESSION_MS, TOPIC_ID, Write, topic};
 use crate::replication::{FetchSession, Fetcher};
 use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
@@ -132,17 +132,18 @@ impl World {
                 self.take_response(broker, connection, *response)
             }
         }
-        self.settle(broker);
+        self.run_due_work(broker);
     }
 
     /// Does what the broker's last step has made due.
-    pub fn settle(&mut self, broker: BrokerId) {
+    pub fn run_due_work(&mut self, broker: BrokerId) {
         let Some(process) = self.running.get_mut(&broker) else { return };
         let (address, partitions) = (process.address, process.partitions());
         let is_unflushed =
             partitions.iter().any(|partition| partition.log().flushed_end() < partition.log().log_end());
         if is_unflushed && !std::mem::replace(&mut process.is_flush_scheduled, true) {
-            let is_slow = self.faults.diseases.get(&broker).is_some_and(|disease| *disease != Disease::Full);
+            let is_slow =
+                self.faults.disk_faults.get(&broker).is_some_and(|disk_fault| *disk_fault != DiskFault::Full);
             let delay = self.rng.random_range(if is_slow { 40..120 } else { 1..8 });
             self.after(delay, Event::Broker(address, BrokerEvent::Flush));
         }
@@ -156,7 +157,7 @@ impl World {
     }
 
     pub fn is_hung(&self, broker: BrokerId) -> bool {
-        self.faults.diseases.get(&broker) == Some(&Disease::Hung)
+        self.faults.disk_faults.get(&broker) == Some(&DiskFault::Hung)
     }
 
     fn flush(&mut self, broker: BrokerId) {
@@ -242,10 +243,10 @@ impl World {
     /// Takes the next step out of the ISRs if the directory is corrupt or not the last incarnation's; true
     /// once there is none.
     fn has_disowned(&mut self, broker: BrokerId) -> bool {
-        let (version, life) = self.registry.lives(broker);
+        let (version, incarnation) = self.registry.lives(broker);
         let process = self.running.get_mut(&broker).unwrap();
         let is_trusted =
-            self.directories[&broker].lives.hold(&life) || self.bug == Some(Bug::TrustsAnyDirectory);
+            self.directories[&broker].lives.hold(&incarnation) || self.bug == Some(Bug::TrustsAnyDirectory);
         let is_sound = process.corrupt.is_empty() || self.bug == Some(Bug::TrustsCorruptLogs);
         if (is_trusted && is_sound) || process.disowned == Some(version) {
             return true;
@@ -258,7 +259,7 @@ impl World {
                     election::distrust(state, broker, is_alive)
                         .filter(|_| process.corrupt.contains(&topic(view).name, TOPIC_ID, id))
                 } else {
-                    election::disown(state, (broker, &life), is_alive)
+                    election::disown(state, (broker, &incarnation), is_alive)
                 }
             });
         } else {
@@ -355,7 +356,7 @@ impl World {
         if repaired.is_ok_and(|has_changed| has_changed) {
             self.count("repaired");
         }
-        table.look_again();
+        table.notify_all();
     }
 
     /// As `Admin::leave`: the write with which a broker leaves a partition's ISR, if another replica can

@@ -1,4 +1,5 @@
-//! Fetch sessions between brokers: the production `FollowerSession` on one side, and `Partition::read` on the other.
+//! Fetch sessions between brokers: the production `FollowerSession` on one side, and `Partition::read` on the
+//! other.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::follower_session::FollowerSession;
-use loggos_broker::partition::{Asker, Partition, Read, Supplied, Wanted, follower};
+use loggos_broker::partition::{FetchOrigin, Partition, Read, ReadRequest, RepairResponse, follower};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
@@ -37,7 +38,7 @@ pub struct Fetcher {
 /// A leader's side of that connection.
 pub struct FetchSession {
     from: Address,
-    life: BrokerEpoch,
+    broker_epoch: BrokerEpoch,
     partitions: BTreeMap<i32, FetchPartition>,
     /// The session epoch of the request that waits for records.
     parked: Option<i32>,
@@ -49,8 +50,12 @@ fn instant(now: i64) -> Instant {
 }
 
 /// Reads as the fetch handler does: the result, and its bytes once they are checked.
-pub fn read(partition: &Partition, wanted: Wanted, epoch: LeaderEpoch) -> Result<(Read, Bytes), ErrorCode> {
-    let mut read = partition.read(wanted, epoch)?;
+pub fn read(
+    partition: &Partition,
+    read_request: ReadRequest,
+    epoch: LeaderEpoch,
+) -> Result<(Read, Bytes), ErrorCode> {
+    let mut read = partition.read(read_request, epoch)?;
     let Some(slice) = &mut read.slice else { return Ok((read, Bytes::new())) };
     if !slice.is_checked() {
         partition.check(slice)?;
@@ -80,7 +85,7 @@ impl World {
             if fetcher.sent.is_some() {
                 continue;
             }
-            fetcher.session.take_up(table, fetcher.changes.take());
+            fetcher.session.update_members(table, fetcher.changes.take());
             if fetcher.session.is_empty() {
                 continue;
             }
@@ -88,7 +93,7 @@ impl World {
             let (connection, request) =
                 (fetcher.connection, Box::new(fetcher.session.request(instant(now), || true)));
             if let Some(to) =
-                self.running.get(&leader).filter(|_| !self.faults.cuts.contains(&(broker, leader)))
+                self.running.get(&leader).filter(|_| !self.faults.broken_links.contains(&(broker, leader)))
             {
                 self.send(Event::Broker(to.address, BrokerEvent::Fetch { from, connection, request }));
             }
@@ -103,14 +108,16 @@ impl World {
     ) {
         let is_heard = self.bug != Some(Bug::IgnoresFollowersWithoutLease);
         let process = self.process(leader);
-        let (turn, life) = (request.session_epoch, BrokerEpoch::new(request.replica_state.replica_epoch));
+        let (turn, broker_epoch) =
+            (request.session_epoch, BrokerEpoch::new(request.replica_state.replica_epoch));
         if turn == 0 {
             if process.fetch_sessions.len() >= CONNECTIONS_MAX {
                 process.fetch_sessions.pop_first();
             }
-            process
-                .fetch_sessions
-                .insert(connection, FetchSession { from, life, partitions: BTreeMap::new(), parked: None });
+            process.fetch_sessions.insert(
+                connection,
+                FetchSession { from, broker_epoch, partitions: BTreeMap::new(), parked: None },
+            );
         }
         let Some(session) = process.fetch_sessions.get_mut(&connection) else { return };
         if is_heard {
@@ -122,7 +129,7 @@ impl World {
         session.partitions.extend(
             request.topics.into_iter().flat_map(|topic| topic.partitions).map(|one| (one.partition, one)),
         );
-        (session.life, session.parked) = (life, Some(turn));
+        (session.broker_epoch, session.parked) = (broker_epoch, Some(turn));
         let address = process.address;
         if !self.respond(leader, connection, false) {
             self.after(
@@ -149,25 +156,26 @@ impl World {
         (broker, source): (BrokerId, BrokerId),
         id: PartitionId,
         offset: Offset,
-    ) -> Supplied {
-        let process = self.running.get(&source).filter(|_| !self.faults.cuts.contains(&(broker, source)));
+    ) -> RepairResponse {
+        let process =
+            self.running.get(&source).filter(|_| !self.faults.broken_links.contains(&(broker, source)));
         let Some(partition) = process.and_then(|process| process.partition(id)) else {
-            return Supplied::failed(ErrorCode::NETWORK_EXCEPTION);
+            return RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION);
         };
-        let wanted = Wanted {
+        let read_request = ReadRequest {
             offset,
             last_epoch: LeaderEpoch::NONE,
             log_start: Offset::ZERO,
             max_bytes: 500,
             at_least_one: true,
-            asker: Asker::Repairer,
+            origin: FetchOrigin::Repairer,
             read_committed: false,
         };
-        let (error, records) = match read(&partition, wanted, LeaderEpoch::NONE) {
+        let (error, records) = match read(&partition, read_request, LeaderEpoch::NONE) {
             Ok((_, records)) => (ErrorCode::NONE, records),
             Err(error) => (error, Bytes::new()),
         };
-        Supplied { error, log_start: partition.log().log_start(), records }
+        RepairResponse { error, log_start: partition.log().log_start(), records }
     }
 
     /// Responds to the waiting requests after an append.
@@ -187,7 +195,7 @@ impl World {
         let session = &process.fetch_sessions[&connection];
         let parts = session.partitions.values().map(|request| {
             let ignores_epoch = self.bug == Some(Bug::IgnoresDivergence);
-            let wanted = Wanted {
+            let read_request = ReadRequest {
                 offset: Offset::new(request.fetch_offset),
                 last_epoch: if ignores_epoch {
                     LeaderEpoch::NONE
@@ -202,10 +210,14 @@ impl World {
                 }),
                 max_bytes,
                 at_least_one: true,
-                asker: Asker::Follower(session.from.broker, session.life),
+                origin: FetchOrigin::Follower(session.from.broker, session.broker_epoch),
                 read_committed: false,
             };
-            partition_data(process.partition(PartitionId::new(request.partition)).as_deref(), request, wanted)
+            partition_data(
+                process.partition(PartitionId::new(request.partition)).as_deref(),
+                request,
+                read_request,
+            )
         });
         let parts: Vec<PartitionData> = parts.collect();
         let has_records = |data: &PartitionData| data.records.as_ref().is_some_and(|bytes| !bytes.is_empty());
@@ -228,7 +240,7 @@ impl World {
         let (now, is_hung) = (self.now, self.is_hung(broker));
         let mut fetchers = self.process(broker).fetchers.values_mut();
         let Some(fetcher) = fetchers.find(|fetcher| fetcher.connection == connection) else { return };
-        let parts = fetcher.session.answered(response);
+        let parts = fetcher.session.partitions_of(response);
         if is_hung && !follower::is_small(&parts) {
             // It would wait for the disk, and the connection would time out.
             return;
@@ -251,13 +263,17 @@ impl World {
     }
 }
 
-fn partition_data(partition: Option<&Partition>, request: &FetchPartition, wanted: Wanted) -> PartitionData {
+fn partition_data(
+    partition: Option<&Partition>,
+    request: &FetchPartition,
+    read_request: ReadRequest,
+) -> PartitionData {
     let mut data = PartitionData::default().with_partition_index(request.partition);
     let Some(partition) = partition else {
         return data.with_error_code(ErrorCode::NOT_LEADER_OR_FOLLOWER.raw());
     };
     data.log_start_offset = partition.log().log_start().raw();
-    match read(partition, wanted, LeaderEpoch::new(request.current_leader_epoch)) {
+    match read(partition, read_request, LeaderEpoch::new(request.current_leader_epoch)) {
         Ok((read, bytes)) => {
             if let Some((epoch, end)) = read.diverging {
                 (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch.raw(), end.raw());

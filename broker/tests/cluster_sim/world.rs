@@ -91,7 +91,7 @@ pub struct World {
     pub registry: Registry,
     pub directories: BTreeMap<BrokerId, Directory>,
     /// Directories that no broker uses: old ones, and copies.
-    pub shelf: Vec<(BrokerId, Directory)>,
+    pub spare_directories: Vec<(BrokerId, Directory)>,
     pub running: BTreeMap<BrokerId, Process>,
     pub faults: Faults,
     pub producers: Vec<Producer>,
@@ -99,7 +99,7 @@ pub struct World {
     pub min_in_sync: usize,
     pub is_compacted: bool,
     /// Whether the faults have ended.
-    pub is_peace: bool,
+    pub is_healing: bool,
     /// Whether producers only finish what they have begun.
     pub is_draining: bool,
     queue: BTreeMap<(i64, u64), Event>,
@@ -128,7 +128,7 @@ impl World {
                 .iter()
                 .map(|broker| (*broker, Directory::of_new_broker(rng.random())))
                 .collect(),
-            shelf: Vec::new(),
+            spare_directories: Vec::new(),
             running: BTreeMap::new(),
             faults: Faults::new(
                 brokers[rng.random_range(0..brokers.len())],
@@ -142,7 +142,7 @@ impl World {
             bug,
             min_in_sync,
             is_compacted,
-            is_peace: false,
+            is_healing: false,
             is_draining: false,
             queue: BTreeMap::new(),
             serial: 0,
@@ -184,7 +184,7 @@ impl World {
 
     /// Sends an event over a network that may delay it, and in a storm lose it.
     pub fn send(&mut self, event: Event) {
-        let is_stormy = self.scenario == Scenario::Storm && !self.is_peace;
+        let is_stormy = self.scenario == Scenario::Storm && !self.is_healing;
         if is_stormy && self.faults.is_lossy && self.rng.random_bool(0.03) {
             return;
         }
@@ -231,7 +231,7 @@ impl World {
             self.scenario, self.is_compacted, self.min_in_sync
         ));
         self.run_until(self.scenario.duration_ms());
-        self.is_peace = true;
+        self.is_healing = true;
         self.heal();
         let (since, deadline) = (self.now, self.now + HEALING_MS);
         loop {
@@ -265,7 +265,7 @@ impl World {
             Event::Produce(partition) => self.produce(partition),
             Event::Consume => self.consume(),
             Event::Operate => self.operate(),
-            Event::Fault if self.is_peace => {}
+            Event::Fault if self.is_healing => {}
             Event::Fault => self.inject_fault(),
             Event::Coordinator { .. } if !self.faults.has_quorum => {}
             Event::Coordinator { from, session, sent, write } => {

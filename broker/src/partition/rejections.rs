@@ -36,14 +36,14 @@ const BATCHES_LIMIT: usize = 8;
 
 /// A rejected batch whose retry is expected.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Refused {
+pub(super) struct Rejected {
     epoch: ProducerEpoch,
     pub first: Sequence,
     pub code: ErrorCode,
     at: Moment,
 }
 
-impl Refused {
+impl Rejected {
     fn is_expected(&self, now: Moment) -> bool {
         now.since(self.at) <= RETRY_WAIT_MS
     }
@@ -51,15 +51,15 @@ impl Refused {
 
 /// The rejected batches of one partition.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
-    batches: BTreeMap<ProducerId, Vec<Refused>>,
+pub(super) struct Rejections {
+    batches: BTreeMap<ProducerId, Vec<Rejected>>,
     /// The leader epoch of the latest batch, and when its first batch came.
     leadership: Option<(LeaderEpoch, Moment)>,
     /// When each producer's first gap in that epoch came.
     gaps: BTreeMap<ProducerId, Moment>,
 }
 
-impl Refusals {
+impl Rejections {
     /// Whether a batch is to be sent again, because the one before it may be on its way back from the
     /// previous leader.
     pub fn defers(
@@ -86,7 +86,7 @@ impl Refusals {
     }
 
     /// The nearest rejected batch before this one, which another leader may have appended since.
-    pub fn predecessor(&self, batch: &BatchHeader, now: Moment) -> Option<Refused> {
+    pub fn predecessor(&self, batch: &BatchHeader, now: Moment) -> Option<Rejected> {
         let expected = self.batches.get(&batch.producer_id)?.iter().filter(|known| known.is_expected(now));
         let before = expected.filter(|known| {
             known.epoch == batch.producer_epoch && precedes(known.first, batch.base_sequence)
@@ -95,8 +95,8 @@ impl Refusals {
     }
 
     /// Notes that a batch itself was rejected with `code`.
-    pub fn refused(&mut self, batch: &BatchHeader, code: ErrorCode, now: Moment) {
-        if !batch.has_producer() || !passes(code) {
+    pub fn rejected(&mut self, batch: &BatchHeader, code: ErrorCode, now: Moment) {
+        if !batch.has_producer() || !is_retriable(code) {
             return;
         }
         if self.batches.len() >= PRODUCERS_LIMIT {
@@ -109,12 +109,12 @@ impl Refusals {
             if known.len() == BATCHES_LIMIT {
                 known.remove(0);
             }
-            known.push(Refused { epoch, first, code, at: now });
+            known.push(Rejected { epoch, first, code, at: now });
         }
     }
 
     /// Notes that a batch is in the log, and with it all earlier ones.
-    pub fn taken(&mut self, batch: &BatchHeader) {
+    pub fn appended(&mut self, batch: &BatchHeader) {
         let Some(known) = self.batches.get_mut(&batch.producer_id) else { return };
         known.retain(|known| {
             known.epoch == batch.producer_epoch && precedes(batch.base_sequence, known.first)
@@ -126,7 +126,7 @@ impl Refusals {
 }
 
 /// Whether producers retry a batch after `code`.
-fn passes(code: ErrorCode) -> bool {
+fn is_retriable(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR
@@ -153,59 +153,59 @@ mod tests {
         Moment::new(millis)
     }
 
-    fn before(refusals: &mut Refusals, batch: BatchHeader, now: Moment) -> Option<ErrorCode> {
-        refusals.predecessor(&batch, now).map(|refused| refused.code)
+    fn before(rejections: &mut Rejections, batch: BatchHeader, now: Moment) -> Option<ErrorCode> {
+        rejections.predecessor(&batch, now).map(|rejected| rejected.code)
     }
 
     #[test]
-    fn what_was_sent_behind_a_refused_batch_waits_for_it() {
-        let mut refusals = Refusals::default();
-        refusals.refused(&batch(0, 10), REASON, at(0));
-        assert_eq!(before(&mut refusals, batch(0, 20), at(1)), Some(REASON));
-        refusals.refused(&batch(0, 20), REASON, at(1));
+    fn a_batch_after_a_rejected_one_waits_for_its_retry() {
+        let mut rejections = Rejections::default();
+        rejections.rejected(&batch(0, 10), REASON, at(0));
+        assert_eq!(before(&mut rejections, batch(0, 20), at(1)), Some(REASON));
+        rejections.rejected(&batch(0, 20), REASON, at(1));
         assert_eq!(
-            before(&mut refusals, batch(0, 5), at(1)),
+            before(&mut rejections, batch(0, 5), at(1)),
             None,
             "what came before it may be a repetition"
         );
-        assert_eq!(before(&mut refusals, batch(0, 10), at(1)), None);
-        refusals.taken(&batch(0, 5));
-        assert_eq!(before(&mut refusals, batch(0, 20), at(1)), Some(REASON), "it is still to come");
-        refusals.taken(&batch(0, 10));
-        assert_eq!(before(&mut refusals, batch(0, 20), at(1)), None);
+        assert_eq!(before(&mut rejections, batch(0, 10), at(1)), None);
+        rejections.appended(&batch(0, 5));
+        assert_eq!(before(&mut rejections, batch(0, 20), at(1)), Some(REASON), "it is still to come");
+        rejections.appended(&batch(0, 10));
+        assert_eq!(before(&mut rejections, batch(0, 20), at(1)), None);
     }
 
     #[test]
-    fn what_another_leader_has_taken_hides_no_later_refusal() {
-        let mut refusals = Refusals::default();
-        refusals.refused(&batch(0, 10), REASON, at(0));
+    fn a_batch_that_another_leader_appended_hides_no_later_rejection() {
+        let mut rejections = Rejections::default();
+        rejections.rejected(&batch(0, 10), REASON, at(0));
         // Another broker led and appended it with its successors; now this one leads again, with a full disk.
-        let first = |refused: Refused| refused.first.raw();
-        assert_eq!(refusals.predecessor(&batch(0, 30), at(1)).map(first), Some(10), "the log has that one");
-        refusals.refused(&batch(0, 30), ErrorCode::KAFKA_STORAGE_ERROR, at(1));
+        let first = |rejected: Rejected| rejected.first.raw();
+        assert_eq!(rejections.predecessor(&batch(0, 30), at(1)).map(first), Some(10), "the log has that one");
+        rejections.rejected(&batch(0, 30), ErrorCode::KAFKA_STORAGE_ERROR, at(1));
         assert_eq!(
-            before(&mut refusals, batch(0, 40), at(1)),
+            before(&mut rejections, batch(0, 40), at(1)),
             Some(ErrorCode::KAFKA_STORAGE_ERROR),
             "not out of order"
         );
     }
 
     #[test]
-    fn who_goes_on_without_it_hears_of_the_gap() {
-        let mut refusals = Refusals::default();
-        refusals.refused(&batch(0, 10), REASON, at(0));
-        assert_eq!(before(&mut refusals, batch(1, 20), at(1)), None, "another epoch counts anew");
-        assert_eq!(before(&mut refusals, batch(0, 20), at(RETRY_WAIT_MS + 1)), None);
-        refusals.refused(&batch(0, 20), ErrorCode::CORRUPT_MESSAGE, at(0));
-        refusals.refused(&batch(1, 0), REASON, at(5));
-        assert_eq!(before(&mut refusals, batch(1, 3), at(6)), Some(REASON));
+    fn a_producer_that_does_not_retry_gets_the_gap_reported() {
+        let mut rejections = Rejections::default();
+        rejections.rejected(&batch(0, 10), REASON, at(0));
+        assert_eq!(before(&mut rejections, batch(1, 20), at(1)), None, "another epoch counts anew");
+        assert_eq!(before(&mut rejections, batch(0, 20), at(RETRY_WAIT_MS + 1)), None);
+        rejections.rejected(&batch(0, 20), ErrorCode::CORRUPT_MESSAGE, at(0));
+        rejections.rejected(&batch(1, 0), REASON, at(5));
+        assert_eq!(before(&mut rejections, batch(1, 3), at(6)), Some(REASON));
     }
 
     #[test]
-    fn a_new_leader_waits_a_moment_for_what_the_previous_one_refused() {
-        let mut refusals = Refusals::default();
+    fn a_new_leader_briefly_waits_for_what_the_previous_one_rejected() {
+        let mut rejections = Rejections::default();
         let mut defers = |epoch, millis, has_gap| {
-            refusals.defers(LeaderEpoch::new(epoch), &batch(0, 10), at(millis), || has_gap)
+            rejections.defers(LeaderEpoch::new(epoch), &batch(0, 10), at(millis), || has_gap)
         };
         assert!(!defers(0, 0, true), "the first leader has no predecessor");
         assert!(!defers(1, 0, false));
@@ -216,27 +216,27 @@ mod tests {
     }
 
     #[test]
-    fn sequences_begin_again_behind_the_largest() {
-        let mut refusals = Refusals::default();
-        refusals.refused(&batch(0, i32::MAX - 1), REASON, at(0));
-        assert_eq!(before(&mut refusals, batch(0, 3), at(1)), Some(REASON));
-        assert_eq!(before(&mut refusals, batch(0, i32::MAX - 9), at(1)), None);
+    fn sequences_wrap_around() {
+        let mut rejections = Rejections::default();
+        rejections.rejected(&batch(0, i32::MAX - 1), REASON, at(0));
+        assert_eq!(before(&mut rejections, batch(0, 3), at(1)), Some(REASON));
+        assert_eq!(before(&mut rejections, batch(0, i32::MAX - 9), at(1)), None);
     }
 
     #[test]
     fn so_many_producers_are_remembered_and_no_more() {
-        let mut refusals = Refusals::default();
+        let mut rejections = Rejections::default();
         for id in 0..2 * PRODUCERS_LIMIT as i64 {
             let one = BatchHeader { producer_id: ProducerId::new(id), ..batch(0, 1) };
-            refusals.refused(&one, REASON, at(0));
+            rejections.rejected(&one, REASON, at(0));
         }
-        assert_eq!(refusals.batches.len(), PRODUCERS_LIMIT);
-        refusals.refused(&BatchHeader { producer_id: ProducerId::new(-5), ..batch(0, 1) }, REASON, at(0));
-        refusals.refused(
+        assert_eq!(rejections.batches.len(), PRODUCERS_LIMIT);
+        rejections.rejected(&BatchHeader { producer_id: ProducerId::new(-5), ..batch(0, 1) }, REASON, at(0));
+        rejections.rejected(
             &BatchHeader { producer_id: ProducerId::new(5000), ..batch(0, 1) },
             REASON,
             at(RETRY_WAIT_MS + 1),
         );
-        assert_eq!(refusals.batches.len(), 1, "the others are waited for no longer");
+        assert_eq!(rejections.batches.len(), 1, "the others are waited for no longer");
     }
 }
