@@ -9,7 +9,8 @@ use loggos_client::lock::{LockError, LockOptions, LockService, Mode};
 use loggos_harness::wire::name;
 use loggos_harness::{DEADLINE, eventually, have};
 use loggos_protocol::kafka::messages::{MetadataRequest, metadata_request::MetadataRequestTopic};
-use loggos_registry::RegistrySecurity;
+use loggos_registry::{RegistrySecurity, Session, SessionOptions};
+use loggos_trust::Trust;
 use loggos_trust::client::Sasl;
 use loggos_trust::stream::Stream;
 use rustix::process::Signal;
@@ -32,6 +33,8 @@ enum Credential {
     Certificate,
     /// From an authority in the truststore.
     ForeignCertificate,
+    RegistryPassword,
+    RegistryCertificate,
     Server,
 }
 
@@ -42,6 +45,10 @@ enum Ending {
     DenyingAcl,
     Expiry,
     AuthorityRemoved,
+    RegistryDeletion,
+    RegistryReplacement,
+    /// The step that locks out a removed server.
+    SecretReplaced,
     SecretRotated,
 }
 
@@ -100,6 +107,9 @@ impl Site {
                 self.tls(Some(user))
             }
             Credential::Server => Security::tls(server.credentials().client_config()),
+            Credential::RegistryPassword | Credential::RegistryCertificate => {
+                unreachable!("not for these ports")
+            }
         };
         let mut open = None;
         eventually("both ports accept the credential", || {
@@ -116,6 +126,40 @@ impl Site {
         open.expect("accepted")
     }
 
+    /// Gives a new user a credential and opens a session with it, if it is one for the coordinator's port.
+    fn open_registry(&self, credential: Credential, user: &str) -> Option<(RegistrySecurity, Session)> {
+        let Fixture { dir, server } = &self.fixture;
+        let create = |flags| {
+            dir.ok(&format!("registry user create {user} --path /locks {flags}"));
+            RegistrySecurity::from_file(dir.path(&format!("{user}-registry/client.properties"))).unwrap()
+        };
+        let security = match credential {
+            Credential::RegistryPassword => create(""),
+            Credential::RegistryCertificate => create("--certificate"),
+            Credential::Server => {
+                let trust = Trust::fixed(loggos_trust::Mode::Required, server.credentials().secret().clone());
+                RegistrySecurity::of_server(&trust, false).unwrap()
+            }
+            _ => return None,
+        };
+        let session = self.session(&security).expect("the coordinator's port accepts the credential");
+        Some((security, session))
+    }
+
+    /// A new session on the coordinator's port, if it is served.
+    fn session(&self, security: &RegistrySecurity) -> Option<Session> {
+        let address = self.fixture.server.addresses().coordinator.unwrap().to_string();
+        let options = SessionOptions::new(Duration::from_secs(4), security.clone());
+        self.runtime
+            .block_on(Session::connect_with(&address, options))
+            .ok()
+            .filter(|session| self.reads(session))
+    }
+
+    fn reads(&self, session: &Session) -> bool {
+        self.runtime.block_on(session.get("/locks")).is_ok()
+    }
+
     fn end(&self, ending: Ending, user: &str) {
         let Fixture { dir, server } = &self.fixture;
         match ending {
@@ -127,6 +171,12 @@ impl Site {
                 shell(dir, &format!("rm {user}.ca; cat *.ca > new; mv new truststore.pem"));
                 server.signal(Signal::HUP);
             }
+            Ending::RegistryDeletion => dir.ok(&format!("registry user delete {user}")),
+            Ending::RegistryReplacement => {
+                shell(dir, &format!("mv {user}-registry {user}-registry.old"));
+                dir.ok(&format!("registry user create {user} --path /locks --replace"));
+            }
+            Ending::SecretReplaced => dir.ok("secret replace --yes"),
             Ending::SecretRotated => {
                 dir.ok("secret rotate");
                 dir.ok("secret rotate --drop-old");
@@ -198,7 +248,7 @@ fn add_authority(dir: &Scratch, user: &str) {
 }
 
 #[test]
-fn access_to_the_kafka_and_http_ports_ends_with_the_credential() {
+fn access_to_each_port_ends_with_the_credential() {
     use Credential::*;
     use Ending::*;
     if !have("openssl") {
@@ -216,18 +266,32 @@ fn access_to_the_kafka_and_http_ports_ends_with_the_credential() {
         (Certificate, DenyingAcl),
         (ForeignCertificate, AuthorityRemoved),
         (ForeignCertificate, DenyingAcl),
+        (RegistryPassword, RegistryDeletion),
+        (RegistryPassword, RegistryReplacement),
+        (RegistryCertificate, RegistryDeletion),
+        (RegistryCertificate, RegistryReplacement),
+        (Server, SecretReplaced),
         (Certificate, SecretRotated),
+        (RegistryCertificate, SecretRotated),
         (Server, SecretRotated),
     ];
     for (number, (credential, ending)) in rows.into_iter().enumerate() {
         eprintln!("{credential:?}, {ending:?}");
         let user = format!("user{number}");
-        let Open { security, kafka, tail } = site.open(credential, &user);
+        let is_registry_user = matches!(credential, RegistryPassword | RegistryCertificate);
+        let open = (!is_registry_user).then(|| site.open(credential, &user));
+        let registry = site.open_registry(credential, &user);
         site.end(ending, &user);
-        eventually("the open Kafka connection gets nothing", || !site.is_served(&kafka));
-        site.rest(&tail);
-        eventually("no new Kafka connection gets anything", || site.kafka(&security).is_none());
-        eventually("no new HTTP request gets anything", || site.http(&security, TAIL).is_err());
+        if let Some(Open { security, kafka, tail }) = open {
+            eventually("the open Kafka connection gets nothing", || !site.is_served(&kafka));
+            site.rest(&tail);
+            eventually("no new Kafka connection gets anything", || site.kafka(&security).is_none());
+            eventually("no new HTTP request gets anything", || site.http(&security, TAIL).is_err());
+        }
+        if let Some((security, session)) = registry {
+            eventually("the open session gets nothing", || !site.reads(&session));
+            eventually("no new session gets anything", || site.session(&security).is_none());
+        }
         assert!(bystanders.iter().all(|open| site.is_served(&open.kafka)));
     }
     site.fixture.dir.produce("orders", "still open\n");
