@@ -61,7 +61,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: loggos}
       containers:
         - name: loggos
-          image: loggos:0.1.0
+          image: loggos:0.2.0
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
