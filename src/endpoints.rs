@@ -36,7 +36,7 @@ pub fn listeners(options: &BrokerOptions) -> Result<Vec<ListenerSpec>, String> {
             return Err(format!("--set {name}={value}: that is no config here, give {instead}"));
         }
     }
-    options.listeners()
+    options.listeners().map_err(|error| error.to_string())
 }
 
 /// The hosts that clients are told.

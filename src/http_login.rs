@@ -326,7 +326,7 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
         _ => return None,
     };
     if let Err(failure) = &checked {
-        http.refuse(peer.address, None, mechanism, failure).await;
+        http.reject(peer.address, None, mechanism, failure).await;
     }
     Some(peer.calls_with(checked.ok()?, mechanism))
 }

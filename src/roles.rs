@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_broker::listeners::ListenerSpec;
-use loggos_broker::{Beside, Broker, BrokerOptions};
+use loggos_broker::{Broker, BrokerOptions, LocalCoordinator};
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
@@ -87,7 +87,9 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         reach(&options.cell, Some(&broker_options))?,
         &options.coordinator_config,
     )?;
-    let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
+    let advertised: Vec<_> =
+        endpoints::advertised_hosts(&broker_options.listeners().map_err(|error| error.to_string())?)
+            .collect();
     let (port, guard) = open_http(&options.common, &options.cell, advertised, &trust).await?;
     let policy = options.console.policy()?;
     let coordinator = if external {
@@ -172,7 +174,7 @@ fn reach(cell: &CellOptions, broker: Option<&BrokerOptions>) -> Result<Reach, St
         reach.spans_machines = own.spans_machines();
     }
     if let Some(broker) = broker {
-        let listeners = broker.listeners()?;
+        let listeners = broker.listeners().map_err(|error| error.to_string())?;
         reach.listeners.extend(listeners.iter().map(|listener| listener.listen));
         reach.hosts.extend(endpoints::advertised_hosts(&listeners));
         reach.hosts.extend(broker.replication_advertise.clone().map(|(host, _)| host));
@@ -270,12 +272,12 @@ async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOp
     let host = named
         .filter(|host| status.members.len() > 1 && !is_here(host))
         .or_else(|| host_address::address("").map(|address| address.to_string()));
-    let beside = Some(Beside {
+    let local_coordinator = Some(LocalCoordinator {
         server: status.server,
         address: own.to_string(),
         descriptors: handle.client_descriptors(),
     });
-    BrokerOptions { coordinator: ensemble.join(","), beside, host, ..options }
+    BrokerOptions { coordinator: ensemble.join(","), local_coordinator, host, ..options }
 }
 
 /// Brokers on other machines copy from this one. Told an address that means each machine itself, they can't.
@@ -314,7 +316,7 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
         host: None,
         replication_advertise,
         coordinator: options.coordinator.clone(),
-        beside: None,
+        local_coordinator: None,
         broker_id: (options.broker_id >= 0).then(|| BrokerId::new(options.broker_id)),
         rack: (!options.rack.is_empty()).then(|| options.rack.clone()),
         configs,

@@ -192,7 +192,7 @@ impl Parts {
         // Before the addresses are published: a script that waits for them may ask at once.
         self.port.start(
             coordinator.map(|own| coordinator_routes::router(own.operator())),
-            loggos_broker::troubles,
+            loggos_broker::problems,
         );
         let listeners =
             broker.iter().flat_map(|broker| broker.listeners()).filter(|one| one.protocol.is_some());

@@ -1,4 +1,4 @@
-//! The wiring: what a broker consists of, the order in which it starts and stops. The one file that knows all rooms.
+//! Wires a broker's parts together, and starts and stops them in order.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,8 +31,8 @@ use crate::group::ownership::table::Groups;
 use crate::health;
 use crate::lifecycle::controlled_shutdown;
 use crate::lifecycle::identity::{Identity, IdentityFiles};
-use crate::lifecycle::join::{self, Joined, Start};
-use crate::lifecycle::registration::Presence;
+use crate::lifecycle::join::{self, Joined, Startup};
+use crate::lifecycle::registration::LeaseRenewer;
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, View};
@@ -56,15 +56,15 @@ loggos_metrics::declare! {
         "Direct writes that had to go through the page cache";
 }
 
-/// How long a start waits for its partitions to have their leaders.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(10);
-/// Pause before something that the disk or the registry refused is tried again.
+/// How long startup waits for each of leader elections, open logs and the lease.
+const READY_DEADLINE: Duration = Duration::from_secs(10);
+/// The pause before a failed change of the partition table is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Between two looks at whether there is a lease yet.
+/// The pause between two checks for the first lease.
 const LEASE_PAUSE: Duration = Duration::from_millis(1);
-/// How long the ensemble may take to hear that our session is over.
-const GOODBYE_DEADLINE: Duration = Duration::from_millis(200);
-/// How long the last requests may take at a stop.
+/// How long closing the session may take.
+const CLOSE_SESSION_DEADLINE: Duration = Duration::from_millis(200);
+/// How long the last requests may take at shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A broker.
@@ -93,12 +93,12 @@ pub struct BrokerHandle {
 }
 
 impl Broker {
-    /// Starts a broker: recovers its logs, registers, takes its partitions' roles, serves.
+    /// Starts a broker: recovers its logs, registers, applies its partitions' roles and serves.
     ///
-    /// A box, so that all of it is compiled with this crate, and not again with each that starts a broker.
+    /// The future is boxed so that it is compiled once, with this crate.
     ///
     /// # Errors
-    /// One sentence that names the option and the fix.
+    /// A message that names the option and the fix.
     pub fn start(options: BrokerOptions) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
         Self::start_with(options, Trust::default())
     }
@@ -106,7 +106,7 @@ impl Broker {
     /// As [`Broker::start`], with the security mode and the secret of its server.
     ///
     /// # Errors
-    /// One sentence that names the option and the fix.
+    /// A message that names the option and the fix.
     pub fn start_with(
         options: BrokerOptions,
         trust: Trust,
@@ -120,30 +120,30 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
         tracing::info!(config = %key.name, "config is accepted but has no effect: {}", key.doc);
     }
-    let mut listeners = options.listeners().map_err(BrokerError::Config)?;
-    let expects_secret = options.beside.is_some() || trust.credentials().is_some();
+    let mut listeners = options.listeners()?;
+    let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();
     let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
-    let settings =
-        Settings::read_all(&reloadable, &listeners, expects_secret).map_err(BrokerError::Config)?;
-    let credentials = BrokerCredentials::new(&reloadable, &listeners).map_err(BrokerError::Config)?;
-    let security = SecurityConfig::read(&configs, &listeners, &trust).map_err(BrokerError::Config)?;
+    let settings = Settings::read_all(&reloadable, &listeners, expects_secret)?;
+    let credentials =
+        BrokerCredentials::new(&reloadable, &listeners).map_err(BrokerError::InterBrokerListener)?;
+    let security = SecurityConfig::read(&configs, &listeners, &trust)?;
     let sockets = Listeners::bind(&mut listeners)?;
     let address = listeners[0].listen;
     let configs = configs.with_addresses(address, &options.coordinator, options.session_timeout);
     let descriptors = Descriptors::of_process(&options);
-    // The disk and the ensemble are waited for side by side.
+    // Recovery and the connection to the ensemble run concurrently.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
     let connecting = cluster_policy::connect(&options, &trust);
     let (dir, registry) = tokio::join!(opening, connecting);
     let (dir, registry) = (Arc::new(dir?), registry?);
-    let beginning = Start {
+    let startup = Startup {
         options: &options,
         trust: &trust,
         listeners: &listeners,
         token_digest: credentials.token_digest(),
         dir: &dir,
     };
-    let Joined { registration, epoch, session, metadata } = join::join(&beginning, &registry).await?;
+    let Joined { registration, epoch, session, metadata } = join::join(&startup, &registry).await?;
     let identity = registration.identity.clone();
     let id = identity.broker_id;
     let cluster_id = metadata.view().cluster_id.clone();
@@ -151,13 +151,14 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Security::start(id, registry.clone(), cluster_id, security, trust.clone()).await?;
     let start = configs.sources().startup.clone();
     let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
-    dir.run_blocking_with(off_the_network_threads);
+    dir.run_blocking_with(block_in_place_if_possible);
     let connections = Arc::new(OpenConnections::default());
-    let theirs = Arc::clone(&connections);
-    let watchdog = Watchdog::start(&table, Box::new(move || theirs.close_all()))
+    let to_close = Arc::clone(&connections);
+    let watchdog = Watchdog::start(&table, Box::new(move || to_close.close_all()))
         .map_err(|_| BrokerError::Interrupted)?;
     let admin = Admin::new(id, registry.clone(), metadata.clone(), start.clone());
-    let presence = Presence::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
+    let lease_renewer =
+        LeaseRenewer::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
     let controlling = tokio::spawn(Controller::new(id, registry.clone(), metadata.clone(), start).run());
     let dialer = Dialer::new(id, metadata.clone(), trust.clone(), credentials);
     let authentication =
@@ -181,8 +182,13 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(stepping_aside.run()),
         tokio::spawn(disk_health::follow_log_starts(Arc::clone(&table), peers)),
         tokio::spawn(Arc::clone(&authentication).run(registry.clone())),
-        tokio::spawn(cluster_policy::follow(id, registry.clone(), trust.clone(), options.beside.is_none())),
-        tokio::spawn(presence.keep(session)),
+        tokio::spawn(cluster_policy::follow(
+            id,
+            registry.clone(),
+            trust.clone(),
+            options.local_coordinator.is_none(),
+        )),
+        tokio::spawn(lease_renewer.run(session)),
         tokio::spawn(securing),
         tokio::spawn(admin.clone().grow_topics()),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
@@ -193,7 +199,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
         tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
     ];
-    settle(&metadata, &table, id, epoch).await;
+    await_ready(&metadata, &table, id, epoch).await;
     let configs = {
         let table = Arc::clone(&table);
         Box::new(move || table.configs())
@@ -236,7 +242,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
-    tasks.push(tokio::spawn(health::keep(id, metadata.clone(), Arc::clone(&table))));
+    tasks.push(tokio::spawn(health::run(id, metadata.clone(), Arc::clone(&table))));
     tracing::info!(broker = %id, %address, "broker started");
     Ok(BrokerHandle {
         id,
@@ -276,7 +282,7 @@ impl BrokerHandle {
         Arc::clone(&self.authentication)
     }
 
-    /// Its way to the cluster's brokers.
+    /// Its dialer for connections to other brokers.
     pub fn dialer(&self) -> Dialer {
         self.dialer.clone()
     }
@@ -296,7 +302,7 @@ impl BrokerHandle {
         Arc::clone(&self.facts)
     }
 
-    /// How its disk is.
+    /// Its disk's health.
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.table.disk_health()
     }
@@ -306,18 +312,17 @@ impl BrokerHandle {
         self.dir.failure()
     }
 
-    /// Whether the coordinator has lately confirmed its session.
+    /// Whether the coordinator has recently confirmed its session.
     pub fn has_lease(&self) -> bool {
         self.table.lease().holds(clock::moment())
     }
 
-    /// How many partitions it keeps.
+    /// How many replicas it hosts.
     pub fn partitions(&self) -> usize {
         self.table.all().len()
     }
 
-    /// Stops: others lead in our place, no more requests, a clean goodbye to the ensemble, everything flushed, a last
-    /// checkpoint.
+    /// Shuts down: transfers leadership, stops serving, closes the session, flushes and checkpoints.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.end())
     }
@@ -342,7 +347,7 @@ impl BrokerHandle {
         }
         drop((self.authentication, self.dialer));
         drop((self.facts, self.metadata, self.admin, self.security, self.table));
-        self.registry.end(GOODBYE_DEADLINE).await;
+        self.registry.end(CLOSE_SESSION_DEADLINE).await;
         let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);
         let closed = tokio::task::spawn_blocking(move || {
             watchdog.stop();
@@ -367,7 +372,7 @@ fn close(dir: &LogDir, identity: &Identity) {
 }
 
 /// Lets another thread take over this one's tasks while `work` waits for the disk.
-fn off_the_network_threads(work: &mut dyn FnMut()) {
+fn block_in_place_if_possible(work: &mut dyn FnMut()) {
     if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         tokio::task::block_in_place(work);
     } else {
@@ -393,7 +398,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
     let began = Instant::now();
     let open = move || {
         if LogDir::is_blank(&FsDisk, &path) {
-            IdentityFiles::new(&path).forget_lives()?;
+            IdentityFiles::new(&path).clear_incarnations()?;
         }
         LogDir::open(Arc::new(FsDisk), &path, options, clock::now).map_err(BrokerError::from)
     };
@@ -411,8 +416,8 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
     let mut views = metadata.changes();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        let (mine, applied) = (Arc::clone(&table), Arc::clone(&view));
-        let done = tokio::task::spawn_blocking(move || mine.apply(&applied)).await;
+        let (table_for_task, applied) = (Arc::clone(&table), Arc::clone(&view));
+        let done = tokio::task::spawn_blocking(move || table_for_task.apply(&applied)).await;
         match done {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -436,9 +441,9 @@ fn retry_or_report(error: &LogError) {
     }
 }
 
-/// Waits until this broker's partitions have leaders in epochs of this life.
-async fn settle(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerEpoch) {
-    let is_settled = |view: &View| {
+/// Waits until this broker's partitions have leaders elected in this broker epoch.
+async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerEpoch) {
+    let is_ready = |view: &View| {
         view.controller.is_some()
             && view.brokers.contains_key(&me)
             && view
@@ -447,16 +452,16 @@ async fn settle(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerE
                 .flat_map(|topic| topic.partitions.values())
                 .all(|partition| partition.leader != me || !partition.is_older_than(epoch))
     };
-    let Some(view) = metadata.wait_for(SETTLE_DEADLINE, is_settled).await else {
+    let Some(view) = metadata.wait_for(READY_DEADLINE, is_ready).await else {
         tracing::warn!("timed out waiting for leader elections; serving the partitions that have a leader");
         return;
     };
     let mut applied = table.applied();
     let applied = applied.wait_for(|version| *version >= view.version);
-    if tokio::time::timeout(SETTLE_DEADLINE, applied).await.is_err() {
+    if tokio::time::timeout(READY_DEADLINE, applied).await.is_err() {
         tracing::warn!("timed out opening partitions; serving those that are open");
     }
-    let leased = tokio::time::timeout(SETTLE_DEADLINE, async {
+    let leased = tokio::time::timeout(READY_DEADLINE, async {
         while !table.lease().holds(clock::moment()) {
             tokio::time::sleep(LEASE_PAUSE).await;
         }
@@ -466,26 +471,26 @@ async fn settle(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerE
     }
 }
 
-/// Looks after retention.
+/// Applies retention periodically.
 async fn expire(table: Arc<Table>) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
-        let mine = Arc::clone(&table);
-        if tokio::task::spawn_blocking(move || mine.expire()).await.is_err() {
+        let table_for_task = Arc::clone(&table);
+        if tokio::task::spawn_blocking(move || table_for_task.expire()).await.is_err() {
             tracing::error!("the retention check was interrupted; retrying at the next interval");
         }
     }
 }
 
 /// How often the gauges are set.
-const GAUGES_EVERY: Duration = Duration::from_secs(5);
+const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 
 async fn gauges(table: Arc<Table>) {
     loop {
         let table = Arc::clone(&table);
         // It visits every partition and segment.
         let _ = tokio::task::spawn_blocking(move || set_gauges(&table)).await;
-        tokio::time::sleep(GAUGES_EVERY).await;
+        tokio::time::sleep(GAUGES_INTERVAL).await;
     }
 }
 

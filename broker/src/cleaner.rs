@@ -1,7 +1,5 @@
-//! The log cleaner: compacts this broker's replicas, the most urgent first, on one thread of low priority. It also erases
-//! deleted records from the segments that have them.
-//!
-//! Run as a task by `broker`.
+//! The log cleaner: compacts this broker's replicas, the most urgent first, on one thread of low priority. It
+//! also erases deleted records from the segments that have them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -73,7 +71,8 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
         }
         let paused = pause_reason(&table.configs(), &metadata.view());
         let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
-        // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the logs.
+        // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the
+        // logs.
         let spawned = thread::Builder::new().name("log-cleaner".to_owned()).spawn(move || {
             if cfg!(target_os = "linux") {
                 let _ = rustix::process::nice(NICENESS);

@@ -1,51 +1,50 @@
-//! Connects a broker to the registry, and keeps it in step with the cluster's security mode and secret.
+//! Connects a broker to the registry, and follows the cluster's security mode and secret.
 //!
-//! In a combined server the coordinator applies the policy. A broker alone reads it from the registry. Both report its
-//! epoch, which `loggos security` waits for.
+//! In a combined server the coordinator applies the policy. A standalone broker reads it from the registry.
+//! Both report its epoch, which `loggos security` waits for.
 
 use std::time::Duration;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path::BROKER_IDS;
 use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
-use loggos_trust::{Mode, Policy, Trust, TrustError};
+use loggos_trust::{Mode, Policy, Trust};
 
 use crate::error::BrokerError;
 use crate::options::BrokerOptions;
 
 /// The interval at which the policy is checked.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a failure that a reconnect doesn't cure.
+/// The pause after a failure that a reconnect doesn't fix.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
-const NEEDS_SECRET: &str = "--secret: a broker of a secured cluster needs the cluster secret: give a copy of the file `secret` \
-     in a server's data directory, or for an external ZooKeeper the output of `loggos secret new`";
 
 /// Opens the broker's session. The cluster's policy is in force when this returns.
 pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Registry, BrokerError> {
-    let is_alone = options.beside.is_none();
+    let is_standalone = options.local_coordinator.is_none();
     let has_secret = trust.credentials().is_some_and(|own| !own.secret().is_witness());
-    if is_alone
+    if is_standalone
         && !has_secret
         && (trust.options().secure || trust.mode() == Mode::Required || trust.credentials().is_some())
     {
-        return Err(BrokerError::Config(NEEDS_SECRET.to_owned()));
+        return Err(BrokerError::SecretMissing);
     }
-    let security = RegistrySecurity::of_server(trust, !is_alone).map_err(BrokerError::Config)?;
+    let security =
+        RegistrySecurity::of_server(trust, !is_standalone).map_err(BrokerError::RegistrySecurity)?;
     let mut session = SessionOptions::new(options.session_timeout, security);
     session.is_broker = true;
-    session.near = options.beside.as_ref().map(|beside| beside.address.clone());
+    session.near = options.local_coordinator.as_ref().map(|local| local.address.clone());
     let registry = Registry::connect_with(&options.coordinator, session).await?;
-    if is_alone && has_secret {
+    if is_standalone && has_secret {
         secure_new_cluster(&registry, trust).await?;
         apply(&registry, trust).await?;
-    } else if is_alone
+    } else if is_standalone
         && registry.session().is_external()
         && registry
             .policy()
             .await?
             .is_some_and(|record| Policy::claimed_mode(&record) == Some(Mode::Required))
     {
-        return Err(BrokerError::Config(NEEDS_SECRET.to_owned()));
+        return Err(BrokerError::SecretMissing);
     }
     Ok(registry)
 }
@@ -72,26 +71,25 @@ async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), Br
 
 async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     let (Some(own), Some(record)) = (trust.policy(), registry.policy().await?) else { return Ok(()) };
-    let differs = || {
-        BrokerError::Config("--secret: the cluster has another secret; copy the file `secret` from a working server into the data directory".to_owned())
-    };
-    let (policy, trust) =
-        (Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or_else(differs)?, trust.clone());
+    let (policy, trust) = (
+        Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?,
+        trust.clone(),
+    );
     if policy == own {
         return Ok(());
     }
     let stored = tokio::task::spawn_blocking(move || trust.apply(&policy))
         .await
         .map_err(|_| BrokerError::Interrupted)?;
-    stored.map_err(|error: TrustError| BrokerError::Config(format!("--data-dir: {error}")))
+    stored.map_err(BrokerError::StorePolicy)
 }
 
 /// Follows the policy until the task is aborted.
-pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_alone: bool) {
+pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_standalone: bool) {
     let mut reported = None;
     while trust.mode() != Mode::Local {
         let step = async {
-            if is_alone && trust.credentials().is_some() {
+            if is_standalone && trust.credentials().is_some() {
                 apply(&registry, &trust).await?;
             }
             let now = trust.policy().map(|policy| (registry.session().id(), policy.epoch));

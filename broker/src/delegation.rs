@@ -1,7 +1,8 @@
 //! Lets a broker send requests on behalf of a user, as its console does (decision 0025).
 //!
-//! The broker connects as itself, and names the user and the user's address in its client id. Such a request is
-//! authorized, limited and audited as that user's. Only servers are believed, and they can only give up rights.
+//! The broker connects as itself, and names the user and the user's address in its client id. Such a request
+//! is authorized, limited and audited as that user's. Only servers may do this, and they can only give up
+//! rights.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -9,15 +10,15 @@ use std::sync::Arc;
 use crate::security::{Identity, Principal};
 
 /// Separates the broker's own client id from the user.
-const MARK: &str = " console ";
+const SEPARATOR: &str = " console ";
 
 /// The client id with which a broker, whose own is `own`, acts for `principal` at `host`.
 pub fn client_id(own: &str, principal: &Principal, host: IpAddr) -> String {
     match principal {
         Principal::Server => own.to_owned(),
-        Principal::User(name) => format!("{own}{MARK}{host} User:{name}"),
-        Principal::Guest => format!("{own}{MARK}{host} guest"),
-        Principal::Unauthenticated => format!("{own}{MARK}{host} nobody"),
+        Principal::User(name) => format!("{own}{SEPARATOR}{host} User:{name}"),
+        Principal::Guest => format!("{own}{SEPARATOR}{host} guest"),
+        Principal::Unauthenticated => format!("{own}{SEPARATOR}{host} nobody"),
     }
 }
 
@@ -28,7 +29,7 @@ pub(crate) fn sender(
     client_id: Option<&str>,
 ) -> (Arc<Identity>, SocketAddr) {
     let named =
-        client_id.filter(|_| identity.principal == Principal::Server).and_then(|id| id.split_once(MARK));
+        client_id.filter(|_| identity.principal == Principal::Server).and_then(|id| id.split_once(SEPARATOR));
     let Some((_, user)) = named else { return (identity, peer) };
     let (principal, host) = parse(user).unwrap_or((Principal::Unauthenticated, peer.ip()));
     (Arc::new(Identity { principal, mechanism: "console", ..Identity::clone(&identity) }), (host, 0).into())

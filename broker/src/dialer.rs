@@ -1,7 +1,8 @@
 //! How a broker connects to another, and proves that it is a broker (docs/decisions/0022).
 //!
-//! Where security is required, it shows the server certificate of the cluster's authority. Elsewhere it logs in with
-//! a random token whose digest is in its registration, which needs no secret and leaves replication on `sendfile`.
+//! Where security is required, it shows the server certificate of the cluster's authority. Elsewhere it logs
+//! in with a random token whose digest is in its registration, which needs no secret and leaves replication
+//! on `sendfile`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,23 +39,22 @@ pub(crate) struct BrokerCredentials {
 }
 
 impl BrokerCredentials {
-    pub fn new(configs: &Arc<Reloadable>, listeners: &[ListenerSpec]) -> Result<Self, String> {
+    pub fn new(configs: &Arc<Reloadable>, listeners: &[ListenerSpec]) -> Result<Self, ConfigError> {
         let listener = listeners
             .iter()
             .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(Protocol::has_tls));
-        let own_tls = listener.map(|listener| own_tls(Arc::clone(configs), listener.name.clone()));
-        let own_tls = own_tls.transpose().map_err(|error| format!("the inter-broker listener: {error}"))?;
-
+        let own_tls =
+            listener.map(|listener| own_tls(Arc::clone(configs), listener.name.clone())).transpose()?;
         Ok(Self { token: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into(), own_tls })
     }
 
-    /// What is registered of the token.
+    /// The token's digest, which goes into the registration.
     pub fn token_digest(&self) -> String {
         digest(&self.token)
     }
 }
 
-/// TLS by a listener's stores, which follows them and their passwords.
+/// TLS from a listener's stores, reloaded when they or their passwords change.
 fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, ConfigError> {
     let load = move |configs: &Configs| {
         let scope = Scope::new(configs, &listener);
@@ -136,7 +136,7 @@ impl Dialer {
     }
 
     fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
-        let applies = know_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
+        let applies = support_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
         let (trust, first) = (self.trust.clone(), self.trust.credentials().filter(|_| applies)?);
         // A client may outlive the secret, so each of its connections takes the current one.
         Some(Security::tls_with(move || Some(trust.credentials().as_ref().unwrap_or(&first).client_config())))
@@ -144,7 +144,7 @@ impl Dialer {
 
     fn by_token(&self, peers: &[&BrokerView]) -> Security {
         let transport = self.credentials.own_tls.clone().filter(|_| expect_tls(peers)).unwrap_or_default();
-        match know_tokens(peers) {
+        match support_tokens(peers) {
             true => transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose())),
             false => transport,
         }
@@ -160,7 +160,7 @@ impl Dialer {
 }
 
 /// Older brokers, and Kafka's, know neither tokens nor the cluster's authority.
-fn know_tokens(peers: &[&BrokerView]) -> bool {
+fn support_tokens(peers: &[&BrokerView]) -> bool {
     peers.iter().all(|peer| peer.endpoints.token_digest.is_some())
 }
 

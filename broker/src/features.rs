@@ -1,9 +1,10 @@
-//! The features that a broker names in its registration, so that a cluster of mixed versions can wait until all of its
-//! brokers support one (KIP-584).
+//! The features that a broker names in its registration, so that a cluster of mixed versions can wait until
+//! all of its brokers support one (KIP-584).
 
 /// Following a log that compaction has rewritten.
 pub(crate) const COMPACTION: &str = "loggos.compaction";
-/// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data directory.
+/// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data
+/// directory.
 pub(crate) const ELR: &str = "loggos.elr";
 /// Transactions; level 2 is the protocol of KIP-890.
 pub(crate) const TRANSACTION_VERSION: &str = "transaction.version";

@@ -1,5 +1,5 @@
-//! Partition health, as metrics and as messages for operators: above all, the partitions without a leader.
-//! Called by `broker`.
+//! Reports partition health as metrics and as messages for operators, above all the partitions without a
+//! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,55 +16,55 @@ use crate::partition::Table;
 loggos_metrics::declare! {
     PARTITIONS: Gauge(Count) = "loggos_partitions",
         "Partitions by state: those that this broker leads, to be summed; no_leader are the cluster's, of \
-         which each broker tells";
+         which each broker reports";
 }
 
-/// How often the numbers are set when nothing changes.
-const EVERY: Duration = Duration::from_secs(5);
-/// After a change others follow: elections, above all.
-const CALM: Duration = Duration::from_millis(500);
-/// Partitions that a sentence names.
+/// How often the gauges are set when the view doesn't change.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a change, in which elections usually follow.
+const DEBOUNCE: Duration = Duration::from_millis(500);
+/// The most partitions that a message names.
 const NAMED_MAX: usize = 5;
 
-/// The cluster's problems, in sentences. Of the broker that was started last in this process.
-static TROUBLES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+/// The cluster's problems, as seen by the broker that was started last in this process.
+static PROBLEMS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// The problems of this broker's cluster that don't keep it from serving.
-pub fn troubles() -> Vec<String> {
-    TROUBLES.lock().clone()
+pub fn problems() -> Vec<String> {
+    PROBLEMS.lock().clone()
 }
 
-/// How many partitions are in which state. Those of the leader's are to be summed over the brokers.
+/// Partition counts by state. Those of led partitions are to be summed over the brokers.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct States {
     led: usize,
-    kept: usize,
+    hosted: usize,
     under_replicated: usize,
     under_min_isr: usize,
-    moving: usize,
+    reassigning: usize,
     not_preferred: usize,
-    /// Of the whole cluster, each with the brokers that would have to return.
+    /// Over the whole cluster, each with the brokers that would have to return.
     no_leader: BTreeMap<TopicPartition, BTreeSet<BrokerId>>,
 }
 
-/// Counts what `view` shows to `me`; `min_isr` gives a topic's `min.insync.replicas`.
+/// Counts the partitions in `view` for broker `me`; `min_isr` gives a topic's `min.insync.replicas`.
 fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> States {
     let mut states = States::default();
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
-        let least = min_isr(topic);
+        let required = min_isr(topic);
         for (id, partition) in &topic.partitions {
-            states.kept += usize::from(partition.replicas.contains(&me));
+            states.hosted += usize::from(partition.replicas.contains(&me));
             if !view.brokers.contains_key(&partition.leader) {
-                let place = TopicPartition { topic: topic.name.clone(), partition: *id };
-                states.no_leader.insert(place, awaited(view, partition));
+                let key = TopicPartition { topic: topic.name.clone(), partition: *id };
+                states.no_leader.insert(key, awaited(view, partition));
             } else if partition.leader == me {
                 states.led += 1;
                 let target = partition.target();
                 let in_sync = partition.isr.iter().filter(|broker| target.contains(broker)).count();
                 states.under_replicated += usize::from(in_sync < target.len());
                 states.under_min_isr +=
-                    usize::from(partition.isr.len() < least.min(partition.replicas.len()));
-                states.moving += usize::from(partition.is_reassigning());
+                    usize::from(partition.isr.len() < required.min(partition.replicas.len()));
+                states.reassigning += usize::from(partition.is_reassigning());
                 states.not_preferred += usize::from(partition.replicas.first() != Some(&me));
             }
         }
@@ -72,24 +72,25 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
     states
 }
 
-/// The brokers that are away, or run on another data directory, and hold what a partition's next leader must have.
+/// The brokers that have the records that a partition's next leader needs, but are offline or on another data
+/// directory.
 fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
     let candidates = partition.isr.iter().chain(&partition.elr.replicas);
-    let away = candidates.filter(|broker| !view.brokers.contains_key(broker));
-    away.chain(partition.awaited.keys()).copied().collect()
+    let offline = candidates.filter(|broker| !view.brokers.contains_key(broker));
+    offline.chain(partition.awaited.keys()).copied().collect()
 }
 
-/// Says which partitions have no leader, and what would give them one.
-fn sentence(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) -> Option<String> {
+/// The message that names the partitions without a leader, and the remedy.
+fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) -> Option<String> {
     let count = no_leader.len();
     let mut names: Vec<String> = no_leader.keys().take(NAMED_MAX).map(ToString::to_string).collect();
     if count > NAMED_MAX {
         names.push(format!("{} more", count - NAMED_MAX));
     }
-    let away: BTreeSet<String> = no_leader.values().flatten().map(ToString::to_string).collect();
-    let away: Vec<String> = away.into_iter().collect();
+    let offline: BTreeSet<String> = no_leader.values().flatten().map(ToString::to_string).collect();
+    let offline: Vec<String> = offline.into_iter().collect();
     let (noun, verb) = if count == 1 { ("partition", "has") } else { ("partitions", "have") };
-    let remedy = match away.as_slice() {
+    let remedy = match offline.as_slice() {
         [] => "they get one as soon as the controller can write to the registry".to_owned(),
         [one] => format!("start broker {one} again, on the data directory that has their records"),
         several => format!(
@@ -100,7 +101,7 @@ fn sentence(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) -> Option<
     (count > 0).then(|| format!("{count} {noun} {verb} no leader ({}): {remedy}", names.join(", ")))
 }
 
-/// Says which other broker advertises this one's address, so that clients reach only one of the two.
+/// A message if another broker advertises this one's address, so that clients reach only one of the two.
 fn shared_address(view: &View, me: BrokerId) -> Option<String> {
     let own = view.brokers.get(&me)?;
     let (other, _) = view
@@ -113,55 +114,55 @@ fn shared_address(view: &View, me: BrokerId) -> Option<String> {
     ))
 }
 
-/// Sets the numbers, and tells of partitions without a leader, until the broker stops.
-pub async fn keep(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
+/// Sets the gauges and logs partitions without a leader, until the broker stops.
+pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
     let mut views = metadata.changes();
-    let (mut told, mut before): (Option<String>, Option<String>) = (None, None);
+    let (mut logged, mut before): (Option<String>, Option<String>) = (None, None);
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let configs = table.configs();
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let states = states(&view, me, min_isr);
-        show_states(&states);
+        set_gauges(&states);
 
-        let wrong = sentence(&states.no_leader);
+        let leaderless = leaderless_message(&states.no_leader);
         let disk = table.disk_health().borrow().clone();
         let slow = (disk.state == DiskState::Slow)
             .then(|| format!("the disk of broker {me} is slow: {}", disk.cause));
         let shared = shared_address(&view, me);
-        if let Some(sentence) = shared.as_ref().filter(|sentence| !TROUBLES.lock().contains(sentence)) {
-            tracing::warn!("{sentence}");
+        if let Some(message) = shared.as_ref().filter(|message| !PROBLEMS.lock().contains(message)) {
+            tracing::warn!("{message}");
         }
-        *TROUBLES.lock() = wrong.iter().cloned().chain(slow).chain(shared).collect();
-        // An election takes its time: only what is still so at the second look is worth a line.
-        if wrong == before && wrong != told {
-            match &wrong {
-                Some(sentence) => tracing::warn!("{sentence}"),
+        *PROBLEMS.lock() = leaderless.iter().cloned().chain(slow).chain(shared).collect();
+        // Elections take time, so only a problem that lasts for two checks is logged.
+        if leaderless == before && leaderless != logged {
+            match &leaderless {
+                Some(message) => tracing::warn!("{message}"),
                 None => tracing::info!("all partitions have a leader again"),
             }
-            told.clone_from(&wrong);
+            logged.clone_from(&leaderless);
         }
-        before = wrong;
+        before = leaderless;
         drop(view);
         tokio::select! {
             changed = views.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                tokio::time::sleep(CALM).await;
+                tokio::time::sleep(DEBOUNCE).await;
             }
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(INTERVAL) => {}
         }
     }
 }
 
-fn show_states(states: &States) {
+fn set_gauges(states: &States) {
     for (state, count) in [
         ("led", states.led),
-        ("kept", states.kept),
+        ("kept", states.hosted),
         ("under_replicated", states.under_replicated),
         ("under_min_isr", states.under_min_isr),
-        ("moving", states.moving),
+        ("moving", states.reassigning),
         ("not_preferred", states.not_preferred),
         ("no_leader", states.no_leader.len()),
     ] {
@@ -196,8 +197,8 @@ pub(crate) mod tests {
                     rack: None,
                     features: Default::default(),
                     epoch,
-                    lives: 1,
-                    held: Vec::new(),
+                    incarnation_count: 1,
+                    incarnations: Vec::new(),
                 },
             )
         };
@@ -223,22 +224,22 @@ pub(crate) mod tests {
     #[test]
     fn two_brokers_at_one_address_are_named() {
         assert_eq!(shared_address(&view(&[1], &[]), BrokerId::new(1)), None);
-        let said = shared_address(&view(&[1, 2], &[]), BrokerId::new(1)).expect("both are at h:9092");
-        assert!(said.starts_with("brokers 1 and 2 advertise the same address, h:9092"), "{said}");
+        let message = shared_address(&view(&[1, 2], &[]), BrokerId::new(1)).expect("both are at h:9092");
+        assert!(message.starts_with("brokers 1 and 2 advertise the same address, h:9092"), "{message}");
     }
 
     #[test]
-    fn a_lost_broker_shows_in_what_it_alone_kept() {
+    fn an_offline_broker_leaves_its_unreplicated_partitions_leaderless() {
         let partitions: [(i32, &[i32], &[i32]); 4] =
             [(-1, &[2], &[2]), (1, &[1], &[1]), (1, &[2, 1], &[1]), (2, &[2, 1], &[2])];
         let states = states(&view(&[1], &partitions), BrokerId::new(1), |_| 2);
-        assert_eq!((states.led, states.kept, states.under_replicated), (2, 3, 1));
+        assert_eq!((states.led, states.hosted, states.under_replicated), (2, 3, 1));
         assert_eq!((states.under_min_isr, states.not_preferred), (1, 1));
-        let said = sentence(&states.no_leader).expect("two have none");
+        let message = leaderless_message(&states.no_leader).expect("two have none");
         assert_eq!(
-            said,
+            message,
             "2 partitions have no leader (pay-0, pay-3): start broker 2 again, on the data directory that has their records"
         );
-        assert_eq!(sentence(&BTreeMap::new()), None);
+        assert_eq!(leaderless_message(&BTreeMap::new()), None);
     }
 }

@@ -1,22 +1,23 @@
 //! The broker: partitions, their logs, and Kafka's protocol in front of them. Logs are the crate [`log`].
 //!
-//! | room | what it knows |
+//! | module | responsibility |
 //! |---|---|
-//! | [`partition`] | log, role, who waits |
+//! | [`partition`] | a replica's log, role and waiting requests |
 //! | [`metadata`] | this broker's view of the cluster |
-//! | [`controller`] | what is decided for the whole cluster |
+//! | [`controller`] | leader elections and admin operations |
 //! | [`group`] | consumer groups |
 //! | [`transaction`] | the transaction coordinator |
 //! | [`api`] | one handler per API key |
-//! | `server` | sockets, frames in, answers out in order |
+//! | `server` | sockets, framing and response order |
 //! | [`security`] | ACLs, quotas, the audit log |
 //! | [`listeners`], [`authentication`] | where clients connect; who they are |
 //! | [`delegation`] | requests that a broker sends for a user of its console |
 //! | `dialer` | connections to other brokers |
+//! | `cluster_policy` | follows the cluster's security mode and secret |
 //! | `cleaner` | schedules log compaction |
 //! | [`client_metrics`] | the metrics that clients push |
 //! | `repair` | finds and repairs corrupt batches |
-//! | [`disk_health`] | how a broker with a failed, full or hung disk steps aside |
+//! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | [`features`] | what this broker supports and older ones lack |
@@ -58,7 +59,7 @@ pub mod transaction;
 pub use broker::{Broker, BrokerHandle};
 pub use dialer::Dialer;
 pub use error::BrokerError;
-pub use health::troubles;
+pub use health::problems;
 pub use loggos_config as config;
 pub use loggos_log as log;
-pub use options::{Beside, BrokerOptions};
+pub use options::{BrokerOptions, LocalCoordinator};

@@ -1,8 +1,7 @@
-//! This broker's view of the cluster, read from the registry and kept current by its watches: nobody pushes
-//! metadata to anybody.
+//! This broker's view of the cluster, read from the registry and kept current by watches. Brokers don't push
+//! metadata to each other.
 //!
-//! A view is immutable; a change makes a new one that shares what stayed the same. Called by the api, `partition`
-//! and `controller`.
+//! A view is immutable; a change makes a new one that shares the unchanged parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,24 +17,24 @@ use tokio::sync::{mpsc, watch};
 
 use crate::config::Configs;
 
-const MIN_IN_SYNC: &str = "min.insync.replicas";
-/// Changes that wait to be read; a watcher waits when it is full.
+const MIN_IN_SYNC: &str = crate::config::keys::topic::min_insync_replicas.name;
+/// The capacity of the queue of changes; a watcher waits when it is full.
 const CHANGES_MAX: usize = 8192;
-/// So many changes at once are likely to be followed by more, as when a broker comes or goes.
+/// This many changes at once are likely to be followed by more, as when a broker joins or leaves.
 const BURST_CHANGES: usize = 100;
-/// Each view costs its readers a little for every partition. So a burst is collected for a millisecond per so many.
+/// Each view costs its readers time per partition, so a burst is collected for one millisecond per this many.
 const BURST_PARTITIONS_PER_MS: usize = 2000;
 /// Topics that are read at the same time.
 const TOPIC_READS: usize = 4;
-/// Pause before the registry is asked again after a failure.
+/// The pause before a failed read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A live broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerView {
-    /// Where clients connect.
+    /// The host that clients connect to.
     pub host: String,
-    /// And on which port.
+    /// The port that clients connect to.
     pub port: u16,
     /// Where other brokers connect, as `host:port`.
     pub replication: String,
@@ -45,12 +44,12 @@ pub struct BrokerView {
     pub rack: Option<String>,
     /// The features that it supports.
     pub features: BTreeSet<String>,
-    /// Which life of it.
+    /// Its broker epoch.
     pub epoch: BrokerEpoch,
-    /// How many lives it has begun.
-    pub lives: i32,
-    /// The lives of which its data directory holds everything.
-    pub held: Vec<String>,
+    /// How many times its id has been registered.
+    pub incarnation_count: i32,
+    /// The incarnations whose data its directory has completely.
+    pub incarnations: Vec<String>,
 }
 
 /// A topic.
@@ -58,7 +57,7 @@ pub struct BrokerView {
 pub struct TopicView {
     /// Its name.
     pub name: TopicName,
-    /// Its identity.
+    /// Its id.
     pub id: TopicId,
     /// Its configs.
     pub configs: Configs,
@@ -73,19 +72,19 @@ pub struct TopicView {
 pub struct PartitionView {
     /// Its replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
-    /// Those of them that a reassignment under way adds.
+    /// The replicas that a reassignment in progress adds.
     pub adding: Vec<BrokerId>,
-    /// Those that it takes away in the end.
+    /// The replicas that it removes when it completes.
     pub removing: Vec<BrokerId>,
     /// The leader, or `NONE`.
     pub leader: BrokerId,
-    /// In which epoch.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The replicas in sync.
+    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// The eligible leader replicas.
     pub elr: Elr,
-    /// Replicas that have everything too, in the data directory of that life, which isn't there.
+    /// Brokers that had all records in the named incarnation, whose data directory is missing.
     pub awaited: BTreeMap<BrokerId, String>,
     /// The version of its state's node; `None` before it has one.
     pub state_version: Option<i32>,
@@ -98,11 +97,12 @@ pub struct PartitionView {
 /// The cluster.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// Counts the views.
+    /// Increases with each view.
     pub version: u64,
     /// The session in which all of it was read, if there is one.
     pub session: Option<i64>,
-    /// The version of the view that was last read whole, as after a reconnect. The registry may have gone back before it.
+    /// The version of the view that was last read in full, as after a reconnect. The registry may have been
+    /// rolled back before it.
     pub read_whole_at: u64,
     /// The cluster's id.
     pub cluster_id: String,
@@ -112,13 +112,13 @@ pub struct View {
     pub brokers: BTreeMap<BrokerId, BrokerView>,
     /// The topics by name.
     pub topics: BTreeMap<TopicName, Arc<TopicView>>,
-    /// Their names by identity.
+    /// Their names by id.
     pub names: BTreeMap<TopicId, TopicName>,
-    /// Brokers' configs; those of all brokers under `None`.
+    /// Dynamic broker configs; the cluster default is under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
     /// The `min.insync.replicas` that this broker was started with.
     pub static_min_in_sync: Option<usize>,
-    /// Topics that are to go.
+    /// Topics that are marked for deletion.
     pub deletions: BTreeSet<TopicName>,
 }
 
@@ -142,7 +142,7 @@ impl Default for PartitionView {
 }
 
 impl PartitionView {
-    /// Takes a state from the registry.
+    /// Applies a state from the registry.
     pub fn set_state(&mut self, stored: StoredState) {
         self.leader = stored.state.leader;
         self.leader_epoch = stored.state.leader_epoch;
@@ -159,20 +159,20 @@ impl PartitionView {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// The replicas that there are to be in the end.
+    /// The replicas after the reassignment.
     pub fn target(&self) -> Vec<BrokerId> {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
     }
 
-    /// Whether a broker began the life of `epoch` after this state was written: it may have lost what it gave
-    /// out in this leader epoch, and must not lead in it (docs/decisions/0005).
+    /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
+    /// it served in this leader epoch, and must not lead in it (docs/decisions/0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
         self.state_written.raw() < epoch.raw()
     }
 }
 
 impl View {
-    /// The topic of that identity.
+    /// The topic with that id.
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
     }
@@ -199,12 +199,12 @@ impl View {
         }
     }
 
-    /// Partitions' states that were read after this view was.
+    /// Applies partition states that were read after this view.
     fn set_states(&mut self, read: Vec<((TopicName, PartitionId), Option<StoredState>)>) {
         for ((name, partition), stored) in read {
             let Some(stored) = stored else { continue };
             let Some(topic) = self.topics.get_mut(&name) else { continue };
-            // Views that are looked at keep the topic as it was: it's copied once for all of its states.
+            // Earlier views keep the old topic, so it is copied once for all of its states.
             let known = Arc::make_mut(topic).partitions.get_mut(&partition);
             let Some(known) = known else { continue };
             if known.state_version.is_none_or(|version| version < stored.version) {
@@ -240,21 +240,21 @@ fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
     }
 }
 
-/// The view's handle; clones are the same view.
+/// A handle on the current view.
 #[derive(Clone)]
 pub struct Metadata {
     views: watch::Receiver<Arc<View>>,
 }
 
 impl From<watch::Receiver<Arc<View>>> for Metadata {
-    /// Views that somebody else publishes, such as a simulation.
+    /// Follows views that are published elsewhere, as in a simulation.
     fn from(views: watch::Receiver<Arc<View>>) -> Self {
         Self { views }
     }
 }
 
 impl Metadata {
-    /// Reads everything, and keeps it current until the last handle has gone.
+    /// Reads everything, and keeps it current until the last handle is dropped.
     ///
     /// # Errors
     /// Those of the registry's session.
@@ -267,8 +267,8 @@ impl Metadata {
         let given = View { cluster_id, static_min_in_sync: min_in_sync_of(start), ..View::default() };
         let view = read_all(&registry, &given).await?;
         let (publish, views) = watch::channel(Arc::new(view));
-        let follower = Follower { registry, publish };
-        tokio::spawn(follower.run(changes, watches));
+        let watcher = Watcher { registry, publish };
+        tokio::spawn(watcher.run(changes, watches));
         Ok(Self { views })
     }
 
@@ -277,15 +277,15 @@ impl Metadata {
         Arc::clone(&self.views.borrow())
     }
 
-    /// Tells of new views.
+    /// Notifies of new views.
     pub fn changes(&self) -> watch::Receiver<Arc<View>> {
         self.views.clone()
     }
 
-    /// Waits until a view is as `wanted`; `None` when it isn't in time.
-    pub async fn wait_for(&self, deadline: Duration, wanted: impl Fn(&View) -> bool) -> Option<Arc<View>> {
+    /// Waits for a view that meets `condition`; `None` on timeout.
+    pub async fn wait_for(&self, deadline: Duration, condition: impl Fn(&View) -> bool) -> Option<Arc<View>> {
         let mut views = self.views.clone();
-        let found = tokio::time::timeout(deadline, views.wait_for(|view| wanted(view))).await;
+        let found = tokio::time::timeout(deadline, views.wait_for(|view| condition(view))).await;
         found.ok()?.ok().map(|view| Arc::clone(&view))
     }
 }
@@ -334,7 +334,7 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
     Ok(view)
 }
 
-/// Reads anew what changed.
+/// Reads the changed subjects again.
 async fn read(
     registry: &Registry,
     view: &mut View,
@@ -346,13 +346,24 @@ async fn read(
         match subject {
             Subject::Brokers => {
                 let brokers = registry.brokers().await?.into_iter().map(|(id, stored)| {
-                    let (record, epoch, lives) = (stored.record, stored.epoch, stored.lives);
+                    let (record, epoch, incarnation_count) = (stored.record, stored.epoch, stored.lives);
                     let features = record.features().map(str::to_owned).collect();
                     let (replication, endpoints) = (record.replication_address(), record.listeners());
-                    let (host, port, rack, held) = (record.host, record.port, record.rack, record.lives);
+                    let (host, port, rack, incarnations) =
+                        (record.host, record.port, record.rack, record.lives);
                     (
                         id,
-                        BrokerView { host, port, replication, endpoints, rack, features, epoch, lives, held },
+                        BrokerView {
+                            host,
+                            port,
+                            replication,
+                            endpoints,
+                            rack,
+                            features,
+                            epoch,
+                            incarnation_count,
+                            incarnations,
+                        },
                     )
                 });
                 view.brokers = brokers.collect();
@@ -386,15 +397,15 @@ async fn read(
     Ok(())
 }
 
-/// Failures in a row, of which the first is told.
+/// Consecutive failures, of which only the first is a warning.
 #[derive(Default)]
-struct Trouble {
-    is_told: bool,
+struct Failures {
+    is_logged: bool,
 }
 
-impl Trouble {
-    fn tell(&mut self, error: &RegistryError) {
-        if std::mem::replace(&mut self.is_told, true) {
+impl Failures {
+    fn log(&mut self, error: &RegistryError) {
+        if std::mem::replace(&mut self.is_logged, true) {
             tracing::debug!(%error, "the registry still can't be read");
         } else {
             tracing::warn!(%error, "can't read metadata from the registry; retrying");
@@ -403,12 +414,12 @@ impl Trouble {
 }
 
 /// Keeps the view current.
-struct Follower {
+struct Watcher {
     registry: Registry,
     publish: watch::Sender<Arc<View>>,
 }
 
-impl Follower {
+impl Watcher {
     async fn run(self, mut changes: mpsc::Receiver<String>, mut watches: Watches) {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
@@ -422,7 +433,7 @@ impl Follower {
                         None => {
                             generation.mark_unchanged();
                             watches.abort_all();
-                            (changes, watches) = self.begin_again().await;
+                            (changes, watches) = self.reload().await;
                             continue;
                         }
                     };
@@ -432,7 +443,7 @@ impl Follower {
                         return;
                     }
                     watches.abort_all();
-                    (changes, watches) = self.begin_again().await;
+                    (changes, watches) = self.reload().await;
                     continue;
                 }
                 () = self.publish.closed() => return,
@@ -462,7 +473,7 @@ impl Follower {
     /// Reads what changed until it succeeds, and publishes it.
     async fn refresh(&self, subjects: BTreeSet<Subject>) {
         let began = Instant::now();
-        let mut trouble = Trouble::default();
+        let mut failures = Failures::default();
         loop {
             let mut view = View::clone(&self.publish.borrow());
             let known: Vec<BrokerId> = view.brokers.keys().copied().collect();
@@ -474,41 +485,40 @@ impl Follower {
                         let live = view.brokers.keys();
                         tracing::info!(live = ?live.map(|id| id.raw()).collect::<Vec<_>>(), elapsed_ms, "the set of live brokers changed");
                     }
-                    tracing::debug!(changes, elapsed_ms, version = view.version, "the view is renewed");
+                    tracing::debug!(changes, elapsed_ms, version = view.version, "the view is updated");
                     self.publish.send_replace(Arc::new(view));
                     return;
                 }
                 // The next session reads everything.
                 Err(RegistryError::Expired) => return,
                 Err(error) => {
-                    trouble.tell(&error);
+                    failures.log(&error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }
         }
     }
 
-    /// New watches and everything read anew, for a new connection or a new session.
-    async fn begin_again(&self) -> (mpsc::Receiver<String>, Watches) {
-        let mut trouble = Trouble::default();
+    /// Sets new watches and reads everything, after a reconnect or a new session.
+    async fn reload(&self) -> (mpsc::Receiver<String>, Watches) {
+        let mut failures = Failures::default();
         loop {
             let before = Arc::clone(&self.publish.borrow());
-            let begun = async {
-                // The server that we have come to may be behind the one that we knew, and what it doesn't know of yet
-                // would look as if it were gone.
+            let reloaded = async {
+                // The new server may lag behind the previous one, and nodes that it lacks would look deleted.
                 self.registry.session().sync().await?;
                 self.registry.check_cluster(&before.cluster_id).await?;
                 let watches = watch_all(&self.registry).await?;
                 let view = read_all(&self.registry, &before).await?;
                 Ok::<_, RegistryError>((watches, view))
             };
-            match begun.await {
+            match reloaded.await {
                 Ok((watches, view)) => {
                     self.publish.send_replace(Arc::new(view));
                     return watches;
                 }
                 Err(error) => {
-                    trouble.tell(&error);
+                    failures.log(&error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }

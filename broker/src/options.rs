@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use loggos_protocol::ids::BrokerId;
 
-use crate::listeners::{self, ListenerSpec};
+use crate::listeners::{self, ListenerError, ListenerSpec};
 
 /// A broker's start-up options.
 #[derive(Clone, Debug)]
@@ -16,27 +16,27 @@ pub struct BrokerOptions {
     pub data_dir: PathBuf,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// The address advertised to clients; `None` for where we listen, or, on all addresses, for the one by
-    /// which each client reached us.
+    /// The address advertised to clients. `None` is the listen address or, on a wildcard, the address that
+    /// each client connected to.
     pub advertise: Option<(String, u16)>,
-    /// By which name or address other machines reach this one: what is told of us elsewhere where we listen on all
-    /// addresses.
+    /// This machine's name or address, which is registered if the broker listens on a wildcard address.
     pub host: Option<String>,
     /// The address advertised to other brokers; `None` for the clients' address.
     pub replication_advertise: Option<(String, u16)>,
     /// The ensemble, as `host:port,…[/chroot]`.
     pub coordinator: String,
-    /// The server of the ensemble in this process, if there is one.
-    pub beside: Option<Beside>,
-    /// Its id; `None` for the one that it has or is given.
+    /// The coordinator in this process, if there is one.
+    pub local_coordinator: Option<LocalCoordinator>,
+    /// Its id; `None` for the stored one, or else one that the registry assigns.
     pub broker_id: Option<BrokerId>,
     /// Its rack.
     pub rack: Option<String>,
     /// Kafka's broker configs.
     pub configs: BTreeMap<String, String>,
-    /// The files that some of their values were read from. Those of TLS stores are read again when they change.
+    /// The files that some of their values were read from. Those of TLS stores are read again when they
+    /// change.
     pub config_files: BTreeMap<String, PathBuf>,
-    /// How long the ensemble waits for a sign of it.
+    /// The timeout of its session in the ensemble.
     pub session_timeout: Duration,
 }
 
@@ -49,7 +49,7 @@ impl Default for BrokerOptions {
             host: None,
             replication_advertise: None,
             coordinator: "127.0.0.1:2181".to_owned(),
-            beside: None,
+            local_coordinator: None,
             broker_id: None,
             rack: None,
             configs: BTreeMap::new(),
@@ -63,16 +63,12 @@ impl BrokerOptions {
     /// The listeners that the options and configs describe, at least one.
     ///
     /// # Errors
-    /// A sentence that names the config and the fix.
-    pub fn listeners(&self) -> Result<Vec<ListenerSpec>, String> {
+    /// A message that names the config and the fix.
+    pub fn listeners(&self) -> Result<Vec<ListenerSpec>, ListenerError> {
         let all =
-            listeners::parse(&self.configs, ListenerSpec::default_at(self.listen, self.advertise.clone()))
-                .map_err(|error| error.to_string())?;
+            listeners::parse(&self.configs, ListenerSpec::default_at(self.listen, self.advertise.clone()))?;
         if self.replication_advertise.is_some() && all[0].protocol.is_some() {
-            return Err(
-                "--replication-advertise: with --set listeners, give inter.broker.listener.name instead"
-                    .to_owned(),
-            );
+            return Err(ListenerError::ReplicationAdvertise);
         }
         Ok(all)
     }
@@ -94,12 +90,12 @@ impl BrokerOptions {
     }
 }
 
-/// A server of the ensemble that lives and dies with the broker.
+/// A coordinator that runs in the broker's process.
 #[derive(Clone, Debug)]
-pub struct Beside {
-    /// Its number there.
+pub struct LocalCoordinator {
+    /// Its server id.
     pub server: u16,
-    /// Where it takes clients, as `host:port`.
+    /// Its client address, as `host:port`.
     pub address: String,
     /// The file descriptors that those clients may take.
     pub descriptors: usize,

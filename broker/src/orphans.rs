@@ -1,5 +1,5 @@
-//! Ends orphaned transactions: those that are open in a partition although no coordinator will send a marker, as after an
-//! unclean election or a restored registry. They would hold `read_committed` consumers back for ever.
+//! Ends hanging transactions: those that are open in a partition although no coordinator will send a marker,
+//! as after an unclean election or a restored registry. They would block `read_committed` consumers forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,10 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
         if overdue.is_empty() {
             continue;
         }
-        match transactions.find_orphans(&overdue.iter().map(Overdue::question).collect::<Vec<_>>()).await {
+        match transactions
+            .find_orphans(&overdue.iter().map(Overdue::as_open_transaction).collect::<Vec<_>>())
+            .await
+        {
             Ok(outcomes) => {
                 let orphans =
                     overdue.iter().zip(outcomes).filter_map(|(open, outcome)| Some((open, outcome?)));
@@ -68,7 +71,7 @@ fn opened_before(table: &Table, time: Timestamp) -> Vec<Overdue> {
 }
 
 impl Overdue {
-    fn question(&self) -> OpenTransaction {
+    fn as_open_transaction(&self) -> OpenTransaction {
         OpenTransaction {
             producer: Producer { id: self.producer_id, epoch: self.state.epoch },
             participant: Participant::Partition(self.partition.topic().clone(), self.partition.id()),

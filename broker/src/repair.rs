@@ -1,8 +1,7 @@
-//! The tasks that find and repair corruption (docs/decisions/0028): the scrubber reads what is flushed again,
-//! steadily and slowly; the repairer takes corrupt replicas out of the ISR, and carries their fetches to the
-//! other replicas.
+//! The tasks that find and repair corruption (docs/decisions/0028). The scrubber slowly rereads flushed data;
+//! the repairer removes corrupt replicas from the ISR and fetches their missing records from other replicas.
 //!
-//! Run by `broker`. The decisions are in `partition::repair`.
+//! The decisions are in `partition::repair`.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -27,39 +26,39 @@ use crate::partition::{Partition, RepairResponse, Table};
 
 loggos_metrics::declare! {
     SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",
-        "Bytes of logs that were read again to find damage";
+        "Bytes of logs that were read again to find corruption";
     CORRUPT_PARTITIONS: Gauge(Count) = "loggos_broker_corrupt_partitions",
         "Partitions whose replica on this broker has corrupt or missing offsets";
-    MENDED: Counter(Count) = "loggos_broker_mended", "Repairs of corrupt logs";
+    REPAIRS: Counter(Count) = "loggos_broker_mended", "Repairs of corrupt logs";
 }
 
 /// Bytes read or fetched at once.
-const PIECE_BYTES: usize = 1 << 20;
-/// A smaller read counts as so many bytes against the rate: it costs the disk and the broker as much.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A smaller read counts as this many bytes against the rate, because it costs as much.
 const READ_COST_BYTES: usize = 64 << 10;
-/// How long the scrubber rests between two passes, and where it's switched off.
-const REST: Duration = Duration::from_secs(10);
+/// The scrubber's pause between two passes, and while it is disabled.
+const PASS_PAUSE: Duration = Duration::from_secs(10);
 /// How often it stores its position during a pass.
-const SAVE_EVERY: Duration = Duration::from_secs(10);
-/// How often the repairer looks for work.
-const LOOK: Duration = Duration::from_millis(500);
-/// Less often on a broker with many partitions: after this time for each.
-const LOOK_PER_PARTITION: Duration = Duration::from_micros(50);
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the repairer checks for work.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval per partition, which applies on a broker with many.
+const CHECK_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(50);
 /// How often holes that can't be repaired are logged.
-const REPORT_EVERY: Duration = Duration::from_secs(60);
-/// How long a folder that could not be made is left alone.
-const RETRY: Duration = Duration::from_secs(5);
-/// How long another replica is waited for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause before a directory that could not be created is retried.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The timeout of a fetch from another replica.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const FETCH_VERSION: i16 = 17;
-/// The replica id with which any replica is read. An earlier version ignores the tag, and serves what a
-/// consumer may see.
-const ANY_REPLICA: i32 = -2;
+/// Kafka's debugging replica id, which reads from any replica. An earlier version ignores the tag, and serves
+/// what a consumer may see.
+const DEBUGGING_REPLICA_ID: i32 = -2;
 
-/// Reads everything again and again, at `loggos.scrub.bytes.per.second`. A restart continues the pass.
+/// Rereads all logs at `loggos.scrub.bytes.per.second`. A restart continues the pass.
 pub async fn scrub(table: Arc<Table>) {
-    let theirs = Arc::clone(&table);
-    let mut resumed = spawn_blocking(move || theirs.dir().scrub_position()).await.ok().flatten();
+    let shared = Arc::clone(&table);
+    let mut resumed = spawn_blocking(move || shared.dir().scrub_position()).await.ok().flatten();
     let mut scrubber = Scrubber { table, saved_at: Instant::now(), is_saved: resumed.is_some() };
     loop {
         let mut partitions = scrubber.table.all();
@@ -79,7 +78,7 @@ pub async fn scrub(table: Arc<Table>) {
         if scrubber.is_saved && !partitions.is_empty() {
             scrubber.save(None).await;
         }
-        let pause = if partitions.is_empty() { LOOK } else { REST };
+        let pause = if partitions.is_empty() { CHECK_INTERVAL } else { PASS_PAUSE };
         drop(partitions);
         tokio::time::sleep(pause).await;
     }
@@ -100,7 +99,7 @@ impl Scrubber {
             let Some(rate) = u64::try_from(rate).ok().filter(|rate| *rate > 0) else { return };
             let log = Arc::clone(partition.log());
             let scrubbed = spawn_blocking(move || {
-                log.scrub(at, PIECE_BYTES).and_then(|found| log.survey().map(|()| found))
+                log.scrub(at, CHUNK_BYTES).and_then(|found| log.survey().map(|()| found))
             });
             match scrubbed.await {
                 Ok(Ok(Scrubbed::Whole { next, bytes })) => {
@@ -111,14 +110,14 @@ impl Scrubber {
                 }
                 // The survey has found the hole, which the next read passes over.
                 Ok(Ok(Scrubbed::Damaged(offset))) if surveyed.replace(offset) != Some(offset) => {}
-                // It may have been truncated or deleted meanwhile; the next pass sees.
+                // It may have been truncated or deleted meanwhile; the next pass checks again.
                 Ok(Ok(_) | Err(LogError::OutOfRange { .. } | LogError::Closed)) | Err(_) => return,
                 Ok(Err(error)) => {
                     let (topic, partition) = (partition.topic(), partition.id());
                     return tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying in the next pass");
                 }
             }
-            if self.saved_at.elapsed() >= SAVE_EVERY {
+            if self.saved_at.elapsed() >= SAVE_INTERVAL {
                 self.save(Some((partition.topic_id(), partition.id(), at))).await;
             }
         }
@@ -131,17 +130,17 @@ impl Scrubber {
     }
 }
 
-/// Repairs corrupt logs, and retries the logs whose folders could not be created.
+/// Repairs corrupt logs, and retries the logs whose directories could not be created.
 pub struct Repairer {
     /// This broker.
     pub me: BrokerId,
-    /// Where it leaves the ISRs.
+    /// The registry, in which it leaves ISRs.
     pub registry: Registry,
     /// Which brokers are registered.
     pub metadata: Metadata,
     /// Its partitions.
     pub table: Arc<Table>,
-    /// Its way to the other replicas.
+    /// Connects to the other replicas.
     pub dialer: Dialer,
 }
 
@@ -152,19 +151,19 @@ impl Repairer {
     /// Runs until the task is ended.
     pub async fn run(self) {
         let (mut tried, mut report_at) = (Instant::now(), Instant::now());
-        let mut pause = LOOK;
+        let mut pause = CHECK_INTERVAL;
         loop {
             tokio::time::sleep(pause).await;
-            if tried.elapsed() >= RETRY {
+            if tried.elapsed() >= RETRY_PAUSE {
                 let table = Arc::clone(&self.table);
                 let _ = spawn_blocking(move || table.retry()).await;
                 tried = Instant::now();
             }
             let mut partitions = self.table.all();
-            pause = LOOK.max(LOOK_PER_PARTITION.mul_f64(partitions.len() as f64));
+            pause = CHECK_INTERVAL.max(CHECK_INTERVAL_PER_PARTITION.mul_f64(partitions.len() as f64));
             partitions
                 .retain(|partition| partition.log().needs_repair() && partition.log().failure().is_none());
-            self.leave(&partitions).await;
+            self.leave_isr(&partitions).await;
             let mut connections = Connections::new();
             for partition in &partitions {
                 self.repair(partition, &mut connections).await;
@@ -176,12 +175,12 @@ impl Repairer {
             CORRUPT_PARTITIONS.set(partitions.len() as f64);
             if !partitions.is_empty() && Instant::now() >= report_at {
                 partitions.iter().for_each(|partition| report(partition));
-                report_at = Instant::now() + REPORT_EVERY;
+                report_at = Instant::now() + REPORT_INTERVAL;
             }
         }
     }
 
-    async fn leave(&self, partitions: &[Arc<Partition>]) {
+    async fn leave_isr(&self, partitions: &[Arc<Partition>]) {
         for partition in partitions.iter().filter(|partition| partition.log().needs_survey()) {
             let log = Arc::clone(partition.log());
             if let Ok(Err(error)) = spawn_blocking(move || log.survey()).await {
@@ -198,9 +197,9 @@ impl Repairer {
     /// Runs a repair on another thread, and sends its fetches.
     async fn repair(&self, partition: &Arc<Partition>, connections: &mut Connections) {
         let (requests, mut requested) = mpsc::channel(1);
-        let (me, table, theirs) = (self.me, Arc::clone(&self.table), Arc::clone(partition));
+        let (me, table, shared) = (self.me, Arc::clone(&self.table), Arc::clone(partition));
         let repaired = spawn_blocking(move || {
-            theirs.repair(me, table.dir(), &mut |source, offset| {
+            shared.repair(me, table.dir(), &mut |source, offset| {
                 let (respond, response) = oneshot::channel();
                 let _ = requests.blocking_send((source, offset, respond));
                 response.blocking_recv().unwrap_or(RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION))
@@ -212,7 +211,7 @@ impl Repairer {
         let (topic, partition) = (partition.topic(), partition.id());
         match repaired.await {
             Ok(Ok(true)) => {
-                MENDED.increment(1);
+                REPAIRS.increment(1);
                 tracing::warn!(%topic, %partition, "repaired a corrupt log");
             }
             Ok(Ok(false) | Err(LogError::Closed)) | Err(_) => {}
@@ -253,15 +252,15 @@ impl Repairer {
 }
 
 fn request(partition: &Partition, offset: Offset) -> FetchRequest {
-    let wanted = FetchPartition::default()
+    let requested = FetchPartition::default()
         .with_partition(partition.id().raw())
         .with_fetch_offset(offset.raw())
-        .with_partition_max_bytes(PIECE_BYTES as i32);
+        .with_partition_max_bytes(CHUNK_BYTES as i32);
     FetchRequest::default()
-        .with_replica_state(ReplicaState::default().with_replica_id(ANY_REPLICA.into()))
-        .with_max_bytes(PIECE_BYTES as i32)
+        .with_replica_state(ReplicaState::default().with_replica_id(DEBUGGING_REPLICA_ID.into()))
+        .with_max_bytes(CHUNK_BYTES as i32)
         .with_topics(vec![
-            FetchTopic::default().with_topic_id(partition.topic_id().raw()).with_partitions(vec![wanted]),
+            FetchTopic::default().with_topic_id(partition.topic_id().raw()).with_partitions(vec![requested]),
         ])
         .with_unknown_tagged_field(REPAIR_TAG, Bytes::new())
 }

@@ -1,4 +1,5 @@
-//! The security steps of a server's start: when `--secure` takes effect, and when the server must have its secret.
+//! The security steps of a server's start: when `--secure` takes effect, and when the server must have its
+//! secret.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ pub(crate) async fn prepare_exchange(
         ServerList { addresses, own: None, is_membership: identity.is_member() },
     );
     if !identity.is_member() {
-        exchange.change(Trust::secure_if_asked).await.map_err(cannot_store)?;
+        exchange.change(Trust::secure_if_requested).await.map_err(cannot_store)?;
         if founds_alone {
             secure_alone(&exchange).await?;
         }
@@ -78,7 +79,8 @@ pub(crate) async fn secure_if_alone(exchange: &SecretExchange) -> Result<(), Coo
     if is_pending && is_alone(exchange).await { secure_alone(exchange).await } else { Ok(()) }
 }
 
-/// Whether the cell has one server. The snapshot doesn't tell: others may have joined in the log that follows it.
+/// Whether the cell has one server. The snapshot doesn't tell: others may have joined in the log that follows
+/// it.
 async fn is_alone(exchange: &SecretExchange) -> bool {
     let deadline = Instant::now() + REPLAY_DEADLINE;
     while exchange.listed() == 0 && Instant::now() < deadline {
@@ -87,7 +89,8 @@ async fn is_alone(exchange: &SecretExchange) -> bool {
     exchange.listed() == 1
 }
 
-/// A single server has nobody to agree with: it has its secret, and obeys `--secure`, before its start returns.
+/// A single server has nobody to agree with: it has its secret, and obeys `--secure`, before its start
+/// returns.
 async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
     let trust = &exchange.trust;
     if trust.is_open_despite_flag()
@@ -102,7 +105,7 @@ async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError>
     let stored = exchange.change(|trust| {
         trust.generate_secret()?;
         trust.raise_peer_tls(PeerTls::Required)?;
-        trust.secure_if_asked()
+        trust.secure_if_requested()
     });
     match stored.await {
         Err(error) if exchange.trust.options().secure => Err(cannot_store(error)),

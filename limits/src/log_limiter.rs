@@ -41,8 +41,8 @@ pub struct Suppressed {
     pub total: u64,
 }
 
-/// Lets a key, such as an address and a reason, be logged once and then again after a pause. The pause starts at
-/// a minute and doubles while the key recurs. All keys share a [`LineBudget`].
+/// Lets a key, such as an address and a reason, be logged once and then again after a pause. The pause starts
+/// at a minute and doubles while the key recurs. All keys share a [`LineBudget`].
 #[derive(Debug)]
 pub struct LogLimiter<K> {
     budget: LineBudget,
@@ -90,8 +90,8 @@ impl<K: Copy + Eq + Hash> LogLimiter<K> {
         Some(Suppressed { same_key, total: std::mem::take(&mut self.since_last_line) })
     }
 
-    /// Evicts the keys whose pause is over, and returns the suppressed counts that no later line would report.
-    /// `None` stands for all keys that are not tracked or exceed a minute's lines.
+    /// Evicts the keys whose pause is over, and returns the suppressed counts that no later line would
+    /// report. `None` stands for all keys that are not tracked or exceed a minute's lines.
     pub fn sweep(&mut self, now: Instant) -> Vec<(Option<K>, u64)> {
         let mut due = self.evict(now);
         let excess = due.split_off(due.len().min(self.budget.per_minute));

@@ -1,4 +1,4 @@
-//! The framing of ASN.1 values, for the two places that re-encode what a library refuses (P).
+//! The framing of ASN.1 values, for the two modules that re-encode what a library rejects. Pure.
 
 use x509_parser::asn1_rs::{Any, FromBer};
 

@@ -15,8 +15,8 @@ use ureq::unversioned::transport::{
 use crate::keystore::system_certificates;
 use crate::verifier::ServerVerifier;
 
-/// An agent that trusts `roots`, or the system's authorities if there are none. It follows no redirects, and returns
-/// responses of every status.
+/// An agent that trusts `roots`, or the system's authorities if there are none. It follows no redirects, and
+/// returns responses of every status.
 pub fn agent(roots: &[CertificateDer<'static>], timeout: Duration) -> ureq::Agent {
     let roots = if roots.is_empty() { system_certificates() } else { roots.to_vec() };
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -36,7 +36,7 @@ pub fn agent(roots: &[CertificateDer<'static>], timeout: Duration) -> ureq::Agen
     ureq::Agent::with_parts(config.build(), connector, DefaultResolver::default())
 }
 
-/// Whether a request failed because the server's certificate was refused.
+/// Whether a request failed because the server's certificate was rejected.
 pub(crate) fn is_untrusted(error: &ureq::Error) -> bool {
     let ureq::Error::Io(error) = error else { return false };
     matches!(crate::stream::tls_error(error), Some(rustls::Error::InvalidCertificate(_)))

@@ -1,5 +1,5 @@
-//! An OAuth issuer's current keys, from its JWKS endpoint, its discovery document or a file. While the issuer is
-//! unreachable, the last keys stay in use.
+//! An OAuth issuer's current keys, from its JWKS endpoint, its discovery document or a file. While the issuer
+//! is unreachable, the last keys stay in use.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub type Roots = Arc<dyn Fn() -> Result<Vec<CertificateDer<'static>>, StoreError
 /// Where an issuer's keys are.
 #[derive(Clone)]
 pub struct KeySource {
-    /// An `https:`, `http:` or `file:` URL; `None` to ask the issuer's discovery document.
+    /// An `https:`, `http:` or `file:` URL; `None` to use the issuer's discovery document.
     pub jwks_url: Option<String>,
     /// Called for each fetch, so that a replaced truststore takes effect.
     pub roots: Roots,

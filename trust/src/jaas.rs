@@ -73,7 +73,8 @@ pub fn quote(value: &str) -> String {
 struct Scanner<'a>(&'a str);
 
 impl Scanner<'_> {
-    /// Skips white space and comments. For Java's tokenizer, one slash is enough to comment out the rest of a line.
+    /// Skips white space and comments. For Java's tokenizer, one slash is enough to comment out the rest of a
+    /// line.
     fn skip_comments(&mut self) -> Result<(), JaasError> {
         loop {
             self.0 = self.0.trim_start();
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_or_may_not_be_a_comment_is_refused() {
+    fn an_ambiguous_comment_is_rejected() {
         for (options, expected) in [
             ("app=x /* gone=x;", JaasError::OpenComment),
             ("#first=x gone=x;", JaasError::HashComment),

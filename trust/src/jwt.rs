@@ -1,4 +1,5 @@
-//! Validates a JSON Web Token against an issuer's public keys. Pure. The caller supplies the keys and the time.
+//! Validates a JSON Web Token against an issuer's public keys. Pure. The caller supplies the keys and the
+//! time.
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
@@ -37,7 +38,8 @@ pub enum TokenError {
 }
 
 impl TokenError {
-    /// Whether the token may be valid under keys that the issuer has published since. Some issuers reuse key ids.
+    /// Whether the token may be valid under keys that the issuer has published since. Some issuers reuse key
+    /// ids.
     pub const fn depends_on_keys(&self) -> bool {
         matches!(self, Self::UnknownKey(_) | Self::WrongSignature(_))
     }
@@ -154,7 +156,8 @@ impl Key {
     }
 }
 
-/// A key with its numbers as RFC 7518 has them. Some issuers add '=' or Java's sign byte, or drop leading zeros.
+/// A key with its numbers as RFC 7518 has them. Some issuers add '=' or Java's sign byte, or drop leading
+/// zeros.
 fn without_padding(json: &Value) -> Option<Value> {
     let mut json = json.as_object()?.clone();
     let width: usize = match json.get("crv").and_then(Value::as_str) {
@@ -224,7 +227,8 @@ impl Validator {
         Ok(Claims { subject: subject.to_owned(), expires })
     }
 
-    /// A token that names its audience is for nobody else (RFC 7519, 4.1.3), even if this server expects none.
+    /// A token that names its audience is valid for no other (RFC 7519, 4.1.3), even if this server expects
+    /// none.
     fn check_audience(&self, claim: &Value) -> Result<(), TokenError> {
         let found = match claim {
             Value::Null => &[],

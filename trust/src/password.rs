@@ -10,7 +10,8 @@ const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// 160 bits.
 const GENERATED_LENGTH: usize = 32;
 
-/// A password, token or private key. It prints as `***`, compares in constant time and is overwritten when dropped.
+/// A password, token or private key. It prints as `***`, compares in constant time and is overwritten when
+/// dropped.
 #[derive(Clone, Default)]
 pub struct Password(Zeroizing<String>);
 

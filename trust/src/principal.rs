@@ -1,5 +1,5 @@
-//! Principals, and their names from certificates: the subject as Java's `X500Principal.getName()` writes it, which is the text in
-//! existing ACLs, and Kafka's `ssl.principal.mapping.rules`. Pure.
+//! Principals, and their names from certificates: the subject as Java's `X500Principal.getName()` writes it,
+//! which is the text in existing ACLs, and Kafka's `ssl.principal.mapping.rules`. Pure.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,13 +26,13 @@ const KEYWORDS: [(&str, &str); 9] = [
 /// Kafka's user name for a client without a login.
 const ANONYMOUS: &str = "ANONYMOUS";
 
-/// Whom requests are authorized as.
+/// The principal that requests are authorized as.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Principal {
     /// A client that must log in and has not. It is denied everything, whatever the mode and the ACLs.
     Unauthenticated,
-    /// A client without a login on a port where that is optional: `User:ANONYMOUS` until security is required, and
-    /// unauthenticated from then on.
+    /// A client without a login on a port where that is optional: `User:ANONYMOUS` until security is
+    /// required, and unauthenticated from then on.
     #[default]
     Guest,
     /// A user, by the name after `User:`.
@@ -130,7 +130,8 @@ fn escape(value: &str) -> String {
     escaped.collect()
 }
 
-/// A list of `RULE:pattern/replacement/[L|U]` and `DEFAULT`. The first that matches a whole subject names the user.
+/// A list of `RULE:pattern/replacement/[L|U]` and `DEFAULT`. The first that matches a whole subject names the
+/// user.
 #[derive(Clone, Debug)]
 pub struct MappingRules(Vec<Rule>);
 
@@ -216,7 +217,8 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Java's replacement syntax, in which `$1_a` is group 1 and `_a`. A group that doesn't exist stays as written.
+/// Java's replacement syntax, in which `$1_a` is group 1 and `_a`. A group that doesn't exist stays as
+/// written.
 fn expand(replacement: &str, groups: &Captures<'_>) -> String {
     let mut expanded = String::new();
     let mut rest = replacement.chars();
@@ -260,14 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn empty_rules_are_skipped_and_name_nobody() {
+    fn empty_rules_are_skipped_and_name_no_user() {
         let rules: MappingRules = ", RULE:CN=(a)/$1/U,, ,DEFAULT,".parse().unwrap();
         assert_eq!(["CN=a", "CN=b"].map(|subject| rules.apply(subject).unwrap()), ["A", "CN=b"]);
         assert_eq!(",".parse::<MappingRules>().unwrap().apply("CN=a"), None);
     }
 
     #[test]
-    fn a_malformed_rule_is_refused() {
+    fn a_malformed_rule_is_rejected() {
         for rules in ["default", "DEFAULT/L", "RULE:a/b", "RULE:a/b/LU", "RULE:(/b/", "rule:a/b/"] {
             assert!(rules.parse::<MappingRules>().is_err(), "{rules}");
         }

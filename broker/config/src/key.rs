@@ -70,8 +70,8 @@ impl Key {
         self.kind.validate(self.name, value)
     }
 
-    /// The canonical form of a stored value. Other programs write to the registry too, so a list may have empty
-    /// items, and an invalid value counts as unset.
+    /// The canonical form of a stored value. Other programs write to the registry too, so a list may have
+    /// empty items, and an invalid value counts as unset.
     pub(crate) fn read_stored(&self, value: &str) -> Option<String> {
         self.validate(value).ok().or_else(|| {
             let items: Vec<&str> = list_items(value).into_iter().filter(|item| !item.is_empty()).collect();

@@ -1,4 +1,5 @@
-//! Overrides for one listener: `listener.name.<listener>.[<mechanism>.]<config>`. The most specific name wins.
+//! Overrides for one listener: `listener.name.<listener>.[<mechanism>.]<config>`. The most specific name
+//! wins.
 
 use crate::keys::listener::{
     ssl_certificate_location, ssl_key_location, ssl_keystore_certificate_chain, ssl_keystore_key,

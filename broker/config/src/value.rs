@@ -1,5 +1,5 @@
-//! Validates values as Kafka's `ConfigDef` does, with its messages. Values are stored in canonical form (trimmed,
-//! booleans in lower case, numbers without a plus), so that later readers parse that form only.
+//! Validates values as Kafka's `ConfigDef` does, with its messages. Values are stored in canonical form
+//! (trimmed, booleans in lower case, numbers without a plus), so that later readers parse that form only.
 
 /// The values that a config takes.
 #[derive(Clone, Copy, Debug, PartialEq)]

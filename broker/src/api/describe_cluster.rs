@@ -33,7 +33,7 @@ pub(super) async fn handle(
     let Some(query) = query else { return response };
     let access = context.access.clone();
     let may_describe = Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
-    let facts = Arc::clone(&context.facts).answer(query, may_describe).await;
+    let facts = Arc::clone(&context.facts).query_facts(query, may_describe).await;
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
 }
 

@@ -48,7 +48,8 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Performs the TLS handshake of a client that has begun one, and checks its certificate. A failure is logged.
+    /// Performs the TLS handshake of a client that has begun one, and checks its certificate. A failure is
+    /// logged.
     pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
         let (stream, is_internal) =
             self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
@@ -59,13 +60,14 @@ impl Authenticator {
                 grant.filter(|_| is_internal || self.settings.protocol != Some(Protocol::SaslSsl)),
             )),
             Err(failure) => {
-                self.refuse(peer, None, "certificate", &failure).await;
+                self.reject(peer, None, "certificate", &failure).await;
                 None
             }
         }
     }
 
-    /// Also tells whether the client asked, by ALPN, for the cluster's internal TLS, which every listener serves.
+    /// Also returns whether the client requested, by ALPN, the cluster's internal TLS, which every listener
+    /// serves.
     async fn handshake(&self, tcp: TcpStream) -> Result<(Stream, bool), Reason> {
         let credentials = self.shared.trust.credentials();
         let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
@@ -159,7 +161,7 @@ impl Authenticator {
     /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
     ///
     /// # Errors
-    /// To be passed to [`refuse`](Self::refuse).
+    /// To be passed to [`reject`](Self::reject).
     pub async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
         if !self.settings.mechanisms.contains_key(&Mechanism::Plain) {
             return Err(Failure::new("it sent a password", "add PLAIN to sasl.enabled.mechanisms"));
@@ -174,7 +176,7 @@ impl Authenticator {
     /// Checks an OAuth token.
     ///
     /// # Errors
-    /// To be passed to [`refuse`](Self::refuse).
+    /// To be passed to [`reject`](Self::reject).
     pub async fn check_token(&self, token: &str) -> Result<Grant, Failure> {
         let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
         let issuer =
@@ -196,7 +198,7 @@ impl Authenticator {
     }
 
     /// Logs and audits a failure, and waits for the address's delay.
-    pub async fn refuse(
+    pub async fn reject(
         &self,
         peer: SocketAddr,
         client_id: Option<&str>,
@@ -204,9 +206,9 @@ impl Authenticator {
         failure: &Failure,
     ) {
         let Failure { what, remedy, user, code } = failure;
-        let whom = user.as_ref().map(|user| format!(" for user '{user}'")).unwrap_or_default();
+        let for_user = user.as_ref().map(|user| format!(" for user '{user}'")).unwrap_or_default();
         let kind = if *code == ErrorCode::SASL_AUTHENTICATION_FAILED { Kind::Login } else { Kind::Sasl };
-        rejection_log::report(peer, client_id, &Reason::new(kind, format_args!("{what}{whom}"), remedy));
+        rejection_log::report(peer, client_id, &Reason::new(kind, format_args!("{what}{for_user}"), remedy));
         self.shared.security.audit.login_failed(peer, &self.settings.name, mechanism, user.as_deref());
         let delay = self.shared.backoff.lock().failed(peer.ip(), self.settings.failure_delay, Instant::now());
         tokio::time::sleep(delay).await;
@@ -251,7 +253,8 @@ impl Authenticator {
         Some(Grant::new(Principal::Unauthenticated, basis(chain)))
     }
 
-    /// Waits until a grant is withdrawn or expires. For responses that stream, where nobody can log in again.
+    /// Waits until a grant is withdrawn or expires. For streaming responses, during which the client can't
+    /// log in again.
     pub async fn ended(&self, grant: &Grant, is_encrypted: bool) {
         let withdrawn = self.withdrawn(grant, is_encrypted);
         match grant.expires {

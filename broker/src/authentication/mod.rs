@@ -1,4 +1,4 @@
-//! Establishes who a client is, for Kafka's listeners and the HTTP port alike. What it may do is `security`'s matter.
+//! Authenticates clients, for Kafka's listeners and the HTTP port alike. Authorization is in `security`.
 //!
 //! | file | job |
 //! |---|---|
@@ -31,6 +31,7 @@ pub(crate) use outcome::Basis;
 pub use outcome::{Failure, Grant};
 pub(crate) use reloadable::Reloadable;
 pub(crate) use revocations::revoke_certificates;
+pub use settings::AuthenticationConfigError;
 pub(crate) use settings::Settings;
 pub(crate) use users::{NAME_BYTES_MAX, credential_in};
 

@@ -60,7 +60,7 @@ impl Grant {
     }
 }
 
-/// A rejected client. The details are for the log; the client is told nothing that depends on the user.
+/// A rejected client. The details are for the log; the response says nothing that depends on the user.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub(crate) what: String,

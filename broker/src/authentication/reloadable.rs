@@ -1,5 +1,5 @@
-//! The start configs, with the values of TLS stores read again from their `@FILE`. A store that is replaced together
-//! with its password can then be opened.
+//! The static configs, with the values of TLS stores read again from their `@FILE`. A store that is replaced
+//! together with its password can then be opened.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +9,8 @@ use loggos_trust::keystore::{Problem, StoreError, read_text};
 use crate::config::keys::listener;
 use crate::config::{Configs, Key};
 
-/// The configs that hold a store's password or content. The JAAS config has those of the OAuth issuer's truststore.
+/// The configs that hold a store's password or content. The JAAS config has those of the OAuth issuer's
+/// truststore.
 const FOLLOWED: [&Key; 7] = [
     listener::ssl_keystore_password,
     listener::ssl_key_password,

@@ -1,4 +1,5 @@
-//! Revokes the client certificates of the cluster's authority by user: those issued before a time no longer count.
+//! Revokes the client certificates of the cluster's authority by user: those issued before a time no longer
+//! count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 
 const ROOT: &str = "/cluster/security/users";
 const NOT_BEFORE: &str = "not_before_ms";
-/// Pause before the registry is asked again after a failure.
+/// The pause before a failed read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a client with a certificate waits for the first read.
 const LOAD_DEADLINE: Duration = Duration::from_secs(10);
@@ -65,8 +66,8 @@ impl Revocations {
     }
 }
 
-/// Revokes the certificates that a user has been issued so far. Certificates count in whole seconds, so one that is
-/// issued within the returned time is revoked too.
+/// Revokes the certificates that a user has been issued so far. Certificates count in whole seconds, so one
+/// that is issued within the returned time is revoked too.
 pub(crate) async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Duration, RegistryError> {
     let (path, now) = (path(user), clock::now().raw());
     let rest_of_second = 1000 - now.rem_euclid(1000);

@@ -29,9 +29,25 @@ const JWKS_URL: &str = key::sasl_oauthbearer_jwks_endpoint_url.name;
 const JAAS: &str = key::sasl_jaas_config.name;
 const CLIENT_AUTH: &str = key::ssl_client_auth.name;
 
+/// Why the TLS and SASL configs are unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthenticationConfigError {
+    /// A config has the prefix of a listener that doesn't exist.
+    #[error("--set {config}: there is no listener '{listener}' in --set listeners")]
+    UnknownListener {
+        /// The config's name.
+        config: String,
+        /// The listener that it names.
+        listener: String,
+    },
+    /// One listener's configs are unusable.
+    #[error("listener {0}: {1}")]
+    Listener(String, #[source] Box<SettingsError>),
+}
+
 /// Why a listener's configs are unusable.
 #[derive(Debug, thiserror::Error)]
-enum SettingsError {
+pub enum SettingsError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(
@@ -77,14 +93,17 @@ impl Settings {
         configs: &Arc<Reloadable>,
         listeners: &[ListenerSpec],
         expects_secret: bool,
-    ) -> Result<Vec<Self>, String> {
+    ) -> Result<Vec<Self>, AuthenticationConfigError> {
         let http =
             ListenerSpec { name: HTTP.to_owned(), ..ListenerSpec::default_at(([0; 4], 0).into(), None) };
         let all = || listeners.iter().chain([&http]);
         for (name, (listener, _)) in configs.start.keys().filter_map(|name| Some((name, scope::split(name)?)))
         {
             if !all().any(|spec| spec.name.eq_ignore_ascii_case(listener)) {
-                return Err(format!("--set {name}: there is no listener '{listener}' in --set listeners"));
+                return Err(AuthenticationConfigError::UnknownListener {
+                    config: name.clone(),
+                    listener: listener.to_owned(),
+                });
             }
         }
         let mut read: Vec<Self> = Vec::new();
@@ -98,12 +117,16 @@ impl Settings {
                     false => Ok(settings),
                 }
             });
-            read.push(settings.map_err(|why| format!("listener {}: {why}", spec.name))?);
+            read.push(
+                settings
+                    .map_err(|error| AuthenticationConfigError::Listener(spec.name.clone(), error.into()))?,
+            );
         }
         Ok(read)
     }
 
-    /// The HTTP port takes tokens without an audience by default only if `audience_is_optional` on a Kafka listener.
+    /// The HTTP port takes tokens without an audience by default only if `audience_is_optional` on a Kafka
+    /// listener.
     fn read(
         spec: &ListenerSpec,
         configs: &Arc<Reloadable>,
@@ -237,9 +260,9 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
         }
         _ => return Err(SettingsError::KeysUrl(url.to_owned())),
     }
-    let asks_by_default = spec.protocol.is_none() && !scope.is_set(key::ssl_client_auth);
+    let requests_certificates_by_default = spec.protocol.is_none() && !scope.is_set(key::ssl_client_auth);
     if url.starts_with("https:")
-        && asks_by_default
+        && requests_certificates_by_default
         && issuer_truststore(scope)?.is_none()
         && let Some(truststore) = listener_truststore(scope)?
     {

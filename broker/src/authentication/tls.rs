@@ -1,5 +1,5 @@
-//! One listener's TLS: its keystore and truststore, reloaded when their files or their passwords' change, with the
-//! cluster's authority beside them. Open connections keep the certificate that they began with.
+//! One listener's TLS: its keystore and truststore, reloaded when their files or their passwords' change,
+//! with the cluster's authority beside them. Open connections keep the certificate that they began with.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -31,7 +31,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 
 /// Why a listener's TLS configs are unusable.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TlsError {
+pub enum TlsError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("ssl.enabled.protocols and ssl.cipher.suites leave nothing of TLSv1.2 and TLSv1.3 with {0}")]
@@ -112,12 +112,13 @@ impl Tls {
         verifier.is_some_and(|verifier| verifier.truststore_accepts(chain, UnixTime::now()))
     }
 
-    /// Tells of each change of the truststore's certificates.
+    /// Notifies of each change of the truststore's certificates.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// The config for a new connection; `None` without a certificate, or without an authority for required ones.
+    /// The config for a new connection; `None` without a certificate, or without an authority for required
+    /// ones.
     pub fn config(&self, credentials: Option<&Arc<Credentials>>) -> Option<Arc<ServerConfig>> {
         let mut current = self.current.lock();
         if current.config.is_none()
@@ -173,13 +174,14 @@ impl Tls {
     fn set_trusted(&self, trusted: Vec<CertificateDer<'static>>) {
         let (verifier, mut current) = (self.verifier(&[], &trusted), self.current.lock());
         if current.trusted != trusted {
-            // A new config also forgets the TLS sessions that clients could resume.
+            // A new config also drops the TLS sessions that clients could resume.
             (current.trusted, current.verifier, current.config) = (trusted, Some(verifier), None);
             self.changes.send_replace(());
         }
     }
 
-    /// Reads the stores again if their files have changed, and reports the certificate's remaining time. Blocks.
+    /// Reads the stores again if their files have changed, and reports the certificate's remaining time.
+    /// Blocks.
     pub fn reload(&self) {
         let (mut reloads, listener) = (self.reloads.lock(), &self.listener);
         if reloads.files.changed() || reloads.failure.is_some() {

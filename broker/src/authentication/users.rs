@@ -23,9 +23,9 @@ use crate::security::Store;
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// How long a login waits for the registry. After that, this broker's copy decides.
 const SYNC_DEADLINE: Duration = Duration::from_millis(500);
-/// Logins that ask the registry at the same time. More would delay the broker's own session.
+/// The most logins that read the registry at the same time. More would delay the broker's own session.
 const SYNCS_MAX: usize = 16;
-/// The most users whose last good password is remembered.
+/// The most users whose last correct password is cached.
 const VERIFIED_MAX: usize = 10_000;
 
 /// Keys the hashes of verified passwords, and the decoys of a broker without the cluster secret.
@@ -76,8 +76,8 @@ impl Users {
         )
     }
 
-    /// Brings this broker's copy of a user up to date. SCRAM sends the salt before it sees the proof, so this can't
-    /// wait for a failure. It takes as long for a user that doesn't exist.
+    /// Brings this broker's copy of a user up to date. SCRAM sends the salt before it sees the proof, so this
+    /// can't wait for a failure. It takes as long for a user that doesn't exist.
     pub async fn sync(&self, user: &str) {
         if user.len() > NAME_BYTES_MAX {
             return;
@@ -96,13 +96,13 @@ impl Users {
 
     pub(super) async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
         let keyed_hash = Hash::Sha256.hmac(PROCESS_KEY.as_bytes(), password.expose().as_bytes());
-        if let Some(grant) = self.recall(user, &keyed_hash) {
+        if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
         }
         self.sync(user).await;
         let turn = Arc::clone(&self.hashing).acquire_owned().await;
         // Many clients of one user tend to arrive together.
-        if let Some(grant) = self.recall(user, &keyed_hash) {
+        if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
         }
         let known = Hash::ALL.map(|hash| (hash, self.credential(user, hash)));
@@ -124,7 +124,7 @@ impl Users {
         Ok(Grant::by_credential(user, hash, credential))
     }
 
-    fn recall(&self, user: &str, keyed_hash: &[u8]) -> Option<Grant> {
+    fn cached_grant(&self, user: &str, keyed_hash: &[u8]) -> Option<Grant> {
         let known = self.verified.lock().get(user).filter(|known| known.keyed_hash == keyed_hash)?.clone();
         let current = self.credential(user, known.hash).filter(|current| *current == known.credential)?;
         Some(Grant::by_credential(user, known.hash, current))

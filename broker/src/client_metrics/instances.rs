@@ -10,13 +10,13 @@ use uuid::Uuid;
 use super::otlp::Values;
 use super::subscription::{Client, Terms};
 
-/// Clients beyond this number are told to try again later.
+/// Clients beyond this number are throttled.
 const INSTANCES_MAX: usize = 16_384;
 /// Values of all clients together. A push that would exceed it is acknowledged and dropped.
 const VALUES_MAX: usize = 65_536;
 /// Characters of a client id that are kept.
 const CLIENT_ID_MAX: usize = 255;
-/// A client is forgotten after this many intervals of silence.
+/// A client is evicted after this many intervals of silence.
 const INTERVALS_KEPT: u32 = 3;
 /// The shortest time between two searches for silent clients.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ impl Instance {
     }
 }
 
-/// All clients that have pushed lately. Asking for a subscription leaves no state.
+/// All clients that have pushed recently. Fetching a subscription leaves no state.
 #[derive(Debug, Default)]
 pub(crate) struct Instances {
     by_id: BTreeMap<Uuid, Instance>,
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn pushes_are_refused_in_kafkas_order() {
+    fn pushes_are_rejected_in_kafkas_order() {
         let mut instances = Instances::default();
         let stale = Push { subscription_id: 0, ..valid() };
         for (second, push, expected) in [

@@ -2,10 +2,10 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `subscription` | which clients are asked for which metrics |
-//! | `instances` (P) | each client's state in the protocol, and its latest values |
-//! | `otlp` (P) | the pushed payload |
-//! | `software` (P) | the client versions that must not be asked |
+//! | `subscription` | which metrics are requested from which clients |
+//! | `instances` | each client's state in the protocol, and its latest values |
+//! | `otlp` | the pushed payload |
+//! | `software` | the client versions that must not push |
 //!
 //! Subscriptions are stored in the registry. Values stay in the memory of the broker that received them.
 
@@ -102,7 +102,7 @@ impl ClientMetrics {
         Ok(stored)
     }
 
-    /// The subscriptions in force; the last known ones while the registry does not answer.
+    /// The current subscriptions; the last known ones while the registry does not respond.
     pub(crate) async fn subscriptions(&self) -> Arc<[Subscription]> {
         let is_stale = {
             let mut cache = self.cache.lock();

@@ -1,5 +1,5 @@
-//! Reads the gauges and sums of an OTLP `MetricsData` message. Attributes are dropped: the points of one metric, such
-//! as one per broker or topic, are combined into one value. Pure.
+//! Reads the gauges and sums of an OTLP `MetricsData` message. Attributes are dropped: the points of one
+//! metric, such as one per broker or topic, are combined into one value. Pure.
 
 use std::collections::BTreeMap;
 
@@ -55,12 +55,12 @@ struct Point {
     integer: Option<i64>,
 }
 
-/// The value of each metric that is `wanted`.
-pub(crate) fn decode(payload: &[u8], wanted: impl Fn(&str) -> bool) -> Result<Values, DecodeError> {
+/// The value of each metric that `is_subscribed`.
+pub(crate) fn decode(payload: &[u8], is_subscribed: impl Fn(&str) -> bool) -> Result<Values, DecodeError> {
     let scopes = MetricsData::decode(payload)?.resources.into_iter().flat_map(|resource| resource.scopes);
     let mut values = BTreeMap::<String, Vec<f64>>::new();
     for Metric { name, gauge, sum } in scopes.flat_map(|scope| scope.metrics) {
-        if name.len() <= NAME_BYTES_MAX && wanted(&name) {
+        if name.len() <= NAME_BYTES_MAX && is_subscribed(&name) {
             let points = gauge.or(sum).into_iter().flat_map(|points| points.points);
             let numbers =
                 points.filter_map(|point| point.double.or(point.integer.map(|integer| integer as f64)));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_points_of_each_wanted_metric_are_combined() {
+    fn the_points_of_each_subscribed_metric_are_combined() {
         let values = decode(&payload(), |name| name.starts_with("a.")).expect("valid");
         assert_eq!(values.into_values().collect::<Vec<_>>(), [2.0, 3.0, 4.0]);
     }

@@ -1,5 +1,5 @@
-//! Which clients are offered the telemetry APIs. Stock Kafka offers them to nobody, so a client's bugs in this area
-//! would first show here: librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes. Pure.
+//! Which clients are offered the telemetry APIs. Kafka doesn't offer them by default, so client bugs in this
+//! area would first show here: librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes. Pure.
 
 /// The first version of librdkafka without those bugs.
 const LIBRDKAFKA_MIN: [u32; 3] = [2, 10, 1];
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_versions_of_librdkafka_are_not_asked() {
+    fn old_versions_of_librdkafka_may_not_push() {
         for (name, version, expected) in [
             ("librdkafka", "2.5.0", false),
             ("librdkafka", "v2.10.0-RC3", false),

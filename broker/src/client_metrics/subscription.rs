@@ -1,4 +1,4 @@
-//! Subscriptions: their configs, and what they ask of a client.
+//! Subscriptions: their configs, and what they request from a client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ const INTERVAL: Key =
     Key::new("interval.ms", Kind::Int(between(100, 3_600_000)), "How often clients push their metrics.")
         .with_default("300000");
 const MATCH: Key =
-    Key::new("match", Kind::List(&[]), "Which clients are asked, as NAME=PATTERN; empty is all.")
+    Key::new("match", Kind::List(&[]), "Which clients it applies to, as NAME=PATTERN; empty is all.")
         .with_default("");
 const METRICS: Key =
     Key::new("metrics", Kind::List(&[]), "Prefixes of the requested metrics; * is all.").with_default("");
@@ -27,9 +27,10 @@ pub(crate) const KEYS: &[Key] = &[INTERVAL, MATCH, METRICS];
 
 /// The prefix that stands for every metric.
 const ALL: &str = "*";
-/// How often a client that no subscription matches asks again.
+/// How often a client that no subscription matches polls for one.
 const UNMATCHED_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval and the metrics while no subscription is configured: a few that Java and librdkafka both have.
+/// The interval and the metrics while no subscription is configured: a few that Java and librdkafka both
+/// have.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 const DEFAULT_METRICS: [&str; 6] = [
     "org.apache.kafka.consumer.coordinator.assigned.partitions",
@@ -97,7 +98,7 @@ pub(crate) struct Subscription {
     terms: Terms,
 }
 
-/// What a client is asked for.
+/// The metrics and the interval that are requested from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     /// Prefixes of metric names.
@@ -127,8 +128,8 @@ impl Terms {
         Self { metrics, interval: matching().map(|terms| terms.interval).min().unwrap_or(UNMATCHED_INTERVAL) }
     }
 
-    /// The subscription id. It is derived, so that any broker accepts a client's push. The default's is 0: with any other,
-    /// every librdkafka client logs a line that users take for an error.
+    /// The subscription id. It is derived, so that any broker accepts a client's push. The default's is 0:
+    /// with any other, every librdkafka client logs a line that users take for an error.
     pub fn id(&self) -> i32 {
         self.checksum() ^ Self::default().checksum()
     }
@@ -139,7 +140,7 @@ impl Terms {
             .cast_signed()
     }
 
-    /// Whether this metric was asked for.
+    /// Whether this metric is subscribed to.
     pub fn includes(&self, metric: &str) -> bool {
         self.metrics.iter().any(|prefix| prefix == ALL || metric.starts_with(prefix))
     }
@@ -228,13 +229,13 @@ pub(super) mod tests {
             subscribe(&[("metrics", "*"), ("match", "client_id=shop-2")]),
         ]
         .map(|one| one.expect("valid"));
-        let asked = |number| {
+        let requested = |number| {
             let terms = Terms::of(&client(number), &subscriptions);
             (terms.metrics.into_iter().collect::<String>(), terms.interval.as_millis())
         };
-        assert_eq!(asked(1), ("a.b.c.".to_owned(), 500));
-        assert_eq!(asked(2), ("*".to_owned(), 300_000));
-        assert_eq!(asked(11), ("a.b.".to_owned(), 900_000), "a pattern matches the whole value");
+        assert_eq!(requested(1), ("a.b.c.".to_owned(), 500));
+        assert_eq!(requested(2), ("*".to_owned(), 300_000));
+        assert_eq!(requested(11), ("a.b.".to_owned(), 900_000), "a pattern matches the whole value");
     }
 
     #[test]
@@ -244,7 +245,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn invalid_configs_are_refused() {
+    fn invalid_configs_are_rejected() {
         for pair in
             [("interval.ms", "99"), ("interval", "500"), ("match", "user=a"), ("match", "client_id=(")]
         {

@@ -58,8 +58,8 @@ mod tests {
                 rack: None,
                 features: Default::default(),
                 epoch: BrokerEpoch::new(1),
-                lives: 1,
-                held: Vec::new(),
+                incarnation_count: 1,
+                incarnations: Vec::new(),
             };
             view.brokers.insert(BrokerId::new(id), broker);
         }

@@ -65,11 +65,14 @@ fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elect
     let leader = view.brokers.get(&partition.leader);
     let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
     let holds = |broker: BrokerId, incarnation: &str| {
-        view.brokers.get(&broker).is_some_and(|known| known.held.iter().any(|held| held == incarnation))
+        view.brokers
+            .get(&broker)
+            .is_some_and(|known| known.incarnations.iter().any(|held| held == incarnation))
     };
     let returned = election::returned(partition, holds);
     // It may have gone since, and its id may belong to another data directory: then the write must fail.
-    let lives = returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.lives)));
+    let lives =
+        returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
     let checks = lives.map(|(broker, lives)| Registry::check_life(broker, lives)).collect();
     // An older broker does not leave the eligible replicas when its data directory is replaced.
     let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));

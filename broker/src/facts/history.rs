@@ -1,8 +1,8 @@
 //! The history of traffic, lag and disk use, in text files with one line per sample.
 //!
-//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`, and a series that it lacks is zero. Nothing is synced: a line that a
-//! crash has torn lacks the final dot and is skipped. Each of the two resolutions keeps its current file and the one
-//! before.
+//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`, and a series that it lacks is zero. Nothing is synced: a
+//! line that a crash has torn lacks the final dot and is skipped. Each of the two resolutions keeps its
+//! current file and the one before.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -57,13 +57,13 @@ impl Writer {
 /// The points of each series in the last `hours`.
 pub(super) fn read(dir: &Path, series: &[Series], hours: u32, now: Timestamp) -> Vec<Points> {
     let resolution = if hours <= 1 { FINE } else { COARSE };
-    let wanted = now.raw() - i64::from(hours) * HOUR_MS..=now.raw();
+    let period = now.raw() - i64::from(hours) * HOUR_MS..=now.raw();
     let labels: Vec<String> = series.iter().map(label).collect();
     let mut found = vec![Points::new(); series.len()];
     let files = resolution.files(dir, now.raw()).into_iter().filter_map(|path| File::open(path).ok());
     for line in files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok)) {
         let Some(line) = str::from_utf8(&line).ok().filter(|line| line.ends_with(END)) else { continue };
-        let Some(at) = first_field::<i64>(line).filter(|at| wanted.contains(at)) else { continue };
+        let Some(at) = first_field::<i64>(line).filter(|at| period.contains(at)) else { continue };
         for (label, points) in labels.iter().zip(&mut found) {
             let value = line.split_once(label).and_then(|(_, rest)| first_field::<f64>(rest));
             // The clock may have been set back.
@@ -140,8 +140,8 @@ mod tests {
         let first = fs::read(&file).unwrap().len();
         append(2, 2000.0);
         let both = fs::read(&file).unwrap();
-        for cut in first..both.len() {
-            fs::write(&file, &both[..cut]).unwrap();
+        for length in first..both.len() {
+            fs::write(&file, &both[..length]).unwrap();
             append(3, 30.0);
             assert_eq!(values(dir, name, 1, 3), [10.0, 30.0]);
         }

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `query` | answers a client's query with what that client may see |
+//! | `query` | serves a client's query with what that client may see |
 //! | `clients` | connections, their software and their fetch positions |
 //! | `meter` | traffic totals and rates |
 //! | `next_record` | the record that a consumer gets next |

@@ -1,5 +1,5 @@
-//! Answers a query for facts. Each fact belongs to a topic, a group or the cluster, and is left out unless the client
-//! may describe that resource.
+//! Serves a query for facts. Each fact belongs to a topic, a group or the cluster, and is left out unless the
+//! client may describe that resource.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ const FETCHERS_MAX: usize = 8;
 pub(crate) type MayDescribe = Box<dyn Fn(Resource<'_>) -> bool + Send + Sync>;
 
 impl Collector {
-    /// The facts that `query` asks for.
-    pub(crate) async fn answer(self: Arc<Self>, query: Query, may: MayDescribe) -> Facts {
+    /// The facts that `query` requests.
+    pub(crate) async fn query_facts(self: Arc<Self>, query: Query, may: MayDescribe) -> Facts {
         let mut facts = self.overview(&query, &may);
         for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {
             facts.groups.extend(self.group(id, &may).await.map(|group| (id.clone(), group)));

@@ -1,5 +1,5 @@
-//! A stopping broker lets others take its place, goes on following until none of them counts on it, and goes on
-//! answering until clients have heard of it: nobody waits for a broker that has stopped. Called by `broker`.
+//! Controlled shutdown. The broker transfers leadership, keeps following until it has left all ISRs, and
+//! keeps serving until clients know the new leaders, so that no client or leader waits for a stopped broker.
 
 use std::time::Duration;
 
@@ -10,17 +10,18 @@ use crate::controller::{Admin, AdminError};
 use crate::metadata::{Metadata, PartitionView, View};
 use crate::partition::Table;
 
-/// How long all of it may take.
+/// The deadline of the whole shutdown.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// How long of that it waits until no leader counts on it.
+/// The part of it for leaving the ISRs.
 const LEAVE_ISR_DEADLINE: Duration = Duration::from_secs(1);
 /// Both are longer by this for each partition, up to the maximum.
 const EXTRA_PER_PARTITION: Duration = Duration::from_micros(150);
 const EXTRA_MAX: Duration = Duration::from_secs(15);
-/// Producers wait for the new leaders, but not for the ISR changes that deregistering causes. So those come later.
+/// Producers wait for the new leaders, but not for the ISR changes that deregistering causes. So those come
+/// later.
 const TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
-/// How long it then tells clients who leads instead.
-const FAREWELL: Duration = Duration::from_millis(200);
+/// How long the broker then keeps redirecting clients to the new leaders.
+const REDIRECT_TIME: Duration = Duration::from_millis(200);
 
 /// Returns when the broker may close its connections.
 pub async fn run(me: BrokerId, admin: &Admin, metadata: &Metadata, table: &Table) {
@@ -30,7 +31,7 @@ pub async fn run(me: BrokerId, admin: &Admin, metadata: &Metadata, table: &Table
     let extra = EXTRA_PER_PARTITION.mul_f64(table.all().len() as f64).min(EXTRA_MAX);
     let handover = async {
         retire(admin, table).await?;
-        tokio::join!(sleep(FAREWELL), leave_isr(me, metadata, LEAVE_ISR_DEADLINE + extra));
+        tokio::join!(sleep(REDIRECT_TIME), leave_isr(me, metadata, LEAVE_ISR_DEADLINE + extra));
         Ok::<(), AdminError>(())
     };
     match timeout(DEADLINE + extra, handover).await {
@@ -44,7 +45,7 @@ pub async fn run(me: BrokerId, admin: &Admin, metadata: &Metadata, table: &Table
     }
 }
 
-/// Transfers the leaderships, and deregisters together with any that have come meanwhile.
+/// Transfers leadership, and then deregisters, together with any leadership gained meanwhile.
 async fn retire(admin: &Admin, table: &Table) -> Result<(), AdminError> {
     table.retire();
     let transferred = admin.transfer_leaderships(|states| table.learn(states)).await?;
@@ -58,8 +59,8 @@ async fn retire(admin: &Admin, table: &Table) -> Result<(), AdminError> {
 }
 
 async fn leave_isr(me: BrokerId, metadata: &Metadata, deadline: Duration) {
-    let counts = |partition: &PartitionView| partition.isr.contains(&me) && partition.isr.len() > 1;
-    let has_left = |view: &View| !view.topics.values().any(|topic| topic.partitions.values().any(counts));
+    let is_in_isr = |partition: &PartitionView| partition.isr.contains(&me) && partition.isr.len() > 1;
+    let has_left = |view: &View| !view.topics.values().any(|topic| topic.partitions.values().any(is_in_isr));
     if metadata.wait_for(deadline, has_left).await.is_none() {
         tracing::warn!("timed out waiting to leave the ISR of other leaders; shutting down anyway");
     }

@@ -1,5 +1,5 @@
-//! Another registration under our number: a broker that lives, which we must leave alone, or what is left of one that has
-//! died, until its session ends. Called by `registration` and `joining`.
+//! Handles another registration with this broker's id: a live broker, which must be left alone, or the
+//! remains of a dead one, until its session expires.
 
 use std::time::Duration;
 
@@ -15,70 +15,64 @@ use tokio::time::Instant;
 
 use crate::error::BrokerError;
 
-/// The time-out of one probe, and of one wait.
-const LOOK: Duration = Duration::from_secs(2);
-/// Longer than any session lasts without its broker: a minute at most, and what a ZooKeeper rounds up.
+/// The timeout of one probe, and of one wait.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than any session outlives its broker: a minute at most, plus ZooKeeper's rounding.
 const MAX_WAIT: Duration = Duration::from_secs(75);
-/// How long the broker that a directory was refused for may be away, to be restarted for instance, before that directory
-/// takes its number.
+/// How long the broker that a directory was rejected for may be offline, as in a restart, before that
+/// directory takes its id.
 const PRECEDENCE: Duration = Duration::from_secs(60);
-/// Between two looks whether it is back.
+/// The pause between two checks whether it is back.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How often the wait is logged.
-const LOG_EVERY: Duration = Duration::from_secs(10);
-/// Brokers, among the resources that have configs.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Kafka's config resource type of brokers.
 const BROKER: i8 = 4;
 
-/// Waits until nobody is registered as `me`.
+/// Waits until no broker is registered as `me`.
 ///
 /// # Errors
-/// `Taken` when that one lives; the registry's.
-pub async fn wait_out(
+/// `DuplicateId` if that broker is alive; the registry's.
+pub async fn await_vacancy(
     registry: &Registry,
     trust: &Trust,
     me: BrokerId,
     first: &BrokerNumber,
 ) -> Result<(), BrokerError> {
-    let (mut number, mut since, mut told) = (first.clone(), Instant::now(), None::<Instant>);
+    let (mut number, mut since, mut logged) = (first.clone(), Instant::now(), None::<Instant>);
     while let Some(holder) = number.holder.clone() {
         let address = holder.address.clone().unwrap_or_else(|| "an address that it doesn't say".to_owned());
-        if told.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            told = Some(Instant::now());
+        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged = Some(Instant::now());
             tracing::info!(broker = %me, %address, "this broker id is registered already; waiting for that session to end");
         }
-        let answers = tokio::select! {
-            gone = registry.wait_vacant(me, LOOK) => match gone {
+        let responds = tokio::select! {
+            gone = registry.wait_vacant(me, PROBE_TIMEOUT) => match gone {
                 Ok(()) => return Ok(()),
                 Err(RegistryError::Timeout) => false,
                 Err(error) => return Err(error.into()),
             },
-            () = answer_of(&holder, me, Some(Security::plaintext())) => true,
-            () = answer_of(&holder, me, trust.credentials().map(|own| Security::tls(own.client_config()))) => true,
+            () = probe(&holder, me, Some(Security::plaintext())) => true,
+            () = probe(&holder, me, trust.credentials().map(|own| Security::tls(own.client_config()))) => true,
         };
         let now = registry.number(me).await?;
         if now.holder.as_ref().map(|holder| holder.session) != Some(holder.session) {
             (number, since) = (now, Instant::now());
             continue;
         }
-        let found = if answers {
-            format!("answers at {address}")
-        } else if since.elapsed() >= MAX_WAIT {
-            format!("its session goes on, though nobody answers at {address}")
-        } else {
-            continue;
-        };
-        return Err(BrokerError::Taken { id: me, found });
+        if responds || since.elapsed() >= MAX_WAIT {
+            return Err(BrokerError::DuplicateId { id: me, address, responds });
+        }
     }
     Ok(())
 }
 
-/// Is done when somebody at the holder's address says that it is broker `me`: only that one tells the configs of this
-/// number.
-async fn answer_of(holder: &Holder, me: BrokerId, security: Option<Security>) {
-    let asked = async {
+/// Completes if the holder's address responds as broker `me`: only that broker describes this id's configs.
+async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
+    let probed = async {
         let address = holder.address.as_ref()?;
         let connection =
-            Connection::open_with_security(address, "namesake", &security?, Instant::now() + LOOK)
+            Connection::open_with_security(address, "namesake", &security?, Instant::now() + PROBE_TIMEOUT)
                 .await
                 .ok()?;
         let resource = DescribeConfigsResource::default()
@@ -86,25 +80,25 @@ async fn answer_of(holder: &Holder, me: BrokerId, security: Option<Security>) {
             .with_resource_name(me.to_string().into())
             .with_configuration_keys(Some(vec!["log.retention.ms".into()]));
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-        let answer = connection.call(&request, LOOK).await.ok()?;
-        answer.results.first().filter(|result| ErrorCode::new(result.error_code).is_none()).map(|_| ())
+        let response = connection.call(&request, PROBE_TIMEOUT).await.ok()?;
+        response.results.first().filter(|result| ErrorCode::new(result.error_code).is_none()).map(|_| ())
     };
-    if asked.await.is_none() {
+    if probed.await.is_none() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Lets the broker for whose sake this directory was refused have its number again if it comes back in time: it may only be
-/// restarted.
+/// Gives the broker that this directory was rejected for time to register again, since it may only be
+/// restarting.
 ///
 /// # Errors
-/// `Taken` when it lives; the registry's.
+/// `DuplicateId` if it is alive; the registry's.
 pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -> Result<(), BrokerError> {
-    let (mut seen, mut since, mut told) = (None, Instant::now(), false);
+    let (mut seen, mut since, mut logged) = (None, Instant::now(), false);
     loop {
         let number = registry.number(me).await?;
         if number.holder.is_some() {
-            wait_out(registry, trust, me, &number).await?;
+            await_vacancy(registry, trust, me, &number).await?;
         }
         if number.holder.is_some() || seen != Some(number.lives) {
             (seen, since) = (Some(number.lives), Instant::now());
@@ -112,7 +106,7 @@ pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -
         if since.elapsed() >= PRECEDENCE {
             return Ok(());
         }
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut logged, true) {
             let seconds = PRECEDENCE.as_secs();
             tracing::warn!(broker = %me, seconds, "the last start was refused for a duplicate broker id; waiting in case the other broker returns");
         }

@@ -1,13 +1,12 @@
-//! The file in the data directory that says who this broker is, and which of its lives the directory holds.
+//! The file in the data directory that says who this broker is, and which incarnations the directory holds.
 //! It is valid only after a registration: until then it has a temporary name and isn't trusted.
 //!
 //! ```text
 //! broker.json        {"broker_id":1,"cluster_id":"…","lives":["…"],"complete":"…","file":{"inode":7,"born":…},"crc":…}
 //! broker.json.spare  the same, for when that file is corrupt or lost
-//! broker.json.next   the same with the life that is about to begin; takes the other's place when the registry has it
-//! refused.json       which broker's number was refused to this directory, because that one lived
+//! broker.json.next   the same with the next incarnation; renamed once it is registered
+//! refused.json       the id that this directory was denied because a live broker had it
 //! ```
-//! Called by `joining` and `broker`.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
@@ -19,27 +18,27 @@ use loggos_protocol::ids::BrokerId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::incarnations::Lives;
-use crate::error::BrokerError;
+use super::incarnations::Incarnations;
+use crate::error::{BrokerError, IdentityError};
 
 const FILE: &str = "broker.json";
 const NEXT: &str = "broker.json.next";
 const SPARE: &str = "broker.json.spare";
-const REFUSED: &str = "refused.json";
+const REJECTED: &str = "refused.json";
 
 /// A broker's identity.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its number.
+    /// Its id.
     pub broker_id: BrokerId,
     /// Its cluster.
     pub cluster_id: String,
-    /// Its lives, as far as the directory holds them.
+    /// The incarnations whose data the directory holds.
     #[serde(flatten)]
-    pub lives: Lives,
-    /// Which file this is: a copy is another one.
+    pub incarnations: Incarnations,
+    /// Identifies the file itself, which a copy does not preserve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    file: Option<Mark>,
+    file: Option<FileId>,
     /// The checksum of the other fields. Earlier versions wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc: Option<u32>,
@@ -47,17 +46,17 @@ pub struct Identity {
 
 /// Distinguishes a file from its copies, even after its disk has moved to another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Mark {
+struct FileId {
     inode: u64,
-    /// When it came into being, in nanoseconds since 1970, where the file system knows.
+    /// Its creation time in nanoseconds since 1970, if the file system has one.
     #[serde(default)]
     born: Option<u64>,
 }
 
-impl Mark {
-    fn of(about: &Metadata) -> Self {
-        let born = about.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        Self { inode: about.ino(), born: born.and_then(|since| u64::try_from(since.as_nanos()).ok()) }
+impl FileId {
+    fn of(metadata: &Metadata) -> Self {
+        let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        Self { inode: metadata.ino(), born: born.and_then(|since| u64::try_from(since.as_nanos()).ok()) }
     }
 
     fn is_same(self, other: Self) -> bool {
@@ -68,10 +67,10 @@ impl Mark {
     }
 }
 
-/// The record of a start that was refused for a duplicate broker id.
+/// The record of a start that was rejected for a duplicate broker id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
-    /// The number that another broker had.
+pub struct Rejection {
+    /// The id that another broker had.
     pub broker_id: BrokerId,
 }
 
@@ -81,8 +80,8 @@ pub struct Found {
     pub known: Option<Identity>,
     /// The identity that was about to be registered.
     pub next: Option<Identity>,
-    /// The last refusal for a duplicate id.
-    pub refused: Option<Refused>,
+    /// The last rejection for a duplicate id.
+    pub rejection: Option<Rejection>,
 }
 
 /// Access to a data directory's identity files.
@@ -92,7 +91,7 @@ pub struct IdentityFiles {
 }
 
 impl IdentityFiles {
-    /// Of this directory.
+    /// The files in `dir`.
     pub fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
@@ -102,17 +101,17 @@ impl IdentityFiles {
         self.dir.join(FILE)
     }
 
-    /// Reads the files. A copy holds only the lives that had ended, unless it `is_whole_cluster`: then the registry was copied
-    /// with it, and nothing newer exists to wait for.
+    /// Reads the files. A copy holds only the completed incarnations, unless it `is_whole_cluster`: then the
+    /// registry was copied with it, and nothing newer exists to wait for.
     ///
     /// # Errors
     /// `Identity` with the file that can't be read.
-    pub fn look(&self, is_whole_cluster: bool) -> Result<Found, BrokerError> {
+    pub fn load(&self, is_whole_cluster: bool) -> Result<Found, BrokerError> {
         let known = self.registered(is_whole_cluster)?;
-        // These are for a moment only: a torn one is as good as none.
+        // These files are temporary, so a torn one counts as absent.
         let next = self.identity(NEXT, is_whole_cluster).ok().flatten();
-        let refused = self.read(REFUSED).ok().flatten().map(|(refused, _)| refused);
-        Ok(Found { known, next, refused })
+        let rejection = self.read(REJECTED).ok().flatten().map(|(rejection, _)| rejection);
+        Ok(Found { known, next, rejection })
     }
 
     fn registered(&self, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
@@ -127,37 +126,37 @@ impl IdentityFiles {
     }
 
     fn identity(&self, name: &str, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
-        let Some((found, mark)) = self.read::<Identity>(name)? else { return Ok(None) };
+        let Some((found, file_id)) = self.read::<Identity>(name)? else { return Ok(None) };
         if found.crc.is_some_and(|crc| crc != found.checksum()) {
-            let reason = "its checksum is wrong; remove it to start with an untrusted directory".to_owned();
-            return Err(BrokerError::Identity { path: self.dir.join(name), reason });
+            return Err(BrokerError::Identity { path: self.dir.join(name), source: IdentityError::Checksum });
         }
-        let is_copy = found.file.is_some_and(|file| !file.is_same(mark));
-        if is_copy && is_whole_cluster && found.lives.is_begun() {
+        let is_copy = found.file.is_some_and(|file| !file.is_same(file_id));
+        if is_copy && is_whole_cluster && found.incarnations.is_begun() {
             tracing::warn!(
                 "this data directory was copied from a running server; serving it without the writes made after the copy"
             );
         }
-        let lives = if is_copy && !is_whole_cluster { found.lives.copied() } else { found.lives };
-        Ok(Some(Identity { lives, ..found }))
+        let incarnations =
+            if is_copy && !is_whole_cluster { found.incarnations.in_copy() } else { found.incarnations };
+        Ok(Some(Identity { incarnations, ..found }))
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, Mark)>, BrokerError> {
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, FileId)>, BrokerError> {
         let path = self.dir.join(name);
-        let read = || -> io::Result<(T, Mark)> {
+        let read = || -> io::Result<(T, FileId)> {
             let file = File::open(&path)?;
-            let mark = Mark::of(&file.metadata()?);
-            Ok((serde_json::from_reader(io::BufReader::new(file))?, mark))
+            let file_id = FileId::of(&file.metadata()?);
+            Ok((serde_json::from_reader(io::BufReader::new(file))?, file_id))
         };
         match read() {
             Ok(read) => Ok(Some(read)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(BrokerError::Identity { path, reason: error.to_string() }),
+            Err(error) => Err(BrokerError::Identity { path, source: error.into() }),
         }
     }
 
-    /// Writes down who is about to be registered: should the registry take it and we end before we hear of it, the
-    /// directory knows the life all the same.
+    /// Records the identity that is about to be registered, so that the directory knows the incarnation even
+    /// if the process ends before the registry responds.
     ///
     /// # Errors
     /// `Identity`.
@@ -170,29 +169,29 @@ impl IdentityFiles {
         let written = || -> io::Result<()> {
             fs::create_dir_all(&self.dir)?;
             let mut file = File::create(&path)?;
-            let marked = Identity { file: Some(Mark::of(&file.metadata()?)), ..identity.clone() };
+            let with_file_id = Identity { file: Some(FileId::of(&file.metadata()?)), ..identity.clone() };
             file.write_all(&serde_json::to_vec_pretty(&Identity {
-                crc: Some(marked.checksum()),
-                ..marked
+                crc: Some(with_file_id.checksum()),
+                ..with_file_id
             })?)?;
             file.sync_all()?;
             self.sync()
         };
-        written().map_err(|error| BrokerError::Identity { path, reason: error.to_string() })
+        written().map_err(|error| BrokerError::Identity { path, source: error.into() })
     }
 
     /// Commits the prepared identity once it is registered: the directory is now that broker's.
     ///
     /// # Errors
     /// `Identity`.
-    pub fn settle(&self) -> Result<(), BrokerError> {
+    pub fn commit(&self) -> Result<(), BrokerError> {
         let path = self.dir.join(FILE);
-        let settled = || -> io::Result<()> {
+        let committed = || -> io::Result<()> {
             fs::rename(self.dir.join(NEXT), &path)?;
-            let _ = fs::remove_file(self.dir.join(REFUSED));
+            let _ = fs::remove_file(self.dir.join(REJECTED));
             self.sync()
         };
-        settled().map_err(|error| BrokerError::Identity { path, reason: error.to_string() })?;
+        committed().map_err(|error| BrokerError::Identity { path, source: error.into() })?;
         if let Some((identity, _)) = self.read(FILE)?
             && let Err(error) = self.write(SPARE, &identity)
         {
@@ -201,34 +200,35 @@ impl IdentityFiles {
         Ok(())
     }
 
-    /// The broker has stopped, and everything is on disk.
+    /// Records a clean shutdown, after which everything is on disk.
     ///
     /// # Errors
     /// `Identity`.
     pub fn complete(&self, identity: &Identity) -> Result<(), BrokerError> {
         let mut ended = identity.clone();
-        ended.lives.complete();
+        ended.incarnations.complete();
         self.prepare(&ended)?;
-        self.settle()
+        self.commit()
     }
 
-    /// The logs were removed from beside this file: it keeps its number, and vouches for no record any more.
+    /// For a directory whose logs were removed: it keeps its id, but holds no incarnation.
     ///
     /// # Errors
     /// `Identity`.
-    pub fn forget_lives(&self) -> Result<(), BrokerError> {
+    pub fn clear_incarnations(&self) -> Result<(), BrokerError> {
         let Some(known) = self.registered(false)? else { return Ok(()) };
-        self.prepare(&Identity { lives: Lives::none(), ..known })?;
-        self.settle()
+        self.prepare(&Identity { incarnations: Incarnations::none(), ..known })?;
+        self.commit()
     }
 
-    /// Remembers for whom the directory was refused, and nothing else: at its next start that broker comes first.
-    pub fn refuse(&self, refused: Refused) {
+    /// Records the id that the directory was rejected for, so that its holder has precedence at the next
+    /// start.
+    pub fn record_rejection(&self, rejection: Rejection) {
         let _ = fs::remove_file(self.dir.join(NEXT));
-        let written = serde_json::to_vec(&refused).map_err(io::Error::from);
-        let written = written.and_then(|bytes| fs::write(self.dir.join(REFUSED), bytes));
+        let written = serde_json::to_vec(&rejection).map_err(io::Error::from);
+        let written = written.and_then(|bytes| fs::write(self.dir.join(REJECTED), bytes));
         if let Err(error) = written {
-            tracing::debug!(%error, "the refusal is not remembered");
+            tracing::debug!(%error, "can't record the rejection");
         }
     }
 
@@ -238,9 +238,9 @@ impl IdentityFiles {
 }
 
 impl Identity {
-    /// A broker of this number.
-    pub const fn new(broker_id: BrokerId, cluster_id: String, lives: Lives) -> Self {
-        Self { broker_id, cluster_id, lives, file: None, crc: None }
+    /// The identity of this broker.
+    pub const fn new(broker_id: BrokerId, cluster_id: String, incarnations: Incarnations) -> Self {
+        Self { broker_id, cluster_id, incarnations, file: None, crc: None }
     }
 
     fn checksum(&self) -> u32 {
@@ -253,65 +253,68 @@ mod tests {
     use super::*;
 
     fn identity(names: &[&str]) -> Identity {
-        let mut lives = Lives::none();
-        names.iter().for_each(|name| lives.begin((*name).to_owned()));
-        Identity::new(BrokerId::new(1), "cluster".to_owned(), lives)
+        let mut incarnations = Incarnations::none();
+        names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
+        Identity::new(BrokerId::new(1), "cluster".to_owned(), incarnations)
     }
 
     fn known(dir: &Path) -> Option<Identity> {
-        IdentityFiles::new(dir).look(false).expect("readable").known
+        IdentityFiles::new(dir).load(false).expect("readable").known
     }
 
     #[test]
-    fn what_is_not_registered_says_nothing() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let home = IdentityFiles::new(dir.path());
-        home.prepare(&identity(&["a"])).expect("written");
+    fn an_unregistered_identity_does_not_count() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = IdentityFiles::new(dir.path());
+        files.prepare(&identity(&["a"])).expect("written");
         assert!(known(dir.path()).is_none());
-        assert!(home.look(false).expect("readable").next.expect("prepared").lives.hold("a"));
-        home.settle().expect("renamed");
-        assert!(known(dir.path()).expect("registered").lives.hold("a"));
+        assert!(files.load(false).expect("readable").next.expect("prepared").incarnations.contains("a"));
+        files.commit().expect("renamed");
+        assert!(known(dir.path()).expect("registered").incarnations.contains("a"));
     }
 
     #[test]
-    fn a_copy_is_told_from_the_original_and_believed_after_a_stop() {
-        let (dir, copy) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    fn a_copy_is_detected_and_trusted_only_after_a_clean_shutdown() {
+        let (dir, copy) =
+            (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let copied = || {
             let mut cp = std::process::Command::new("cp");
             let done = cp.arg("-a").arg(dir.path().join(FILE)).arg(copy.path()).status();
             assert!(done.expect("cp").success());
-            known(copy.path()).expect("it has the file").lives
+            known(copy.path()).expect("it has the file").incarnations
         };
-        let (home, identity) = (IdentityFiles::new(dir.path()), identity(&["a"]));
-        home.prepare(&identity).and_then(|()| home.settle()).expect("registered");
-        assert!(!copied().hold("a") && known(dir.path()).expect("registered").lives.hold("a"));
-        home.complete(&identity).expect("stopped");
-        assert!(copied().hold("a"));
+        let (files, identity) = (IdentityFiles::new(dir.path()), identity(&["a"]));
+        files.prepare(&identity).and_then(|()| files.commit()).expect("registered");
+        assert!(!copied().contains("a") && known(dir.path()).expect("registered").incarnations.contains("a"));
+        files.complete(&identity).expect("stopped");
+        assert!(copied().contains("a"));
     }
 
     #[test]
     fn a_corrupt_or_missing_file_is_replaced_by_its_spare() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let home = IdentityFiles::new(dir.path());
-        home.prepare(&identity(&["a"])).and_then(|()| home.settle()).expect("registered");
-        let intact = fs::read(home.file()).expect("written");
-        let is_known =
-            || known(dir.path()).is_some_and(|known| known.broker_id.raw() == 1 && known.lives.hold("a"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = IdentityFiles::new(dir.path());
+        files.prepare(&identity(&["a"])).and_then(|()| files.commit()).expect("registered");
+        let intact = fs::read(files.file()).expect("written");
+        let is_known = || {
+            known(dir.path())
+                .is_some_and(|known| known.broker_id.raw() == 1 && known.incarnations.contains("a"))
+        };
         for at in 0..intact.len() {
             let mut flipped = intact.clone();
             flipped[at] ^= 2;
-            fs::write(home.file(), flipped).expect("written");
+            fs::write(files.file(), flipped).expect("written");
             assert!(is_known(), "byte {at}");
         }
-        fs::remove_file(home.file()).expect("removed");
+        fs::remove_file(files.file()).expect("removed");
         assert!(is_known());
     }
 
     #[test]
-    fn a_file_of_before_there_were_lives_is_read() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn a_file_without_incarnations_is_read() {
+        let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join(FILE), br#"{"broker_id":3,"cluster_id":"c"}"#).expect("written");
         let known = known(dir.path()).expect("it is known");
-        assert!(known.broker_id.raw() == 3 && known.lives.hold(""));
+        assert!(known.broker_id.raw() == 3 && known.incarnations.contains(""));
     }
 }

@@ -1,20 +1,20 @@
-//! The lives (registrations) of a broker whose data a directory holds completely. A life is named by a random
-//! word when it begins; the registry remembers the last one of each broker, and only a directory that knows
-//! this name has what that broker had in sync. Pure. Called by `identity` and `registration`; the simulation
-//! in `tests/cluster_sim` runs the same code.
+//! The incarnations (registrations) of a broker whose data a directory holds completely. Each gets a random
+//! name. The registry stores each broker's latest, and only a directory that knows this name has the data
+//! that the broker had in sync. Pure.
 
 use serde::{Deserialize, Serialize};
 
-/// So many lives are remembered: a partition that waits for one of them has a leader as soon as a controller sees us.
-const REMEMBERED: usize = 32;
+/// The most names that are kept. A partition that waits for one of them gets a leader as soon as a controller
+/// sees this broker.
+const NAMES_MAX: usize = 32;
 
-/// The lives that a directory knows.
+/// The incarnations that a directory holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lives {
-    /// Their names, the last one last. One without a name was registered before there were names.
+pub struct Incarnations {
+    /// Their names, the oldest first. An empty one was registered before there were names.
     #[serde(rename = "lives", default = "unnamed")]
     names: Vec<String>,
-    /// The last life that ended with everything on disk and nothing to come: a copy made since holds all of it.
+    /// The last incarnation that shut down cleanly: a copy made since holds all of its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complete: Option<String>,
 }
@@ -23,32 +23,32 @@ fn unnamed() -> Vec<String> {
     vec![String::new()]
 }
 
-impl Lives {
-    /// Those of a directory that is empty, or was another's.
+impl Incarnations {
+    /// Those of a directory that is empty, or was another broker's.
     pub const fn none() -> Self {
         Self { names: Vec::new(), complete: None }
     }
 
-    /// Those of a directory for a number that nobody has had.
-    pub fn of_new_number() -> Self {
+    /// Those of a directory for an id that was never used.
+    pub fn of_new_id() -> Self {
         Self { names: unnamed(), complete: None }
     }
 
-    /// The lives that a copy of the directory holds: it may have been made during the last ones.
-    pub fn copied(mut self) -> Self {
+    /// The incarnations that a copy of the directory holds: it may have been made during the later ones.
+    pub fn in_copy(mut self) -> Self {
         let complete = self.names.iter().rposition(|name| Some(name) == self.complete.as_ref());
         self.names.truncate(complete.map_or(0, |at| at + 1));
         self
     }
 
-    /// Begins a life.
+    /// Begins an incarnation.
     pub fn begin(&mut self, name: String) {
         self.names.push(name);
-        let forgotten = self.names.len().saturating_sub(REMEMBERED);
-        self.names.drain(..forgotten);
+        let excess = self.names.len().saturating_sub(NAMES_MAX);
+        self.names.drain(..excess);
     }
 
-    /// The last life has ended, with everything on disk.
+    /// Records that the last incarnation has shut down cleanly.
     pub fn complete(&mut self) {
         self.complete = self.names.last().cloned();
     }
@@ -58,17 +58,17 @@ impl Lives {
         !self.last().is_empty() && self.complete.as_ref() != self.names.last()
     }
 
-    /// Whether all that is known is a life without a name.
+    /// Whether the only incarnation is one without a name.
     pub fn is_unnamed(&self) -> bool {
         self.names == unnamed()
     }
 
-    /// Whether the directory holds everything that a broker had in the life of this name.
-    pub fn hold(&self, name: &str) -> bool {
+    /// Whether the directory holds all data of the incarnation with this name.
+    pub fn contains(&self, name: &str) -> bool {
         self.names.iter().any(|known| known == name)
     }
 
-    /// Whether it has been used in any life.
+    /// Whether it holds none.
     pub const fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
@@ -78,7 +78,7 @@ impl Lives {
         self.names.last().map_or("", String::as_str)
     }
 
-    /// Their names, the last one last.
+    /// Their names, the oldest first.
     pub fn names(&self) -> &[String] {
         &self.names
     }
@@ -88,36 +88,40 @@ impl Lives {
 mod tests {
     use super::*;
 
-    fn lived(names: &[&str]) -> Lives {
-        let mut lives = Lives::none();
-        names.iter().for_each(|name| lives.begin((*name).to_owned()));
-        lives
+    fn named(names: &[&str]) -> Incarnations {
+        let mut incarnations = Incarnations::none();
+        names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
+        incarnations
     }
 
     #[test]
     fn a_copy_holds_what_had_ended_when_it_was_made() {
-        let mut lives = lived(&["a", "b"]);
-        assert!(lives.hold("a") && lives.hold("b") && !lives.hold("c"));
-        assert!(lives.clone().copied().is_empty(), "it was made while something went on, or after a crash");
-        lives.complete();
-        assert!(lives.clone().copied().hold("b"));
-        lives.begin("c".to_owned());
-        let copy = lives.copied();
-        assert!(copy.hold("b") && !copy.hold("c"));
+        let mut incarnations = named(&["a", "b"]);
+        assert!(incarnations.contains("a") && incarnations.contains("b") && !incarnations.contains("c"));
+        assert!(
+            incarnations.clone().in_copy().is_empty(),
+            "it was made while the broker ran, or after a crash"
+        );
+        incarnations.complete();
+        assert!(incarnations.clone().in_copy().contains("b"));
+        incarnations.begin("c".to_owned());
+        let copy = incarnations.in_copy();
+        assert!(copy.contains("b") && !copy.contains("c"));
     }
 
     #[test]
-    fn a_directory_from_before_there_were_names_holds_the_life_without_one() {
-        let lives: Lives = serde_json::from_str(r#"{"broker_id":1,"cluster_id":"c"}"#).expect("old");
-        assert!(lives.hold("") && !lives.hold("a"));
-        assert!(!Lives::none().hold(""));
+    fn a_directory_from_before_names_holds_the_unnamed_incarnation() {
+        let incarnations: Incarnations =
+            serde_json::from_str(r#"{"broker_id":1,"cluster_id":"c"}"#).expect("old");
+        assert!(incarnations.contains("") && !incarnations.contains("a"));
+        assert!(!Incarnations::none().contains(""));
     }
 
     #[test]
-    fn only_so_many_are_remembered() {
-        let mut lives = lived(&["first"]);
-        (0..REMEMBERED).for_each(|at| lives.begin(at.to_string()));
-        assert!(!lives.hold("first") && lives.hold("0"));
-        assert_eq!(lives.names().len(), REMEMBERED);
+    fn the_oldest_names_are_dropped() {
+        let mut incarnations = named(&["first"]);
+        (0..NAMES_MAX).for_each(|at| incarnations.begin(at.to_string()));
+        assert!(!incarnations.contains("first") && incarnations.contains("0"));
+        assert_eq!(incarnations.names().len(), NAMES_MAX);
     }
 }

@@ -1,5 +1,5 @@
-//! How a broker joins its cluster: who it is, by its options, its data directory or the ensemble, and its registration.
-//! Called by `broker` at a start.
+//! Joins the cluster at startup: finds the broker's id in its options, its data directory or the registry,
+//! and registers it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,12 +13,12 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 
 use super::duplicate_id;
-use super::identity::{Found, Identity, IdentityFiles, Refused};
-use super::incarnations::Lives;
-use super::previous_session::LastLife;
+use super::identity::{Found, Identity, IdentityFiles, Rejection};
+use super::incarnations::Incarnations;
+use super::previous_session::PreviousSession;
 use super::registration::Registration;
 use super::replaced_directory::Distrusted;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, IdentityError};
 use crate::listeners::ListenerSpec;
 use crate::log::LogDir;
 use crate::metadata::Metadata;
@@ -26,23 +26,23 @@ use crate::options::BrokerOptions;
 
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
-/// Pause before the ensemble is asked again.
+/// The pause before a failed attempt is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A broker that is known to its ensemble.
+/// A registered broker.
 pub struct Joined {
     /// Its registration.
     pub registration: Registration,
-    /// The life that begins.
+    /// Its broker epoch.
     pub epoch: BrokerEpoch,
-    /// The session in which it lasts.
+    /// The session of its registration.
     pub session: i64,
     /// Its view of the cluster.
     pub metadata: Metadata,
 }
 
-/// The local facts that a start begins with.
-pub struct Start<'a> {
+/// What a broker knows before it joins.
+pub struct Startup<'a> {
     /// The options.
     pub options: &'a BrokerOptions,
     /// Where it listens.
@@ -55,12 +55,12 @@ pub struct Start<'a> {
     pub dir: &'a LogDir,
 }
 
-/// Joins the cluster; an ensemble that is being formed, elects a leader, or loses us again on a machine that stands still
-/// is asked again, and the next session is to last longer.
-pub async fn join(start: &Start<'_>, registry: &Registry) -> Result<Joined, BrokerError> {
-    let (deadline, mut attempts, mut given) = (Instant::now() + JOIN_DEADLINE, 1, None);
+/// Joins the cluster. Retries while the ensemble forms, elects a leader or expires the session of a stalled
+/// machine, each time with a longer session timeout.
+pub async fn join(start: &Startup<'_>, registry: &Registry) -> Result<Joined, BrokerError> {
+    let (deadline, mut attempts, mut assigned) = (Instant::now() + JOIN_DEADLINE, 1, None);
     loop {
-        match once(start, registry, &mut given).await {
+        match try_join(start, registry, &mut assigned).await {
             Err(BrokerError::Registry(error)) if error.retriable() && Instant::now() < deadline => {
                 tracing::warn!(%error, "this broker can't join the cluster yet; retrying");
                 attempts += 1;
@@ -73,62 +73,65 @@ pub async fn join(start: &Start<'_>, registry: &Registry) -> Result<Joined, Brok
     }
 }
 
-/// Finds out who this broker is, and registers it. May be done again after a failure half-way: the data directory is
-/// nobody's before the registration has succeeded. `given` is the number that the ensemble gave us the last time.
-async fn once(
-    start: &Start<'_>,
+/// Finds this broker's id and registers it. Can be repeated after any failure, because the data directory has
+/// no owner until the registration succeeds. `assigned` is the id that the registry assigned in an earlier
+/// attempt.
+async fn try_join(
+    start: &Startup<'_>,
     registry: &Registry,
-    given: &mut Option<BrokerId>,
+    assigned: &mut Option<BrokerId>,
 ) -> Result<Joined, BrokerError> {
     let options = start.options;
     let fresh = TopicId::new(uuid::Uuid::new_v4()).to_string();
     let cluster_id = registry.ensure_roots(&fresh).await?;
-    let home = IdentityFiles::new(&options.data_dir);
-    let is_alone = options.beside.as_ref().is_some_and(|beside| beside.address == options.coordinator)
-        && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
-    let mut found = home.look(is_alone)?;
+    let files = IdentityFiles::new(&options.data_dir);
+    let is_alone =
+        options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
+            && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
+    let mut found = files.load(is_alone)?;
     promote(&mut found, registry).await?;
-    let id = match number(options, found.known.as_ref(), &cluster_id)? {
+    let id = match known_id(options, found.known.as_ref(), &cluster_id)? {
         Some(id) => id,
-        None => match *given {
+        None => match *assigned {
             Some(id) => id,
-            None => *given.insert(registry.next_broker_id().await?),
+            None => *assigned.insert(registry.next_broker_id().await?),
         },
     };
     let name = uuid::Uuid::new_v4().simple().to_string();
-    let (lives, is_guest) = lives(&found, id, (!start.dir.logs().is_empty(), *given == Some(id)), name);
+    let (incarnations, is_newcomer) =
+        incarnations(&found, id, (!start.dir.logs().is_empty(), *assigned == Some(id)), name);
     // A directory that never had this id yields to the broker that has it.
-    if is_guest && found.refused.is_some_and(|refused| refused.broker_id == id) {
+    if is_newcomer && found.rejection.is_some_and(|rejection| rejection.broker_id == id) {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
-    let identity = Identity::new(id, cluster_id.clone(), lives);
+    let identity = Identity::new(id, cluster_id.clone(), incarnations);
     let registration = registration(start, identity.clone());
-    registration.end_last(registry).await?;
-    home.prepare(&identity)?;
+    registration.end_previous(registry).await?;
+    files.prepare(&identity)?;
     let registered = registration.register(registry, &Distrusted::at_start(start.dir)).await;
-    if let Err(BrokerError::Taken { .. }) = &registered {
-        home.refuse(Refused { broker_id: id });
+    if let Err(BrokerError::DuplicateId { .. }) = &registered {
+        files.record_rejection(Rejection { broker_id: id });
     }
     let (epoch, session) = registered?;
-    home.settle()?;
+    files.commit()?;
     let metadata = Metadata::start(registry.clone(), cluster_id, &options.configs).await?;
     start.dir.clear_suspicion()?;
     Ok(Joined { registration, epoch, session, metadata })
 }
 
-/// A registration that was taken, and whose process ended before it could say so in the directory, counts.
+/// Accepts a registration that succeeded although its process ended before it could record that.
 async fn promote(found: &mut Found, registry: &Registry) -> Result<(), BrokerError> {
     if let (None, Some(next)) = (&found.known, &found.next)
-        && !next.lives.last().is_empty()
-        && registry.number(next.broker_id).await?.life == next.lives.last()
+        && !next.incarnations.last().is_empty()
+        && registry.number(next.broker_id).await?.life == next.incarnations.last()
     {
         found.known = found.next.clone();
     }
     Ok(())
 }
 
-/// The number that the options say or the data directory remembers; `None` where a new one is due.
-fn number(
+/// The id from the options or the data directory; `None` if a new one must be assigned.
+fn known_id(
     options: &BrokerOptions,
     known: Option<&Identity>,
     cluster_id: &str,
@@ -139,42 +142,45 @@ fn number(
         return Err(BrokerError::OtherCluster { path: options.data_dir.clone(), theirs, ours });
     }
     match options.broker_id {
-        Some(asked) if asked != known.broker_id => {
-            let reason = format!(
-                "it belongs to broker {}, and --broker-id says {asked}; leave the option out, or give another --data-dir",
-                known.broker_id
-            );
-            Err(BrokerError::Identity { path: IdentityFiles::new(&options.data_dir).file(), reason })
+        Some(requested) if requested != known.broker_id => {
+            let source = IdentityError::OtherId { stored: known.broker_id, requested };
+            Err(BrokerError::Identity { path: IdentityFiles::new(&options.data_dir).file(), source })
         }
         _ => Ok(Some(known.broker_id)),
     }
 }
 
-/// The lives that a directory holds of broker `id`, with the one of this `name` that begins; and whether it has never been
-/// registered, or is a copy of who was.
-fn lives(found: &Found, id: BrokerId, (has_logs, is_new): (bool, bool), name: String) -> (Lives, bool) {
+/// The incarnations of broker `id` that a directory holds, including the new one called `name`; and whether
+/// the directory was never registered, or is a copy of one that was.
+fn incarnations(
+    found: &Found,
+    id: BrokerId,
+    (has_logs, is_new): (bool, bool),
+    name: String,
+) -> (Incarnations, bool) {
     let of = |identity: &Option<Identity>| {
         let own = identity.as_ref().filter(|identity| identity.broker_id == id);
-        own.map_or_else(Lives::none, |identity| identity.lives.clone())
+        own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
     };
     let (mut known, next) = (of(&found.known), of(&found.next));
-    // Before lives had names a directory was marked before it was registered: without any log it proves nothing.
+    // Before incarnations had names, the file was written before the registration, so without a log it proves
+    // nothing.
     if !has_logs && known.is_unnamed() {
-        known = Lives::none();
+        known = Incarnations::none();
     }
-    let is_guest = known.is_empty();
+    let is_newcomer = known.is_empty();
     if next.is_begun() {
-        // It was prepared, and perhaps the registry has taken it.
-        return (next, is_guest);
+        // It was prepared, and the registration may have succeeded.
+        return (next, is_newcomer);
     }
-    if is_guest && is_new {
-        known = Lives::of_new_number();
+    if is_newcomer && is_new {
+        known = Incarnations::of_new_id();
     }
     known.begin(name);
-    (known, is_guest)
+    (known, is_newcomer)
 }
 
-fn registration(start: &Start<'_>, identity: Identity) -> Registration {
+fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
     let options = start.options;
     let endpoint = |listener: &ListenerSpec| {
         let (host, port) = options.advertised(listener);
@@ -188,9 +194,17 @@ fn registration(start: &Start<'_>, identity: Identity) -> Registration {
         token_digest: Some(start.token_digest.clone()),
     };
     let (replication, rack) = (options.replication_advertise.clone(), options.rack.clone());
-    let life = LastLife::open(&options.data_dir).map(|life| Arc::new(Mutex::new(life)));
-    let beside = options.beside.as_ref().map(|beside| beside.server);
-    Registration { identity, endpoints, trust: start.trust.clone(), replication, rack, life, beside }
+    let session_file = PreviousSession::open(&options.data_dir).map(|file| Arc::new(Mutex::new(file)));
+    let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
+    Registration {
+        identity,
+        endpoints,
+        trust: start.trust.clone(),
+        replication,
+        rack,
+        session_file,
+        local_coordinator,
+    }
 }
 
 #[cfg(test)]
@@ -198,25 +212,30 @@ mod tests {
     use super::*;
 
     fn identity(id: i32, names: &[&str]) -> Option<Identity> {
-        let mut lives = Lives::none();
-        names.iter().for_each(|name| lives.begin((*name).to_owned()));
-        Some(Identity::new(BrokerId::new(id), "cluster".to_owned(), lives))
+        let mut incarnations = Incarnations::none();
+        names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
+        Some(Identity::new(BrokerId::new(id), "cluster".to_owned(), incarnations))
     }
 
     #[test]
-    fn a_directory_answers_for_what_it_was_registered_with() {
+    fn a_directory_holds_the_incarnations_that_it_was_registered_with() {
         let of = |known, next, has_logs| {
-            let found = Found { known, next, refused: None };
-            let (lives, is_guest) = lives(&found, BrokerId::new(1), (has_logs, false), "new".to_owned());
-            (lives.names().join(","), is_guest)
+            let found = Found { known, next, rejection: None };
+            let (incarnations, is_newcomer) =
+                incarnations(&found, BrokerId::new(1), (has_logs, false), "new".to_owned());
+            (incarnations.names().join(","), is_newcomer)
         };
-        let said = |text: &str, is_guest| (text.to_owned(), is_guest);
-        assert_eq!(of(None, None, false), said("new", true));
-        assert_eq!(of(None, identity(1, &["a"]), false), said("a", true), "prepared, and back");
-        assert_eq!(of(identity(1, &["a"]), identity(1, &["a", "b"]), true), said("a,b", false));
-        assert_eq!(of(identity(1, &["a"]), None, false), said("a,new", false));
-        assert_eq!(of(identity(1, &["a"]), identity(2, &["b"]), false), said("a,new", false));
-        assert_eq!(of(identity(1, &[""]), None, true), said(",new", false));
-        assert_eq!(of(identity(1, &[""]), None, false), said("new", true), "it was marked and then refused");
+        let expected = |text: &str, is_newcomer| (text.to_owned(), is_newcomer);
+        assert_eq!(of(None, None, false), expected("new", true));
+        assert_eq!(of(None, identity(1, &["a"]), false), expected("a", true), "prepared, and back");
+        assert_eq!(of(identity(1, &["a"]), identity(1, &["a", "b"]), true), expected("a,b", false));
+        assert_eq!(of(identity(1, &["a"]), None, false), expected("a,new", false));
+        assert_eq!(of(identity(1, &["a"]), identity(2, &["b"]), false), expected("a,new", false));
+        assert_eq!(of(identity(1, &[""]), None, true), expected(",new", false));
+        assert_eq!(
+            of(identity(1, &[""]), None, false),
+            expected("new", true),
+            "it was written and then rejected"
+        );
     }
 }

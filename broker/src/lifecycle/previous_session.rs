@@ -1,10 +1,8 @@
-//! The session under which this data directory's broker lived last, so that its next life needn't wait for that session
-//! to expire: whoever holds the lock on the file knows that nobody lives under what it names. Called by `broker` and
-//! `registration`.
+//! Records the broker's session, so that the next start needn't wait for it to expire. Holding the file's
+//! lock proves that the process that wrote it has ended.
 //!
-//! A copy of the directory must not end the life of the original. So the file also says which file it is and which
-//! start of the machine wrote it, and counts only where both are the same; then the lock, which the system releases with
-//! the process, is proof. Anything else and the old registration is waited for, as everywhere.
+//! A copy of the directory must not end the original's session. So the file also records its device, its
+//! inode and the boot id, and counts only if all are unchanged. Otherwise the old registration is waited for.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -20,27 +18,27 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The file's content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
+struct Record {
     /// The session in the ensemble.
     session: i64,
-    /// The start of the machine in which it was written.
+    /// The boot id when it was written.
     boot: String,
     /// The device that the file is on.
     device: u64,
-    /// The file's number there.
+    /// The file's inode.
     inode: u64,
 }
 
 /// The locked file; the lock ends with the process.
 #[derive(Debug)]
-pub struct LastLife {
+pub struct PreviousSession {
     file: File,
     boot: String,
 }
 
-impl LastLife {
-    /// Takes the file's lock; `None` where there can be no proof: another process holds it, or the system doesn't say
-    /// which start this is. The directory is made if absent.
+impl PreviousSession {
+    /// Takes the file's lock; `None` if another process holds it or the boot id is unknown. Creates the
+    /// directory if needed.
     pub fn open(dir: &Path) -> Option<Self> {
         let boot = std::fs::read_to_string(BOOT_ID).ok()?.trim().to_owned();
         Self::open_in(dir, boot)
@@ -62,23 +60,23 @@ impl LastLife {
         }
     }
 
-    /// The session of the last life, if it is sure that it was this directory's and is over.
+    /// The previous incarnation's session, if it provably was this directory's and is over.
     pub fn session(&mut self) -> Option<i64> {
         let mut text = String::new();
         self.file.seek(SeekFrom::Start(0)).ok()?;
         self.file.read_to_string(&mut text).ok()?;
-        let note: Note = serde_json::from_str(&text).ok()?;
-        (note == self.note(note.session)?).then_some(note.session)
+        let record: Record = serde_json::from_str(&text).ok()?;
+        (record == self.record(record.session)?).then_some(record.session)
     }
 
-    /// Writes down under which session this life goes on. Not synced: after a power cut the machine's start is another.
-    pub fn remember(&mut self, session: i64) {
-        let written = self.note(session).map_or_else(
-            || Err(std::io::Error::other("the file can't be looked at")),
-            |note| {
+    /// Records the current session. It is not synced, because a power failure changes the boot id.
+    pub fn store(&mut self, session: i64) {
+        let written = self.record(session).map_or_else(
+            || Err(std::io::Error::other("can't read the file's metadata")),
+            |record| {
                 self.file.set_len(0)?;
                 self.file.seek(SeekFrom::Start(0))?;
-                serde_json::to_writer(&mut self.file, &note)?;
+                serde_json::to_writer(&mut self.file, &record)?;
                 self.file.flush()
             },
         );
@@ -87,9 +85,9 @@ impl LastLife {
         }
     }
 
-    fn note(&self, session: i64) -> Option<Note> {
-        let about = self.file.metadata().ok()?;
-        Some(Note { session, boot: self.boot.clone(), device: about.dev(), inode: about.ino() })
+    fn record(&self, session: i64) -> Option<Record> {
+        let metadata = self.file.metadata().ok()?;
+        Some(Record { session, boot: self.boot.clone(), device: metadata.dev(), inode: metadata.ino() })
     }
 }
 
@@ -98,38 +96,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_life_knows_the_last_session() {
+    fn the_next_start_knows_the_previous_session() {
         let dir = tempfile::tempdir().unwrap();
-        let mut first = LastLife::open(dir.path()).unwrap();
+        let mut first = PreviousSession::open(dir.path()).unwrap();
         assert_eq!(first.session(), None);
-        first.remember(7);
-        first.remember(8);
-        assert!(LastLife::open(dir.path()).is_none(), "the first lives on");
+        first.store(7);
+        first.store(8);
+        assert!(PreviousSession::open(dir.path()).is_none(), "the first still runs");
         drop(first);
-        assert_eq!(LastLife::open(dir.path()).unwrap().session(), Some(8));
+        assert_eq!(PreviousSession::open(dir.path()).unwrap().session(), Some(8));
     }
 
     #[test]
     fn a_copy_proves_nothing() {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        LastLife::open(dir.path()).unwrap().remember(7);
+        PreviousSession::open(dir.path()).unwrap().store(7);
         std::fs::copy(dir.path().join(FILE), copy.path().join(FILE)).unwrap();
-        assert_eq!(LastLife::open(copy.path()).unwrap().session(), None);
+        assert_eq!(PreviousSession::open(copy.path()).unwrap().session(), None);
     }
 
     #[test]
-    fn another_start_of_the_machine_proves_nothing() {
+    fn another_boot_proves_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        LastLife::open_in(dir.path(), "monday".to_owned()).unwrap().remember(7);
-        assert_eq!(LastLife::open_in(dir.path(), "tuesday".to_owned()).unwrap().session(), None);
-        assert_eq!(LastLife::open_in(dir.path(), "monday".to_owned()).unwrap().session(), Some(7));
+        PreviousSession::open_in(dir.path(), "monday".to_owned()).unwrap().store(7);
+        assert_eq!(PreviousSession::open_in(dir.path(), "tuesday".to_owned()).unwrap().session(), None);
+        assert_eq!(PreviousSession::open_in(dir.path(), "monday".to_owned()).unwrap().session(), Some(7));
     }
 
     #[test]
-    fn damage_proves_nothing() {
+    fn a_corrupt_file_proves_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        LastLife::open(dir.path()).unwrap().remember(7);
+        PreviousSession::open(dir.path()).unwrap().store(7);
         std::fs::write(dir.path().join(FILE), b"{\"session\":7").unwrap();
-        assert_eq!(LastLife::open(dir.path()).unwrap().session(), None);
+        assert_eq!(PreviousSession::open(dir.path()).unwrap().session(), None);
     }
 }

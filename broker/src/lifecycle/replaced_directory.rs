@@ -1,10 +1,9 @@
-//! A broker id on another data directory than before: an empty one, an old copy, another broker's. The id's data that is
-//! in sync is in the old directory. So before the new one is registered and could be elected it leaves the replicas in
-//! sync; where it was the last of them the old directory is awaited, and nobody leads without it.
+//! Handles a broker id on a different data directory: an empty one, an old copy or another broker's. The id's
+//! in-sync data is in the old directory, so the broker leaves all ISRs before it registers and could be
+//! elected. A partition whose last in-sync replica it was has no leader until the old directory returns.
 //!
-//! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate (docs/decisions/0028).
-//!
-//! Called by `registration` and `repair`.
+//! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate
+//! (docs/decisions/0028).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError, Store
 use crate::controller::election;
 use crate::log::{Log, LogDir};
 
-/// States that are written with one change.
+/// The most partition states in one write.
 const STATES_MAX: usize = 400;
-/// Topics that are named one by one.
-const TOLD_MAX: usize = 20;
+/// The most topics that are logged by name.
+const LOGGED_MAX: usize = 20;
 
 /// The replicas of a broker that must not be elected while there is another candidate.
 #[derive(Debug, Default)]
@@ -54,7 +53,8 @@ impl Distrusted {
     }
 }
 
-/// Takes the `corrupt` replicas of `me` out of the replicas in sync before it registers; the result is that of [`disown`].
+/// Removes the `corrupt` replicas of `me` from their ISRs before it registers; the result is that of
+/// [`disown`].
 ///
 /// # Errors
 /// The registry's.
@@ -64,12 +64,12 @@ pub(crate) async fn distrust(
     number: &BrokerNumber,
     corrupt: &Distrusted,
 ) -> Result<Option<i32>, RegistryError> {
-    let Some(lives) = registry.fence_lives(me, number).await? else { return Ok(None) };
-    let is_done = leave(registry, me, corrupt, &Registry::check_vacant(me, lives), |state, me, is_alive| {
+    let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
+    let is_done = leave(registry, me, corrupt, &Registry::check_vacant(me, count), |state, me, is_alive| {
         election::distrust(state, me, is_alive)
     })
     .await?;
-    Ok(is_done.then_some(lives))
+    Ok(is_done.then_some(count))
 }
 
 /// The same for a registered broker, whose logs have holes. It keeps leading where no successor is alive.
@@ -93,7 +93,7 @@ pub fn running_state(
     if let Some(next) = election::distrust(state, me, is_alive) {
         return (state.leader != me || next.leader != BrokerId::NONE).then_some(next);
     }
-    // A new epoch refuses the ISR change with which the leader may be adding this replica.
+    // A new leader epoch fences the ISR change with which the leader may be adding this replica.
     let mut next = state.clone();
     next.leader_epoch = state.leader_epoch.next();
     (state.leader != me && is_alive(state.leader)).then_some(next)
@@ -130,8 +130,8 @@ async fn leave(
             let states: Vec<_> = due.collect();
             match write(registry, &states, checks).await? {
                 Written::All => left += states.len(),
-                Written::Overtaken => continue,
-                Written::Taken => return Ok(false),
+                Written::Conflict => continue,
+                Written::IdInUse => return Ok(false),
             }
             break;
         }
@@ -142,8 +142,8 @@ async fn leave(
     Ok(true)
 }
 
-/// Takes `me` out of the replicas in sync, as long as nobody has the number. Gives how many lives it has had then; `None`
-/// when somebody was faster, and all has to be looked at again.
+/// Removes `me` from all ISRs while the id is vacant. Returns the id's registration count, or `None` if
+/// another registration came first and the caller must start again.
 ///
 /// # Errors
 /// The registry's.
@@ -152,9 +152,10 @@ pub(crate) async fn disown(
     me: BrokerId,
     number: &BrokerNumber,
 ) -> Result<Option<i32>, RegistryError> {
-    // First of all: what a leader has asked for in the last life, and the registry hasn't taken yet, must not come after us.
-    let Some(lives) = registry.fence_lives(me, number).await? else { return Ok(None) };
-    let vacant = Registry::check_vacant(me, lives);
+    // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
+    // these writes.
+    let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
+    let vacant = Registry::check_vacant(me, count);
     let (mut left, mut awaited) = (0, BTreeMap::new());
     for name in registry.topic_names().await? {
         loop {
@@ -162,8 +163,8 @@ pub(crate) async fn disown(
             let states = states(registry, (me, &number.life), &name, &topic).await?;
             match write(registry, &states, &vacant).await? {
                 Written::All => {}
-                Written::Overtaken => continue,
-                Written::Taken => return Ok(None),
+                Written::Conflict => continue,
+                Written::IdInUse => return Ok(None),
             }
             left += states.len();
             let lost = lost(me, &topic, &states);
@@ -173,26 +174,26 @@ pub(crate) async fn disown(
             break;
         }
     }
-    tell(me, left, &awaited);
-    Ok(Some(lives))
+    log_departures(me, left, &awaited);
+    Ok(Some(count))
 }
 
-/// The states that a topic's partitions get.
+/// The new states of a topic's partitions.
 async fn states(
     registry: &Registry,
     last: (BrokerId, &str),
     name: &TopicName,
     topic: &StoredTopic,
 ) -> Result<Vec<NewState>, RegistryError> {
-    let mut concerned = topic.partitions.iter().filter_map(|(id, partition)| {
+    let mut affected = topic.partitions.iter().filter_map(|(id, partition)| {
         let stored = partition.state.as_ref()?;
         let is_candidate = stored.state.isr.contains(&last.0) || stored.state.elr.replicas.contains(&last.0);
         is_candidate.then_some((*id, stored))
     });
-    let Some(first) = concerned.next() else { return Ok(Vec::new()) };
+    let Some(first) = affected.next() else { return Ok(Vec::new()) };
     // Read after the states: a broker that isn't registered now has led in none of them since.
     let live = registry.brokers().await?;
-    let states = std::iter::once(first).chain(concerned).filter_map(|(partition, stored)| {
+    let states = std::iter::once(first).chain(affected).filter_map(|(partition, stored)| {
         let state = election::disown(&stored.state, last, |broker| live.contains_key(&broker))?;
         Some(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version: stored.version })
     });
@@ -201,25 +202,25 @@ async fn states(
 
 enum Written {
     All,
-    /// Somebody has changed one of them meanwhile.
-    Overtaken,
-    /// Somebody has our number.
-    Taken,
+    /// One of the states has changed meanwhile.
+    Conflict,
+    /// Another broker has registered with this id.
+    IdInUse,
 }
 
 async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Result<Written, RegistryError> {
     for chunk in states.chunks(STATES_MAX) {
         match registry.set_states(chunk, vacant).await {
             Ok(()) => {}
-            Err(RegistryError::Refused { part, .. }) if part < chunk.len() => return Ok(Written::Overtaken),
-            Err(RegistryError::Refused { .. }) => return Ok(Written::Taken),
+            Err(RegistryError::Refused { part, .. }) if part < chunk.len() => return Ok(Written::Conflict),
+            Err(RegistryError::Refused { .. }) => return Ok(Written::IdInUse),
             Err(error) => return Err(error),
         }
     }
     Ok(Written::All)
 }
 
-/// The partitions of which every replica in sync is awaited, `me` among them.
+/// The partitions whose in-sync replicas are all awaited, `me` among them.
 fn lost(me: BrokerId, topic: &StoredTopic, states: &[NewState]) -> Vec<PartitionId> {
     let lost = topic.partitions.iter().filter_map(|(id, partition)| {
         let written = states.iter().find(|new| new.partition == *id).map(|new| &new.state);
@@ -229,7 +230,7 @@ fn lost(me: BrokerId, topic: &StoredTopic, states: &[NewState]) -> Vec<Partition
     lost.collect()
 }
 
-fn tell(me: BrokerId, left: usize, awaited: &BTreeMap<TopicName, Vec<PartitionId>>) {
+fn log_departures(me: BrokerId, left: usize, awaited: &BTreeMap<TopicName, Vec<PartitionId>>) {
     if left > 0 {
         tracing::warn!(
             broker = %me,
@@ -237,16 +238,16 @@ fn tell(me: BrokerId, left: usize, awaited: &BTreeMap<TopicName, Vec<PartitionId
             "this data directory isn't the one that this broker used last: it leaves the replicas in sync, and is refilled from the others"
         );
     }
-    for (topic, partitions) in awaited.iter().take(TOLD_MAX) {
+    for (topic, partitions) in awaited.iter().take(LOGGED_MAX) {
         let partitions: Vec<i32> = partitions.iter().map(|partition| partition.raw()).collect();
         tracing::error!(
             broker = %me, %topic, ?partitions,
             "no leader: the only replica in sync is in the data directory that this broker used last; start the broker with that one, or accept that its records are lost: loggos topic alter {topic} --config unclean.leader.election.enable=true"
         );
     }
-    if awaited.len() > TOLD_MAX {
+    if awaited.len() > LOGGED_MAX {
         tracing::error!(
-            topics = awaited.len() - TOLD_MAX,
+            topics = awaited.len() - LOGGED_MAX,
             "more topics have no leader until the previous data directory is back"
         );
     }

@@ -92,6 +92,8 @@ pub enum ListenerError {
     Advertised(#[from] address::InvalidAddress),
     #[error("--set {}: give one of them", INTER_BROKER.join(" and "))]
     TwoInterBrokerConfigs,
+    #[error("--replication-advertise: with --set listeners, give inter.broker.listener.name instead")]
+    ReplicationAdvertise,
 }
 
 /// What is wrong with the value of one listener config.

@@ -112,7 +112,7 @@ pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> 
         view.brokers
             .get(broker)
             .filter(|known| known.epoch == *broker_epoch)
-            .map(|known| (*broker, known.lives))
+            .map(|known| (*broker, known.incarnation_count))
     };
     // A joining replica whose broker epoch has ended may return with less data: cancel the change.
     let joining: Option<Vec<_>> = change.joining.iter().map(incarnations).collect();

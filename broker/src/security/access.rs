@@ -21,7 +21,7 @@ loggos_metrics::declare! {
         "Operations that were denied";
 }
 
-/// What becomes of the decisions about a client.
+/// Whether authorization decisions about a client are made and enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Enforcement {
     /// None are made.
@@ -32,16 +32,16 @@ pub(crate) enum Enforcement {
     On,
 }
 
-/// The ground for a decision.
+/// The basis of a decision.
 #[derive(Clone, Copy)]
-enum Ground<'a> {
+enum Basis<'a> {
     Unchecked,
     NoLogin,
     AuditTopic,
     Acls(Decision<'a>),
 }
 
-impl Ground<'_> {
+impl Basis<'_> {
     fn is_allowed(self) -> bool {
         match self {
             Self::Unchecked => true,
@@ -51,7 +51,7 @@ impl Ground<'_> {
     }
 }
 
-impl fmt::Display for Ground<'_> {
+impl fmt::Display for Basis<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unchecked => f.write_str("not subject to ACLs"),
@@ -136,9 +136,9 @@ impl Access {
         self.enforcement() != Enforcement::On || self.is_granted(operation, resource)
     }
 
-    /// The same, but a dry run's denial is a no.
+    /// As `allows`, but false for a denial in a dry run.
     pub(crate) fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.ground(&self.security.store.state().authorizer, operation, resource).is_allowed()
+        self.basis(&self.security.store.state().authorizer, operation, resource).is_allowed()
     }
 
     /// Whether the ACLs grant the operation on some topic.
@@ -147,7 +147,8 @@ impl Access {
             && self.security.store.state().authorizer.allows_any(self.action(operation), ResourceType::Topic)
     }
 
-    /// The resource that decides about creating or deleting a topic: the cluster if it is granted there, else the topic.
+    /// The resource that decides about creating or deleting a topic: the cluster if it is granted there, else
+    /// the topic.
     pub(crate) fn cluster_or_topic<'a>(&self, operation: Operation, topic: &'a str) -> Resource<'a> {
         if topic != audit::TOPIC && self.is_granted(operation, Resource::CLUSTER) {
             Resource::CLUSTER
@@ -160,33 +161,33 @@ impl Access {
         Action { user: self.principal().name(), host: self.peer.ip(), operation }
     }
 
-    fn ground<'a>(
+    fn basis<'a>(
         &self,
         authorizer: &'a Authorizer,
         operation: Operation,
         resource: Resource<'_>,
-    ) -> Ground<'a> {
+    ) -> Basis<'a> {
         if self.enforcement() == Enforcement::Off {
-            Ground::Unchecked
+            Basis::Unchecked
         } else if self.lacks_login() {
-            Ground::NoLogin
+            Basis::NoLogin
         } else if audit::protects(authorizer, self.action(operation), resource) {
-            Ground::AuditTopic
+            Basis::AuditTopic
         } else {
-            Ground::Acls(authorizer.decide(self.action(operation), resource))
+            Basis::Acls(authorizer.decide(self.action(operation), resource))
         }
     }
 
     /// Decides, and says why.
     pub(crate) fn ruling(&self, operation: Operation, resource: Resource<'_>) -> Ruling {
         let state = self.security.store.state();
-        let ground = self.ground(&state.authorizer, operation, resource);
+        let basis = self.basis(&state.authorizer, operation, resource);
         let command = allow_command(self.principal().name(), operation, resource);
         let resource = Resource { name: &printable(resource.name), ..resource };
-        let remedy = match (ground, command) {
-            (Ground::NoLogin, _) => LOGIN_REMEDY.to_owned(),
-            (Ground::AuditTopic, _) => "use another topic".to_owned(),
-            (Ground::Acls(Decision::Acl(..)), _) => {
+        let remedy = match (basis, command) {
+            (Basis::NoLogin, _) => LOGIN_REMEDY.to_owned(),
+            (Basis::AuditTopic, _) => "use another topic".to_owned(),
+            (Basis::Acls(Decision::Acl(..)), _) => {
                 "to allow it, remove that ACL with `loggos acl delete`".to_owned()
             }
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
@@ -199,13 +200,7 @@ impl Access {
         };
         let code = Ruling::code_for(resource);
         let action = format!("{} {resource}", operation.word());
-        Ruling {
-            is_allowed: ground.is_allowed(),
-            code,
-            action,
-            reason: printable(&ground.to_string()),
-            remedy,
-        }
+        Ruling { is_allowed: basis.is_allowed(), code, action, reason: printable(&basis.to_string()), remedy }
     }
 
     /// Logs, counts and audits a decision, as far as each applies.
@@ -219,7 +214,9 @@ impl Access {
         match self.enforcement() {
             Enforcement::Off => {}
             _ if *is_allowed => self.security.audit.record(event(EventKind::Allowed)),
-            Enforcement::DryRun => self.would_refuse(&format!("may not {action} ({reason})"), remedy),
+            Enforcement::DryRun => {
+                self.record_unenforced_denial(&format!("may not {action} ({reason})"), remedy)
+            }
             // The listener has logged that.
             Enforcement::On if self.lacks_login() => {}
             Enforcement::On => {
@@ -247,13 +244,13 @@ impl Access {
             (Principal::User(_), false) if self.security.has_default_listener => "logs in without TLS",
             _ => return,
         };
-        self.would_refuse(reason, LOGIN_REMEDY);
+        self.record_unenforced_denial(reason, LOGIN_REMEDY);
     }
 
-    /// Notes that the client would be refused if security were required.
-    fn would_refuse(&self, reason: &str, remedy: &str) {
+    /// Records that the client would be denied if security were required.
+    fn record_unenforced_denial(&self, reason: &str, remedy: &str) {
         let key = (self.principal(), self.peer.ip(), self.client_id(), reason);
-        self.security.refusals.count(key, || Refusal {
+        self.security.unenforced.count(key, || Refusal {
             principal: printable(&self.principal().to_string()),
             host: self.peer.ip().to_canonical().to_string(),
             client_id: printable(self.client_id()),

@@ -17,7 +17,8 @@ const ISSUANCE_SECONDS: i64 = 60;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Security {
-    /// The holder of a chain. An unmarked certificate counts as a Kafka user's if no registry user can have been given it.
+    /// The holder of a chain. An unmarked certificate counts as a Kafka user's if no registry user can have
+    /// been given it.
     pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         Some(match self.trust.credentials()?.authority().identify(chain)? {
             Subject::UnmarkedUser { name, issued_at }
@@ -29,7 +30,7 @@ impl Security {
         })
     }
 
-    /// A user with a certificate has a password too, which nobody knows.
+    /// A user with a certificate also has a password, which is random and never shown.
     fn has_credentials(&self, user: &str) -> bool {
         let configs = self.store.user_config(user).unwrap_or_default();
         Hash::ALL.iter().any(|hash| configs.contains_key(hash.mechanism().name()))

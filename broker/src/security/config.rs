@@ -5,7 +5,7 @@ use std::time::Duration;
 use loggos_trust::{Mode, Trust};
 
 use super::audit::Level;
-use super::authorizer::Policy;
+use super::authorizer::{Policy, SuperUsersError};
 use super::identity::Principal;
 use crate::config::BrokerConfig;
 use crate::listeners::ListenerSpec;
@@ -16,7 +16,8 @@ pub(crate) struct SecurityConfig {
     pub(super) has_authorizer: bool,
     pub(super) quota_window: Duration,
     pub(super) audit_level: Level,
-    /// Whether clients use the listener that follows the mode, and so will need TLS once security is required.
+    /// Whether clients use the listener that follows the mode, and so will need TLS once security is
+    /// required.
     pub(super) has_default_listener: bool,
 }
 
@@ -25,12 +26,10 @@ impl SecurityConfig {
         configs: &BrokerConfig,
         listeners: &[ListenerSpec],
         trust: &Trust,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SuperUsersError> {
         let policy = Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
         if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
-            let message = "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
-                           remove it, brokers don't need it";
-            return Err(message.to_owned());
+            return Err(SuperUsersError::Anonymous);
         }
         let has_authorizer = !configs.authorizer_class_name.is_empty();
         let seconds = configs.quota_window_num * configs.quota_window_size_seconds;

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! The authenticated identity of a connection.
 
 use std::sync::Arc;
 

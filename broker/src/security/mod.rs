@@ -1,4 +1,4 @@
-//! Who may do what, how much, and the record of it. Called by `api` and `server`.
+//! Authorization, quotas and the audit log.
 //!
 //! | file | job |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `quotas` | client quotas |
 //! | `certificates` | which of the cluster's certificates are Kafka users', and the record of those in use |
 //! | `registry_users` | the audit of the coordinator's users |
-//! | `report` | who would be refused if security were required |
+//! | `report` | the clients that would be denied if security were required |
 //! | [`audit`] | the audit log |
 
 mod access;
@@ -30,17 +30,16 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::BrokerId;
-use loggos_registry::Registry;
+use loggos_registry::{Registry, RegistryError};
 use loggos_trust::{Mode, Trust};
 
-use crate::error::BrokerError;
 pub(crate) use access::{Access, Enforcement, Ruling};
 use audit::Audit;
 pub(crate) use config::SecurityConfig;
 pub use identity::{Identity, Principal};
 use quotas::Quotas;
 pub(crate) use quotas::Throttle;
-use report::Refusals;
+use report::UnenforcedDenials;
 pub use store::{AclChange, ConfigChange, State, Store};
 
 /// A broker's authorizer, quotas and audit log.
@@ -50,7 +49,7 @@ pub struct Security {
     /// The audit log.
     pub audit: Audit,
     pub(crate) quotas: Quotas,
-    refusals: Refusals,
+    unenforced: UnenforcedDenials,
     trust: Trust,
     has_authorizer: bool,
     has_default_listener: bool,
@@ -64,13 +63,13 @@ impl Security {
         cluster_id: String,
         SecurityConfig { policy, has_authorizer, quota_window, audit_level, has_default_listener }: SecurityConfig,
         trust: Trust,
-    ) -> Result<(Arc<Self>, BoxFuture<'static, ()>), BrokerError> {
+    ) -> Result<(Arc<Self>, BoxFuture<'static, ()>), RegistryError> {
         let (store, watching) = Store::load(registry.clone(), cluster_id, policy).await?;
 
         let security = Arc::new(Self {
             audit: Audit::new(me, audit_level, trust.clone()),
             quotas: Quotas::new(store.clone(), quota_window),
-            refusals: Refusals::default(),
+            unenforced: UnenforcedDenials::default(),
             store,
             trust,
             has_authorizer,
@@ -81,7 +80,7 @@ impl Security {
         let work = async move {
             tokio::join!(
                 watching,
-                report::publish(me, registry.clone(), &own.refusals),
+                report::publish(me, registry.clone(), &own.unenforced),
                 own.record_certificates(&registry),
                 own.quotas.expire(),
                 own.audit_registry_users(registry_users),

@@ -1,7 +1,9 @@
-//! Client quotas: which one applies to a client, the buckets that clients share, and each connection's throttle.
+//! Client quotas: which one applies to a client, the buckets that clients share, and each connection's
+//! throttle.
 //!
-//! A request is served and then charged. Its response carries the throttle time (KIP-219), and the connection's next
-//! request of that type waits out the rest of it, so the quota also holds for clients that ignore the field.
+//! A request is served and then charged. Its response carries the throttle time (KIP-219), and the
+//! connection's next request of that type waits out the rest of it, so the quota also holds for clients that
+//! ignore the field.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +33,7 @@ const METERS_MAX: usize = 100_000;
 const REPORTED_MAX: usize = 100;
 /// For how long after their last throttle time.
 const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
-/// How often idle buckets are forgotten.
+/// How often idle buckets are evicted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The entities whose quotas can apply to a client, in Kafka's order of precedence.
@@ -146,7 +148,7 @@ impl Quotas {
         }
     }
 
-    /// Forgets idle buckets, until it is aborted.
+    /// Evicts idle buckets, until it is aborted.
     pub(super) async fn expire(&self) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
@@ -161,7 +163,7 @@ impl Quotas {
         }
     }
 
-    /// The clients that were throttled lately, the worst first.
+    /// The clients that were throttled recently, the longest throttle time first.
     pub(crate) fn throttled(&self) -> Vec<Throttled> {
         let mut throttled = Vec::new();
         for ((quota, sharers), shared) in self.meters.lock().iter() {

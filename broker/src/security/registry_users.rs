@@ -1,4 +1,5 @@
-//! Audits the changes of registry users. Tools write them to the coordinator's tree, so no broker gets a request.
+//! Audits the changes of registry users. Tools write them to the coordinator's tree, so no broker gets a
+//! request.
 
 use std::collections::{BTreeMap, BTreeSet};
 

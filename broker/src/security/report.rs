@@ -1,5 +1,5 @@
-//! Publishes in the registry who would be refused, for `loggos security required`.
-//! A broker with nothing to report writes nothing.
+//! Publishes the clients that required mode would deny in the registry, for `loggos security required`. A
+//! broker with nothing to report writes nothing.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -20,60 +20,60 @@ loggos_metrics::declare! {
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon new counts of known clients are.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(60);
-/// Refusals that are kept.
-const REFUSALS_MAX: usize = 500;
+/// The most denials that are kept.
+const DENIALS_MAX: usize = 500;
 /// The largest report.
 const REPORT_BYTES_MAX: usize = 256 << 10;
 
-/// The refusals of the last hour that open mode did not enforce.
+/// The denials of the last hour that open mode did not enforce.
 #[derive(Default)]
-pub(super) struct Refusals(Mutex<Tally>);
+pub(super) struct UnenforcedDenials(Mutex<Tally>);
 
 #[derive(Default)]
 struct Tally {
     /// By the hash of what makes them equal, so that a repeat allocates nothing.
-    refusals: HashMap<u64, Refusal>,
-    /// When one was last left out for lack of room.
+    denials: HashMap<u64, Refusal>,
+    /// When one was last dropped because the map was full.
     overflow_ms: i64,
     /// Those that the metric doesn't have yet.
     uncounted: u64,
 }
 
-impl Refusals {
+impl UnenforcedDenials {
     pub(super) fn count(&self, key: impl Hash, new: impl FnOnce() -> Refusal) {
         let now = clock::now().raw();
         let mut tally = self.0.lock();
         tally.uncounted += 1;
-        let key = tally.refusals.hasher().hash_one(key);
-        if tally.refusals.len() >= REFUSALS_MAX && !tally.refusals.contains_key(&key) {
+        let key = tally.denials.hasher().hash_one(key);
+        if tally.denials.len() >= DENIALS_MAX && !tally.denials.contains_key(&key) {
             tally.overflow_ms = now;
             return;
         }
-        let refusal = tally.refusals.entry(key).or_insert_with(new);
-        refusal.count += 1;
-        refusal.last_seen_ms = now;
+        let denial = tally.denials.entry(key).or_insert_with(new);
+        denial.count += 1;
+        denial.last_seen_ms = now;
     }
 
     fn sweep(&self) -> ClientReport {
         let since = clock::now().raw() - ClientReport::REFUSALS_KEPT_MS;
         let mut tally = self.0.lock();
         AUTHORIZATION_UNENFORCED_DENIALS_TOTAL.increment(std::mem::take(&mut tally.uncounted));
-        tally.refusals.retain(|_, refusal| refusal.last_seen_ms > since);
-        let refusals = tally.refusals.values().cloned().collect();
+        tally.denials.retain(|_, denial| denial.last_seen_ms > since);
+        let refusals = tally.denials.values().cloned().collect();
         ClientReport { refusals, is_truncated: tally.overflow_ms > since }
     }
 }
 
 /// Keeps this broker's report current.
-pub(super) async fn publish(me: BrokerId, registry: Registry, refusals: &Refusals) {
+pub(super) async fn publish(me: BrokerId, registry: Registry, denials: &UnenforcedDenials) {
     let (mut published, mut published_at) = (ClientReport::default(), Instant::now());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let report = refusals.sweep();
+        let report = denials.sweep();
         let is_due =
             report.refusals.len() != published.refusals.len() || published_at.elapsed() >= COUNTS_INTERVAL;
         if is_due && report != published {
-            match registry.set_client_report(me, &bounded(report.clone())).await {
+            match registry.set_client_report(me, &truncated(report.clone())).await {
                 Ok(()) => (published, published_at) = (report, Instant::now()),
                 Err(error) => tracing::debug!(%error, "can't publish the client report; retrying"),
             }
@@ -81,7 +81,7 @@ pub(super) async fn publish(me: BrokerId, registry: Registry, refusals: &Refusal
     }
 }
 
-fn bounded(mut report: ClientReport) -> ClientReport {
+fn truncated(mut report: ClientReport) -> ClientReport {
     while report.to_bytes().len() > REPORT_BYTES_MAX {
         report.is_truncated = true;
         report.refusals.truncate(report.refusals.len() / 2);

@@ -283,7 +283,7 @@ impl<'a> Gate<'a> {
 
     async fn fail(&self, failure: &Failure, reply: Option<Bytes>) -> Verdict {
         let mechanism = self.login.mechanism().map_or("none", Mechanism::name);
-        self.client.listener.refuse(self.client.address, self.client_id.as_deref(), mechanism, failure).await;
+        self.client.listener.reject(self.client.address, self.client_id.as_deref(), mechanism, failure).await;
         Verdict::Close(reply)
     }
 

@@ -107,10 +107,7 @@ fn bind(address: &mut SocketAddr) -> std::io::Result<Socket> {
 fn failed(spec: &ListenerSpec, source: std::io::Error) -> BrokerError {
     match spec.protocol {
         None => BrokerError::Listen { address: spec.listen, source },
-        Some(_) => BrokerError::Config(format!(
-            "--set listeners: {} can't listen on {}: {source}",
-            spec.name, spec.listen
-        )),
+        Some(_) => BrokerError::NamedListen { name: spec.name.clone(), address: spec.listen, source },
     }
 }
 

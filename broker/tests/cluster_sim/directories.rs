@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use loggos_broker::controller::reassignment;
-use loggos_broker::lifecycle::incarnations::Lives;
+use loggos_broker::lifecycle::incarnations::Incarnations;
 use loggos_broker::log::LogError;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_storage::disk_sim::{Faults, SimDisk};
@@ -17,18 +17,18 @@ use crate::world::{Event, PARTITIONS, World};
 /// A data directory, with what its identity file says.
 pub struct Directory {
     pub disk: SimDisk,
-    pub lives: Lives,
+    pub lives: Incarnations,
     /// Whether it has been copied since it was last used.
     is_copy: bool,
 }
 
 impl Directory {
     pub fn of_new_broker(seed: u64) -> Self {
-        Self { lives: Lives::of_new_number(), ..Self::empty(seed) }
+        Self { lives: Incarnations::of_new_id(), ..Self::empty(seed) }
     }
 
     fn empty(seed: u64) -> Self {
-        Self { disk: SimDisk::new(seed, Faults::default()), lives: Lives::none(), is_copy: false }
+        Self { disk: SimDisk::new(seed, Faults::default()), lives: Incarnations::none(), is_copy: false }
     }
 
     fn copy(&self) -> Self {
@@ -37,16 +37,16 @@ impl Directory {
 
     pub fn begin_life(&mut self, name: u64, trusts_copies: bool) {
         if std::mem::take(&mut self.is_copy) && !trusts_copies {
-            self.lives = self.lives.clone().copied();
+            self.lives = self.lives.clone().in_copy();
         }
         self.lives.begin(name.to_string());
     }
 
     fn holds(&self, incarnation: &str) -> bool {
         if self.is_copy {
-            self.lives.clone().copied().hold(incarnation)
+            self.lives.clone().in_copy().contains(incarnation)
         } else {
-            self.lives.hold(incarnation)
+            self.lives.contains(incarnation)
         }
     }
 }
@@ -83,7 +83,7 @@ impl World {
             self.spare_directories.iter().rposition(|(owner, _)| *owner == broker),
         ) {
             (0, _) => Directory::empty(self.rng.random()),
-            (1, _) => Directory { lives: Lives::none(), ..self.directories[&other].copy() },
+            (1, _) => Directory { lives: Incarnations::none(), ..self.directories[&other].copy() },
             (_, Some(at)) => self.spare_directories.remove(at).1,
             (_, None) => return self.back_up(broker),
         };

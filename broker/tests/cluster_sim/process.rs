@@ -245,8 +245,8 @@ impl World {
     fn has_disowned(&mut self, broker: BrokerId) -> bool {
         let (version, incarnation) = self.registry.lives(broker);
         let process = self.running.get_mut(&broker).unwrap();
-        let is_trusted =
-            self.directories[&broker].lives.hold(&incarnation) || self.bug == Some(Bug::TrustsAnyDirectory);
+        let is_trusted = self.directories[&broker].lives.contains(&incarnation)
+            || self.bug == Some(Bug::TrustsAnyDirectory);
         let is_sound = process.corrupt.is_empty() || self.bug == Some(Bug::TrustsCorruptLogs);
         if (is_trusted && is_sound) || process.disowned == Some(version) {
             return true;

@@ -165,8 +165,8 @@ impl Registry {
             rack: None,
             features: features::SUPPORTED.iter().map(|(name, _)| (*name).to_owned()).collect(),
             epoch,
-            lives,
-            held,
+            incarnation_count: lives,
+            incarnations: held,
         };
         self.edit().brokers.insert(broker, registration);
         epoch

@@ -64,8 +64,8 @@ fn view(live: usize) -> Arc<View> {
         rack: None,
         features,
         epoch: BrokerEpoch::new(0),
-        lives: 1,
-        held,
+        incarnation_count: 1,
+        incarnations: held,
     };
     let (configs, partitions) = Default::default();
     let topic = TopicView { name: TOPIC.into(), id: TopicId::NONE, configs, partitions, version: 0 };

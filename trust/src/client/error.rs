@@ -1,4 +1,5 @@
-//! Why a client's configuration can't be used. Each text names the line to add or change, and none has a secret.
+//! Why a client's configuration can't be used. Each text names the line to add or change, and none has a
+//! secret.
 
 use std::io;
 

@@ -65,7 +65,7 @@ impl Sasl {
     /// Begins an exchange, and returns its first message.
     ///
     /// # Errors
-    /// A sentence, if no token can be had.
+    /// A message, if no token is available.
     pub async fn begin(&self) -> Result<(Exchange, Vec<u8>), String> {
         let (state, first) = match (&self.proof, self.mechanism.scram()) {
             (Proof::Password { user, password }, Some(hash)) => {
@@ -107,7 +107,7 @@ enum State {
     ScramFirst(scram::Client),
     ScramFinal(scram::Client),
     Bearer(TokenSource),
-    BearerRefused,
+    BearerRejected,
     Done,
 }
 
@@ -115,7 +115,7 @@ impl Exchange {
     /// Takes the server's message, and returns the next one to send, or `None` once the login is complete.
     ///
     /// # Errors
-    /// A sentence, if the message is malformed or the server does not prove that it knows the credential.
+    /// The message is malformed, or the server does not prove that it knows the credential.
     pub fn step(&mut self, challenge: &[u8]) -> Result<Option<Vec<u8>>, String> {
         match std::mem::replace(&mut self.0, State::Done) {
             State::ScramFirst(mut client) => {
@@ -128,10 +128,10 @@ impl Exchange {
             }
             State::Bearer(source) if !challenge.is_empty() => {
                 source.rejected();
-                self.0 = State::BearerRefused;
+                self.0 = State::BearerRejected;
                 Ok(Some(bearer::ACKNOWLEDGE.to_vec()))
             }
-            State::BearerRefused => Err("the token was refused".to_owned()),
+            State::BearerRejected => Err("the token was refused".to_owned()),
             State::Bearer(_) | State::Done => Ok(None),
         }
     }

@@ -51,7 +51,8 @@ impl Security {
         Self(Arc::new(Settings::default))
     }
 
-    /// As a file for Java's clients or for librdkafka says. New connections follow changes of the file and its stores.
+    /// As a file for Java's clients or for librdkafka says. New connections follow changes of the file and
+    /// its stores.
     ///
     /// # Errors
     /// The file or a store can't be read, or a setting is missing or invalid.

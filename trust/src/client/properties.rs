@@ -1,7 +1,7 @@
-//! The syntax of a client's configuration file: Java's properties, librdkafka's `key=value`, or environment variables.
-//! Pure.
+//! The syntax of a client's configuration file: Java's properties, librdkafka's `key=value`, or environment
+//! variables. Pure.
 //!
-//! The dialects differ in backslashes, which are escapes only for Java. The keys tell the dialect.
+//! The dialects differ in backslashes, which are escapes only for Java. The keys determine the dialect.
 
 use std::collections::BTreeMap;
 

@@ -63,7 +63,8 @@ impl Reloader {
     }
 }
 
-/// A relative path counts from the working directory, as in other clients; if nothing is there, from the file.
+/// A relative path counts from the working directory, as in other clients; if nothing is there, from the
+/// file.
 fn read(path: &Path) -> Result<Properties, SettingsError> {
     let written = Properties::parse(&read_file(path)?)?;
     let mut resolved = written.clone();

@@ -63,7 +63,7 @@ impl Settings {
     /// Starts TLS, if configured, on a connection to `address` (`host:port`).
     ///
     /// # Errors
-    /// A sentence with the cause and the remedy.
+    /// A message with the cause and the remedy.
     pub async fn wrap(&self, socket: TcpStream, address: &str) -> Result<Stream, String> {
         match &self.tls {
             Some(config) => Box::pin(tls::handshake(socket, Arc::clone(config), address))
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_file_is_refused_with_the_missing_line() {
+    fn an_incomplete_file_is_rejected_with_the_missing_line() {
         let sasl = "security.protocol=sasl_plaintext\nsasl.mechanism";
         for (text, expected) in [
             ("security.protocl=SASL_SSL\nsasl.username=a".to_owned(), "add security.protocol=SASL_SSL"),

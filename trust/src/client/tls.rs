@@ -86,7 +86,7 @@ pub enum HandshakeError {
     )]
     NoTls(io::Error),
     #[error("{}", explain(.0))]
-    Refused(io::Error),
+    Rejected(io::Error),
 }
 
 /// Runs the handshake with the server at `address` (`host:port`).
@@ -100,7 +100,7 @@ pub async fn handshake(
         ServerName::try_from(host.to_owned()).map_err(|_| HandshakeError::InvalidName(host.to_owned()))?;
     Stream::connect(socket, config, name).await.map_err(|error| match tls_error(&error) {
         None | Some(Error::InvalidMessage(_)) => HandshakeError::NoTls(error),
-        Some(_) => HandshakeError::Refused(error),
+        Some(_) => HandshakeError::Rejected(error),
     })
 }
 

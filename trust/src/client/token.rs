@@ -1,4 +1,5 @@
-//! Where a client gets its OAuth token: a fixed text, a file, or an issuer's token endpoint (RFC 6749, section 4.4).
+//! Where a client gets its OAuth token: a fixed text, a file, or an issuer's token endpoint (RFC 6749,
+//! section 4.4).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const RESPONSE_LIMIT: u64 = 1 << 20;
 /// A token is replaced after this share of its lifetime, so that a re-authentication always gets a new one.
 const REFRESH_SHARE: f64 = 0.5;
 /// How long a login waits for a new token while the current one is valid.
-const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Assumed if the issuer does not send `expires_in`.
@@ -48,7 +49,7 @@ pub enum RequestError {
     #[error(
         "{status}, {reason:?}; check the client's id, secret and scope, and sasl.oauthbearer.header.urlencode"
     )]
-    Refused { status: ureq::http::StatusCode, reason: String },
+    Rejected { status: ureq::http::StatusCode, reason: String },
 }
 
 impl From<ureq::Error> for RequestError {
@@ -76,7 +77,7 @@ impl TokenSource {
         }
     }
 
-    /// Has the token replaced soon, after a server has refused it.
+    /// Has the token replaced soon, after a server has rejected it.
     pub fn rejected(&self) {
         if let Self::Endpoint(endpoint) = self {
             let mut cache = endpoint.cache.lock();
@@ -122,10 +123,10 @@ impl TokenEndpoint {
     }
 
     async fn token(self: &Arc<Self>) -> Result<Password, TokenError> {
-        let is_valid = self.cache.lock().expires_at > Instant::now() + REFRESH_PATIENCE;
-        let patience = if is_valid { REFRESH_PATIENCE } else { 2 * REQUEST_TIMEOUT };
-        // After a timeout, the cache has the best answer that there is.
-        let _ = tokio::time::timeout(patience, self.refresh_if_due()).await;
+        let is_valid = self.cache.lock().expires_at > Instant::now() + REFRESH_TIMEOUT;
+        let timeout = if is_valid { REFRESH_TIMEOUT } else { 2 * REQUEST_TIMEOUT };
+        // After a timeout, the cache has the best result that there is.
+        let _ = tokio::time::timeout(timeout, self.refresh_if_due()).await;
         self.cache.lock().token.clone()
     }
 
@@ -144,7 +145,7 @@ impl TokenEndpoint {
     }
 
     fn refresh(&self) {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let outcome = self
             .grant
             .request()
@@ -153,8 +154,8 @@ impl TokenEndpoint {
         cache.refresh_at = now + RETRY_BACKOFF;
         match outcome {
             Ok((token, lifetime)) => {
-                let refresh_at = asked + lifetime.mul_f64(REFRESH_SHARE);
-                *cache = Cache { token: Ok(token), refresh_at, expires_at: asked + lifetime };
+                let refresh_at = requested_at + lifetime.mul_f64(REFRESH_SHARE);
+                *cache = Cache { token: Ok(token), refresh_at, expires_at: requested_at + lifetime };
             }
             Err(error) if now < cache.expires_at => tracing::warn!("{error}; the current token stays in use"),
             Err(error) => cache.token = Err(error),
@@ -182,7 +183,7 @@ impl Grant {
         let Some(token) = body["access_token"].as_str().filter(|_| response.status().is_success()) else {
             let reason =
                 body["error_description"].as_str().or(body["error"].as_str()).unwrap_or("no access_token");
-            return Err(RequestError::Refused { status: response.status(), reason: reason.to_owned() });
+            return Err(RequestError::Rejected { status: response.status(), reason: reason.to_owned() });
         };
         // Some issuers send the number as a string.
         let seconds =

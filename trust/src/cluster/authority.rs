@@ -1,8 +1,10 @@
-//! A certificate authority whose P-256 key is derived from the cluster secret, and so is the same on every server.
+//! A certificate authority whose P-256 key is derived from the cluster secret, and so is the same on every
+//! server.
 //!
-//! During a rotation the previous authority cross-signs the current one, and every chain includes that certificate.
-//! Whoever trusts either authority accepts the chain. The authority of a replaced secret goes on cross-signing in the same
-//! way, but servers accept only those of its certificates that are pinned in the secret.
+//! During a rotation the previous authority cross-signs the current one, and every chain includes that
+//! certificate. A peer that trusts either authority accepts the chain. The authority of a replaced secret
+//! goes on cross-signing in the same way, but servers accept only those of its certificates that are pinned
+//! in the secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -38,12 +40,12 @@ pub(super) const SERVER_NAME: &str = "server.loggos.invalid";
 /// The URIs that mark the kind of a user's certificate. The subject has only the name, since ACLs match it.
 const KAFKA_USER: &str = "urn:loggos:kafka-user";
 const REGISTRY_USER: &str = "urn:loggos:registry-user";
-/// The most users' certificates that are remembered.
+/// The most users' certificates that are tracked.
 const SEEN_MAX: usize = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Certificates are valid from this long before they are issued, for clocks that are behind.
 const BACKDATING: Duration = DAY.saturating_mul(30);
-/// Browsers refuse server certificates that live much longer.
+/// Browsers reject server certificates that are valid much longer.
 const SERVER_LIFETIME: Duration = DAY.saturating_mul(90);
 const CLIENT_LIFETIME: Duration = DAY.saturating_mul(365);
 
@@ -121,7 +123,8 @@ impl Authority {
         })
     }
 
-    /// Whether a PEM file has exactly the trusted roots. Their bytes can't be compared, since signatures are random.
+    /// Whether a PEM file has exactly the trusted roots. Their bytes can't be compared, since signatures are
+    /// random.
     pub(super) fn is_in(&self, pem: &[u8]) -> bool {
         let Ok(roots) = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() else {
             return false;
@@ -134,7 +137,8 @@ impl Authority {
         &self.pem
     }
 
-    /// The roots for clients' TLS handshakes. Only [`identify`](Self::identify) says whether a certificate counts.
+    /// The roots for clients' TLS handshakes. Only [`identify`](Self::identify) says whether a certificate
+    /// counts.
     pub fn roots(&self) -> &[CertificateDer<'static>] {
         &self.roots
     }
@@ -169,8 +173,8 @@ impl Authority {
         self.issue(params)
     }
 
-    /// Verifies a client's chain; `None` unless it is valid now and from this authority. The TLS handshake must have
-    /// proved that the client has its key.
+    /// Verifies a client's chain; `None` unless it is valid now and from this authority. The TLS handshake
+    /// must have proved that the client has its key.
     pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         let (leaf, intermediates) = chain.split_first()?;
         let (now, fingerprint) = (UnixTime::now(), Fingerprint::of(leaf));
@@ -191,7 +195,8 @@ impl Authority {
         Some(subject)
     }
 
-    /// The users' certificates that it has identified, in DER. A replacement of the secret pins those that are known.
+    /// The users' certificates that it has identified, in DER. A replacement of the secret pins those that
+    /// are known.
     pub fn seen(&self) -> watch::Receiver<BTreeMap<Fingerprint, Vec<u8>>> {
         self.seen.subscribe()
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// The delay doubles up to this.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// All failures are forgotten so often.
+/// The interval at which all failures expire.
 const WINDOW: Duration = Duration::from_secs(60);
 /// Addresses beyond so many get the longest delay.
 const ADDRESSES_MAX: usize = 4096;
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_delay_doubles_per_address_and_is_forgotten() {
+    fn the_delay_doubles_per_address_and_expires() {
         let (mut backoff, now) = (Backoff::default(), Instant::now());
         let mut fail =
             |host, at| backoff.failed([10, 0, 0, host].into(), Duration::from_millis(300), at).as_millis();

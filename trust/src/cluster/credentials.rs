@@ -17,11 +17,11 @@ use super::authority::{Authority, IssuedCertificate, SERVER_NAME, provider};
 use super::error::TrustError;
 use super::secret::ClusterSecret;
 
-/// The ALPN protocol by which a server asks another for the certificate of the cluster's authority.
+/// The ALPN protocol by which a server requests another's certificate from the cluster's authority.
 pub const SERVER_ALPN: &[u8] = b"loggos";
 /// A server certificate is issued again at this age.
 const REISSUE_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// The most server certificates that are cached, one for each name that clients ask for.
+/// The most server certificates that are cached, one for each name that clients request.
 const CACHED_MAX: usize = 64;
 
 /// The name that every server's certificate has.
@@ -77,7 +77,7 @@ impl Credentials {
         &self.certificates.identity
     }
 
-    /// Server certificates that fit the name that a client asks for.
+    /// Server certificates that fit the name that a client requests.
     pub fn certificates(&self) -> Arc<dyn ResolvesServerCert> {
         Arc::clone(&self.certificates) as _
     }
@@ -109,7 +109,8 @@ fn client_config(
     Ok(Arc::new(config))
 }
 
-/// Issues server certificates on demand. A client that sends a name (SNI) gets a certificate that includes it.
+/// Issues server certificates on demand. A client that sends a name (SNI) gets a certificate that includes
+/// it.
 #[derive(Debug)]
 struct ServerCertificates {
     authority: Authority,
@@ -131,8 +132,8 @@ impl ResolvesServerCert for ServerCertificates {
         if hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == SERVER_ALPN)) {
             return Some(Arc::clone(&self.identity.certified));
         }
-        let asked = hello.server_name().map(|name| name.trim_end_matches('.').to_owned());
-        let extra_name = asked.filter(|name| !self.names.contains(name));
+        let requested = hello.server_name().map(|name| name.trim_end_matches('.').to_owned());
+        let extra_name = requested.filter(|name| !self.names.contains(name));
         let mut cache = self.cache.lock();
         cache.retain(|cached| cached.issued.elapsed().is_ok_and(|age| age < REISSUE_AFTER));
         if let Some(cached) = cache.iter().find(|cached| cached.extra_name == extra_name) {

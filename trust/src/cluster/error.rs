@@ -34,7 +34,7 @@ pub enum TrustError {
     /// A certificate can't be issued.
     #[error("can't issue a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// The TLS library refuses a configuration.
+    /// The TLS library rejects a configuration.
     #[error("can't configure TLS: {0}")]
     Tls(#[from] rustls::Error),
 }

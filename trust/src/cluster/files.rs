@@ -9,7 +9,7 @@ use std::path::Path;
 pub const SECRET_FILE: &str = "secret";
 /// The certificate authority's file in a data directory.
 pub const AUTHORITY_FILE: &str = "ca.pem";
-/// The last known mode, which applies from the start until the cluster is heard.
+/// The last known mode, which applies from startup until the cluster's policy is read.
 pub(super) const STATE_FILE: &str = "security.json";
 
 /// Replaces a file atomically and durably. Only its owner can read it.

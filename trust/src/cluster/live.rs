@@ -21,7 +21,8 @@ use super::notice::Notice;
 use super::policy::{Mode, Policy};
 use super::secret::ClusterSecret;
 
-/// The most notices of failed logins that wait. Changes of the policy have as many again, so that none is crowded out.
+/// The most notices of failed logins that wait. Changes of the policy have as many again, so that none is
+/// crowded out.
 const NOTICES_MAX: usize = 1024;
 
 /// How far a server is in the change to mutual TLS on the peer ports. It only moves forward.
@@ -59,7 +60,8 @@ pub struct TrustOptions {
     pub secret_file: Option<PathBuf>,
     /// The client properties for an external ZooKeeper.
     pub coordinator_config: Option<PathBuf>,
-    /// Whether no server has ever come up on this directory, so that a wrong supplied secret can be corrected.
+    /// Whether no server has ever come up on this directory, so that a wrong supplied secret can be
+    /// corrected.
     pub is_unused: bool,
     /// Whether a new cluster is to require TLS and logins.
     pub secure: bool,
@@ -226,7 +228,7 @@ impl Trust {
     }
 
     /// Puts `--secure` into effect, unless an operator has changed the cluster's policy since.
-    pub fn secure_if_asked(&self) -> Result<(), TrustError> {
+    pub fn secure_if_requested(&self) -> Result<(), TrustError> {
         self.change(&|stored, _| {
             if self.0.options.secure && stored.epoch == 0 {
                 stored.mode = Mode::Required;
@@ -319,8 +321,8 @@ impl Trust {
         write_private(&path, bytes).map_err(|error| TrustError::file(&path, error))
     }
 
-    /// The server doesn't need this file, so a full disk doesn't stop its start. An equivalent file is kept, for
-    /// tools that watch it.
+    /// The server doesn't need this file, so a full disk doesn't stop its start. An equivalent file is kept,
+    /// for tools that watch it.
     fn write_authority(&self, state: &State) {
         if let (Some(dir), Some(credentials)) = (&self.0.options.data_dir, &state.credentials)
             && !std::fs::read(dir.join(AUTHORITY_FILE)).is_ok_and(|pem| credentials.authority().is_in(&pem))

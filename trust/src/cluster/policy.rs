@@ -1,10 +1,10 @@
 //! The security policy of a cluster: its mode and its secret.
 //!
-//! In the registry a policy is sealed under each secret that it trusts. So only servers can write one, even in an open
-//! cluster, and a server that has the previous secret learns the current one from it.
+//! In the registry a policy is sealed under each secret that it trusts. So only servers can write one, even
+//! in an open cluster, and a server that has the previous secret learns the current one from it.
 //!
-//! During a replacement that would include former servers. The policy is then sealed under the new secret only, and the
-//! key to it is encrypted for each [`Recipient`].
+//! During a replacement that would include former servers. The policy is then sealed under the new secret
+//! only, and the key to it is encrypted for each [`Recipient`].
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ pub enum Mode {
     /// Only this machine can connect. There is no secret.
     #[default]
     Local,
-    /// Anybody may connect. TLS and logins are optional.
+    /// Any client may connect. TLS and logins are optional.
     Open,
     /// Clients need TLS and a login.
     Required,
@@ -97,11 +97,12 @@ impl Policy {
         self.seal_for(&[])
     }
 
-    /// The same. During a replacement, these recipients are the only holders of the previous secret that can open it.
+    /// The same. During a replacement, these recipients are the only holders of the previous secret that can
+    /// open it.
     pub fn seal_for(&self, recipients: &[Recipient]) -> Vec<u8> {
         let (keys, mut addressed) = (self.secret.derived(PURPOSE), Vec::new());
         let sealed = if self.secret.is_replacing() {
-            // Witnesses are passed this record, since servers don't know who asks for it.
+            // Witnesses get this record too, since servers don't know who requests it.
             let witness = self.for_witness();
             let witness_keys = witness.secret.derived(PURPOSE);
             addressed.extend(recipients.iter().filter_map(|recipient| {

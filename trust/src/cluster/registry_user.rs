@@ -15,7 +15,7 @@ pub struct RegistryUser {
     pub write: Vec<String>,
     /// The DIGEST-MD5 hash of its password, if it has one.
     pub password_hash: Option<[u8; 16]>,
-    /// Certificates that were issued earlier are refused. In seconds since 1970.
+    /// Certificates that were issued earlier are rejected. In seconds since 1970.
     pub not_before: i64,
     /// Whether its certificate says that it is a registry user's. Older versions didn't mark that.
     #[serde(default)]

@@ -1,9 +1,11 @@
 //! The cluster secret: its text format, its rotation, and the keys that are derived from it.
 //!
-//! Each line is a kind, a colon, and 32 bytes with their CRC-32 in Base64. The first line signs; during a rotation a
-//! second one is still trusted. A dropped secret leaves only its wrapping key, so that stored values stay readable.
+//! Each line is a kind, a colon, and 32 bytes with their CRC-32 in Base64. The first line signs; during a
+//! rotation a second one is still trusted. A dropped secret leaves only its wrapping key, so that stored
+//! values stay readable.
 //!
-//! A *replacement* is a rotation away from a secret that others may hold. Its lines are comments to older versions.
+//! A *replacement* is a rotation away from a secret that others may hold. Its lines are comments to older
+//! versions.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,7 +39,8 @@ pub struct ClusterSecret {
     current: Key,
     previous: Option<Key>,
     retired: Vec<Key>,
-    /// The seeds of replaced authorities, the newest first. They only cross-sign, for clients that still trust them.
+    /// The seeds of replaced authorities, the newest first. They only cross-sign, for clients that still
+    /// trust them.
     superseded: Vec<Key>,
     /// The certificates of those authorities that still count.
     pinned: BTreeSet<Fingerprint>,

@@ -1,4 +1,4 @@
-//! Whom a certificate of the cluster's authority names.
+//! The subject of a certificate from the cluster's authority.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub enum Subject {
         /// When the certificate was issued.
         issued_at: i64,
     },
-    /// Nobody: a former holder of a replaced secret could have made the certificate.
+    /// No principal: a former holder of a replaced secret could have made the certificate.
     Superseded,
 }
 

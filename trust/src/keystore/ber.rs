@@ -1,4 +1,5 @@
-//! Re-encodes the parts of a PKCS#12 store from BER, which Bouncy Castle writes, to DER, which its reader needs (P).
+//! Re-encodes the parts of a PKCS#12 store from BER, which Bouncy Castle writes, to DER, which its reader
+//! needs. Pure.
 
 use crate::asn1::{CONSTRUCTED, EXPLICIT_0, IMPLICIT_0, OCTET_STRING, OID, SEQUENCE, der, split, values};
 
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_refused() {
+    fn deep_nesting_is_rejected() {
         for wrap in [der, indefinite] {
             let nested = (0..5000).fold(Vec::new(), |inner, _| wrap(SEQUENCE, &inner));
             assert_eq!(to_der(&nested, DEPTH_MAX), None);

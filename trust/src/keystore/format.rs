@@ -1,4 +1,4 @@
-//! Tells a store's format by its content. Pure.
+//! Detects a store's format by its content. Pure.
 
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;

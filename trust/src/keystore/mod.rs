@@ -1,8 +1,9 @@
-//! Keys, certificates and truststores, configured by Kafka's or librdkafka's names. `ssl.*.type` is never consulted.
+//! Keys, certificates and truststores, configured by Kafka's or librdkafka's names. `ssl.*.type` is never
+//! consulted.
 //!
 //! | file | job |
 //! |---|---|
-//! | `format`, `contents` | tells the format by the content; what all formats decode into |
+//! | `format`, `contents` | detects the format by the content; what all formats decode into |
 //! | `pem`, `pkcs12`, `ber`, `jks` | the formats |
 //! | `error` | why a store is unusable |
 //! | `key_pair` | matches a key with its chain, and checks both |

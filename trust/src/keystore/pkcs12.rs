@@ -37,10 +37,11 @@ pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
 /// The MAC covers the bytes as they were written, so it is verified apart from reading the re-encoded ones.
 fn open_ber(parts: &ber::Store, password: &str) -> Result<Contents, Error> {
     let read = || open(&store(DATA, &parts.safes, &[]), password);
-    // The reader verifies the MAC before it refuses a type of content.
+    // The reader verifies the MAC before it rejects a type of content.
     match open(&store(SIGNED_DATA, &parts.signed, &parts.mac), password) {
         Err(Error::UnsupportedContentType) => read(),
-        // Bouncy Castle encodes the empty password in another way. Java skips the MAC too if it is given no password.
+        // Bouncy Castle encodes the empty password in another way. Java skips the MAC too if it is given no
+        // password.
         Err(error @ Error::MacError(_)) if password.is_empty() => read().map_err(|_| error),
         Err(error) => Err(error),
         Ok(_) => Err(Error::InvalidData),

@@ -1,11 +1,11 @@
-//! OAUTHBEARER (RFC 7628): one message with a token. A server that rejects it answers with JSON, and fails the
-//! exchange once the client has acknowledged that.
+//! OAUTHBEARER (RFC 7628): one message with a token. A server that rejects it responds with JSON, and fails
+//! the exchange once the client has acknowledged that.
 
 use super::{SaslError, split_header, text};
 
-/// The server's answer to a token that it rejects.
+/// The server's response to a token that it rejects.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
-/// The client's answer to a rejection.
+/// The client's response to a rejection.
 pub const ACKNOWLEDGE: &[u8] = b"\x01";
 
 /// What the client sent. Extensions are ignored.

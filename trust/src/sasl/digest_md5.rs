@@ -25,7 +25,7 @@ pub fn challenge(nonce: &str) -> String {
     format!(r#"realm="{REALM}",nonce="{nonce}",qop="auth",charset=utf-8,algorithm=md5-sess"#)
 }
 
-/// A client's answer to the challenge.
+/// A client's response to the challenge.
 #[derive(Debug)]
 pub struct Response(BTreeMap<String, String>);
 

@@ -55,7 +55,7 @@ pub enum SaslError {
     /// The named part is missing or does not follow the mechanism's grammar.
     #[error("the SASL message has no valid {0}")]
     Malformed(&'static str),
-    /// The client asks to act as another user.
+    /// The client requests to act as another user.
     #[error("the authorization id differs from the user name")]
     OtherUser,
     /// The client requires the named feature.

@@ -18,7 +18,7 @@ pub fn message(user: &str, password: &str) -> Vec<u8> {
 /// Reads the client's message.
 ///
 /// # Errors
-/// When a part is missing, or the client asks to act as another user.
+/// When a part is missing, or the client requests to act as another user.
 pub fn parse(message: &[u8]) -> Result<Login<'_>, SaslError> {
     match text(message)?.splitn(4, '\0').collect::<Vec<_>>()[..] {
         [_, "", _] => Err(SaslError::Malformed("user name")),

@@ -114,8 +114,8 @@ impl Credential {
         }
     }
 
-    /// A credential that no password matches, for a user that doesn't exist. Its salt is stable and looks like a
-    /// [`nonce`](super::nonce), so that the exchange doesn't reveal which names exist.
+    /// A credential that no password matches, for a user that doesn't exist. Its salt is stable and looks
+    /// like a [`nonce`](super::nonce), so that the exchange doesn't reveal which names exist.
     pub fn decoy(hash: Hash, key: &[u8], user: &str, iterations: u32) -> Self {
         let salt = base64::prelude::BASE64_URL_SAFE_NO_PAD.encode(&hash.hmac(key, user.as_bytes())[..24]);
         let zeros = vec![0; hash.output_len()];
@@ -176,7 +176,7 @@ impl ClientFirst {
     /// Reads the message.
     ///
     /// # Errors
-    /// When it is malformed, or asks for what Kafka's SCRAM or this server lacks.
+    /// When it is malformed, or requires what Kafka's SCRAM or this server lacks.
     pub fn parse(message: &[u8]) -> Result<Self, SaslError> {
         let message = text(message)?;
         let (id, bare) = split_header(message)?;
@@ -233,7 +233,8 @@ impl Server {
         let (signed, proof) = text(client_final)?.rsplit_once(',').ok_or(SaslError::Malformed("p="))?;
         check_order(signed, &["c=", "r="])?;
         let (proof, nonce) = (binary(proof, "p=")?, attribute(signed, "r=")?);
-        // Before 2.6.1, librdkafka repeats its own nonce in front. The server's part still makes the proof fresh.
+        // Before 2.6.1, librdkafka repeats its own nonce in front. The server's part still makes the proof
+        // fresh.
         if nonce != self.nonce && nonce.strip_prefix(&self.client.nonce) != Some(&self.nonce) {
             return Err(SaslError::Malformed("nonce"));
         }
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn first_messages_that_ask_for_too_much_are_refused() {
+    fn first_messages_with_unsupported_features_are_rejected() {
         for first in ["n,a=b,n=a,r=1", "p=x,,n=a,r=1", "n,,n=a,r=1,tokenauth=true", "n,,n=a=b,r=1", "n,,n=a"]
         {
             assert!(ClientFirst::parse(first.as_bytes()).is_err(), "{first}");

@@ -4,7 +4,7 @@ use std::io;
 
 use rustls::{AlertDescription as Alert, CertificateError, Error};
 
-use crate::verifier::Refusal;
+use crate::verifier::CertificateRejection;
 
 const TRUST: &str =
     "give it the authority's certificate: <data-dir>/ca.pem, unless the listener has a keystore";
@@ -18,8 +18,8 @@ pub fn tls_error(error: &io::Error) -> Option<&Error> {
 
 /// What the client of a failed handshake did, and the remedy.
 pub fn handshake_advice(error: &io::Error) -> (String, &'static str) {
-    if let Some(refusal) = tls_error(error).and_then(Refusal::of) {
-        return (refusal.to_string(), refusal.remedy());
+    if let Some(rejection) = tls_error(error).and_then(CertificateRejection::of) {
+        return (rejection.to_string(), rejection.remedy());
     }
     let (what, remedy) = match tls_error(error) {
         Some(Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError)) => {

@@ -1,7 +1,7 @@
 //! A TCP stream, plain or with TLS, that one task reads while another writes.
 //!
-//! A plain stream passes every call to its socket, so `sendfile` on [`Stream::tcp`] stays possible. A TLS stream keeps
-//! its session behind a lock that is held for one bounded step, never across a wait.
+//! A plain stream passes every call to its socket, so `sendfile` on [`Stream::tcp`] stays possible. A TLS
+//! stream keeps its session behind a lock that is held for one bounded step, never across a wait.
 
 mod failure;
 mod session;
@@ -29,7 +29,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The content type of a handshake record: the first byte of every TLS client.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// Waits for a client's first byte, without consuming it, and tells whether it starts a TLS handshake.
+/// Waits for a client's first byte, without consuming it, and returns whether it starts a TLS handshake.
 ///
 /// # Errors
 /// The socket's.

@@ -102,7 +102,7 @@ impl Session {
             while !ciphertext.is_empty() && !self.ended {
                 self.connection.read_tls(&mut ciphertext)?;
                 let state = self.connection.process_new_packets().map_err(|error| {
-                    // The alert tells the peer why, if it still listens.
+                    // The alert gives the peer the reason, if it still listens.
                     let _ = self.flush(tcp);
                     invalid(error)
                 })?;

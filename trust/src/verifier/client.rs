@@ -1,4 +1,4 @@
-//! Checks a client's certificate against a listener's truststore and the cluster's authority (P).
+//! Checks a client's certificate against a listener's truststore and the cluster's authority. Pure.
 
 use std::sync::Arc;
 
@@ -35,15 +35,16 @@ pub struct ClientVerifier {
 }
 
 impl ClientVerifier {
-    /// Accepts the certificates of the cluster's `own` authorities and of the `trusted` ones, which come from the
-    /// store that `truststore` describes. Unless `is_mandatory`, a client may also present none.
+    /// Accepts the certificates of the cluster's `own` authorities and of the `trusted` ones, which come from
+    /// the store that `truststore` describes. Unless `is_mandatory`, a client may also present none.
     pub fn new(
         own: &[CertificateDer<'_>],
         trusted: &[CertificateDer<'static>],
         truststore: Option<String>,
         is_mandatory: bool,
     ) -> Self {
-        // As in Java: a client whose own certificate is trusted must not be able to issue others with its key.
+        // As in Java: a client whose own certificate is trusted must not be able to issue others with its
+        // key.
         let authorities: Vec<_> = trusted.iter().filter(|one| may_issue(one)).cloned().collect();
         let (own, mut anchors) = (root_store(own), root_store(&authorities).roots);
         let (foreign, hints) = (anchors.len(), [own.subjects(), root_store(trusted).subjects()].concat());
@@ -97,13 +98,13 @@ impl ClientVerifier {
         })
     }
 
-    fn refusal(&self, leaf: &[u8], cause: webpki::Error) -> Refusal {
+    fn rejection(&self, leaf: &[u8], cause: webpki::Error) -> CertificateRejection {
         let shown = |name: &X509Name<'_>| name.to_string().chars().take(NAME_CHARACTERS_MAX).collect();
         let names =
             parse_x509_certificate(leaf).map(|(_, x509)| (shown(x509.subject()), shown(x509.issuer())));
         let (subject, issuer) = names.unwrap_or_default();
         let truststore = self.truststore.clone().unwrap_or_else(|| "no truststore is set".to_owned());
-        Refusal { subject, issuer, truststore, cause }
+        CertificateRejection { subject, issuer, truststore, cause }
     }
 }
 
@@ -145,7 +146,7 @@ impl ClientCertVerifier for ClientVerifier {
         match self.verify(leaf, intermediates, &self.anchors, now) {
             Ok(()) => Ok(ClientCertVerified::assertion()),
             Err(cause) => {
-                Err(CertificateError::Other(OtherError(Arc::new(self.refusal(leaf, cause)))).into())
+                Err(CertificateError::Other(OtherError(Arc::new(self.rejection(leaf, cause)))).into())
             }
         }
     }
@@ -173,18 +174,18 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Why a client's certificate was refused.
+/// Why a client's certificate was rejected.
 #[derive(Debug, thiserror::Error)]
 #[error("{} (subject {subject:?}, issuer {issuer:?}; {truststore}; {cause})", self.advice().0)]
-pub struct Refusal {
+pub struct CertificateRejection {
     subject: String,
     issuer: String,
     truststore: String,
     cause: webpki::Error,
 }
 
-impl Refusal {
-    /// The refusal behind a failed handshake.
+impl CertificateRejection {
+    /// The rejection that caused a failed handshake.
     pub fn of(error: &Error) -> Option<&Self> {
         match error {
             Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref(),

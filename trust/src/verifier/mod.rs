@@ -1,16 +1,17 @@
 //! Checks peers' certificates as Java and OpenSSL do. webpki validates every chain; beyond it, they accept a
-//! certificate that is itself in the truststore, one of X.509 version 1, and one that is marked as an authority.
+//! certificate that is itself in the truststore, one of X.509 version 1, and one that is marked as an
+//! authority.
 //!
 //! | file | job |
 //! |---|---|
 //! | `client`, `server` | the check of a client's certificate; of a server's |
-//! | `stand_in` | lets webpki validate a certificate whose form it refuses |
+//! | `stand_in` | lets webpki validate a certificate whose form it rejects |
 
 mod client;
 mod server;
 mod stand_in;
 
-pub use self::client::{ClientVerifier, Refusal};
+pub use self::client::{CertificateRejection, ClientVerifier};
 pub(crate) use self::server::ServerVerifier;
 
 #[cfg(test)]

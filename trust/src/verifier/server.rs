@@ -1,4 +1,4 @@
-//! Checks a server's certificate. Its common name counts if it has no alternative names (P).
+//! Checks a server's certificate. Its common name counts if it has no alternative names. Pure.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};

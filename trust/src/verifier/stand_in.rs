@@ -1,8 +1,8 @@
-//! Lets webpki validate a leaf certificate that it refuses for its form: version 1, or `CA:TRUE` (P).
+//! Lets webpki validate a leaf certificate that it rejects for its form: version 1, or `CA:TRUE`. Pure.
 //!
-//! webpki gets a copy that says version 3 and `CA:FALSE`, and is otherwise the same. When it verifies the issuer's
-//! signature of that copy, the original's bytes are verified instead. So the path, the dates, the key's purpose and the
-//! issuers' constraints are all still webpki's to check.
+//! webpki gets a copy that says version 3 and `CA:FALSE`, and is otherwise the same. When it verifies the
+//! issuer's signature of that copy, the original's bytes are verified instead. So webpki still checks the
+//! path, the dates, the key's purpose and the issuers' constraints.
 
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
@@ -27,7 +27,8 @@ pub struct StandIn<'a> {
 }
 
 impl<'a> StandIn<'a> {
-    /// `None` if the certificate needs none, is malformed, or is an authority's whose key may not sign a handshake.
+    /// `None` if the certificate needs none, is malformed, or is an authority's whose key may not sign a
+    /// handshake.
     pub fn of(original: &'a [u8]) -> Option<Self> {
         let ([], x509) = x509_parser::parse_x509_certificate(original).ok()? else { return None };
         if x509.version() == X509Version::V3 && !x509.is_ca() {

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection};
 
-use super::{ClientVerifier, Refusal, ServerVerifier};
+use super::{CertificateRejection, ClientVerifier, ServerVerifier};
 use crate::asn1::{self, SEQUENCE};
 use crate::keystore::{self, Contents, Problem};
 
@@ -118,13 +118,12 @@ fn handshake(
     new
 }
 
-fn log_in_with(chain: &[&Holder], verifier: ClientVerifier) -> Result<(), String> {
+fn log_in_with(chain: &[&Holder], verifier: ClientVerifier) -> Result<(), Error> {
     let server = issue("localhost", None, leaf);
     handshake((chain, &[&server]), (&[&server], verifier))
-        .map_err(|error| Refusal::of(&error).map_or_else(|| format!("{error:?}"), ToString::to_string))
 }
 
-fn log_in(chain: &[&Holder], trusted: &[&Holder]) -> Result<(), String> {
+fn log_in(chain: &[&Holder], trusted: &[&Holder]) -> Result<(), Error> {
     log_in_with(chain, ClientVerifier::new(&[], &certificates(trusted), Some("trust.pem".into()), true))
 }
 
@@ -135,8 +134,10 @@ fn connect(chain: &[&Holder], trusted: &[&Holder]) -> Result<(), Error> {
 }
 
 #[track_caller]
-fn assert_refused(outcome: Result<(), String>, words: &str) {
-    assert!(outcome.as_ref().is_err_and(|refusal| refusal.contains(words)), "{outcome:?}");
+fn assert_rejected(outcome: Result<(), Error>, words: &str) {
+    let error = outcome.expect_err(words);
+    let message = CertificateRejection::of(&error).map_or_else(|| format!("{error:?}"), ToString::to_string);
+    assert!(message.contains(words), "{message}");
 }
 
 /// The forms of a leaf: the usual one, version 1, and `CA:TRUE`.
@@ -155,7 +156,7 @@ fn every_form_needs_a_valid_path_to_the_truststore() {
     for holder in forms("localhost", &root, leaf) {
         assert_eq!(log_in(&[&holder], &[&impostor, &root]), Ok(()));
         assert_eq!(connect(&[&holder], &[&root]), Ok(()));
-        assert_refused(
+        assert_rejected(
             log_in(&[&holder, &root], &[&impostor]),
             r#"unknown authority (subject "CN=localhost", issuer "CN=root"; trust.pem"#,
         );
@@ -163,11 +164,11 @@ fn every_form_needs_a_valid_path_to_the_truststore() {
     }
     for holder in forms("other", &middle, leaf) {
         assert_eq!(log_in(&[&holder, &middle], &[&root]), Ok(()));
-        assert_refused(log_in(&[&holder], &[&root]), "unknown authority");
+        assert_rejected(log_in(&[&holder], &[&root]), "unknown authority");
         assert!(connect(&[&holder, &middle], &[&root]).is_err(), "it has another name");
     }
     for holder in forms("localhost", &root, expired) {
-        assert_refused(log_in(&[&holder], &[&root, &holder]), "has expired");
+        assert_rejected(log_in(&[&holder], &[&root, &holder]), "has expired");
         assert!(connect(&[&holder], &[&root, &holder]).is_err());
     }
 }
@@ -183,7 +184,7 @@ fn only_a_current_authority_can_be_a_link() {
         issue("link", Some(&last), authority),
     ] {
         for holder in forms("admin", &link, leaf) {
-            assert_refused(log_in(&[&holder, &link, &last], &[&root]), "CN=admin");
+            assert_rejected(log_in(&[&holder, &link, &last], &[&root]), "CN=admin");
         }
     }
 }
@@ -197,12 +198,12 @@ fn every_form_needs_its_own_key_and_its_own_bytes() {
         let name = altered.windows(9).position(|bytes| bytes == b"localhost").unwrap();
         altered[name] = b'L';
         holder.der = altered.into();
-        assert_refused(log_in(&[&holder], &[&root]), "unknown authority");
+        assert_rejected(log_in(&[&holder], &[&root]), "unknown authority");
         assert!(connect(&[&holder], &[&root]).is_err());
 
         (holder.der, holder.key) = (genuine, KeyPair::generate().unwrap());
         for trusted in [&root, &holder] {
-            assert_refused(log_in(&[&holder], &[trusted]), "BadSignature");
+            assert_rejected(log_in(&[&holder], &[trusted]), "BadSignature");
             assert!(connect(&[&holder], &[trusted]).is_err());
         }
     }
@@ -215,9 +216,9 @@ fn a_certificate_in_the_truststore_is_trusted_for_itself() {
     for holder in [&usual, &old, &marked, &issue("localhost", None, authority)] {
         assert_eq!(log_in(&[holder], &[holder]), Ok(()));
         assert_eq!(connect(&[holder], &[holder]), Ok(()));
-        assert_refused(log_in(&[&issue("localhost", None, authority)], &[holder]), "unknown authority");
+        assert_rejected(log_in(&[&issue("localhost", None, authority)], &[holder]), "unknown authority");
     }
-    assert_refused(log_in(&[&issue("admin", Some(&usual), leaf)], &[&usual]), "unknown authority");
+    assert_rejected(log_in(&[&issue("admin", Some(&usual), leaf)], &[&usual]), "unknown authority");
 }
 
 #[test]
@@ -226,10 +227,10 @@ fn a_certificate_for_another_purpose_is_no_login() {
     let [usual, _, marked] =
         forms("app", &root, |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
     for holder in [usual, marked] {
-        assert_refused(log_in(&[&holder], &[&root, &holder]), "not meant for clients");
+        assert_rejected(log_in(&[&holder], &[&root, &holder]), "not meant for clients");
     }
     let [_, _, signer] = forms("app", &root, |params| params.key_usages = vec![KeyUsagePurpose::KeyCertSign]);
-    assert_refused(log_in(&[&signer], &[&root]), "only for signing certificates");
+    assert_rejected(log_in(&[&signer], &[&root]), "only for signing certificates");
 }
 
 #[test]

@@ -18,7 +18,7 @@ configs! {
             .read_only();
         /// Either of Kafka's classes enforces ACLs even where security is not required.
         authorizer_class_name: String = ("authorizer.class.name", OneOf(AUTHORIZERS), "").read_only();
-        /// Whether asking for an unknown topic's metadata creates it.
+        /// Whether requesting an unknown topic's metadata creates it.
         auto_create_topics_enable: bool = ("auto.create.topics.enable", Boolean, "true");
         /// Whether preferred replicas regain leadership automatically.
         auto_leader_rebalance_enable: bool = ("auto.leader.rebalance.enable", Boolean, "true");
@@ -47,11 +47,11 @@ configs! {
             ("group.consumer.session.timeout.ms", Int(at_least(1)), "45000");
         /// How long an empty group waits for more members.
         group_initial_rebalance_delay: Duration = ("group.initial.rebalance.delay.ms", Int(at_least(0)), "0");
-        /// The longest session timeout that a member may ask for.
+        /// The longest session timeout that a member may request.
         group_max_session_timeout: Duration = ("group.max.session.timeout.ms", Int(at_least(1)), "1800000");
         /// Maximum members of a classic group.
         group_max_size: usize = ("group.max.size", Int(at_least(1)), "2147483647");
-        /// The shortest session timeout that a member may ask for.
+        /// The shortest session timeout that a member may request.
         group_min_session_timeout: Duration = ("group.min.session.timeout.ms", Int(at_least(1)), "6000");
         /// Interval of the preferred leader check.
         leader_imbalance_check_interval_seconds: u64 =
@@ -79,11 +79,11 @@ configs! {
         /// Checkpoint interval; a half-full journal also triggers one.
         loggos_checkpoint_interval: Duration = ("loggos.checkpoint.interval.ms", Long(at_least(10)), "60000")
             .read_only();
-        /// Whether new connections are asked to push their metrics.
+        /// Whether new connections are offered the telemetry APIs.
         loggos_client_metrics_enable: bool = ("loggos.client.metrics.enable", Boolean, "true");
         /// How long a write or sync may take before the disk counts as hung, and the broker steps aside.
         loggos_disk_timeout: Duration = ("loggos.disk.timeout.ms", Int(at_least(500)), "2000");
-        /// Whether the console is told who is connected, who fetches where, and who has left a group.
+        /// Whether the console shows who is connected, who fetches where, and who has left a group.
         loggos_facts_clients_enable: bool = ("loggos.facts.clients.enable", Boolean, "true");
         /// How often lag and traffic are sampled for metrics and charts; the same on all brokers.
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
@@ -99,7 +99,7 @@ configs! {
         /// Rate at which flushed data is checked for corruption; 0 disables it.
         loggos_scrub_bytes_per_second: i64 = ("loggos.scrub.bytes.per.second", Long(at_least(0)), "4194304");
         /// Transactional ids above which the longest idle are evicted. At twice as many, new ones are
-        /// refused.
+        /// rejected.
         loggos_transaction_ids_max: usize = ("loggos.transaction.ids.max", Int(at_least(1)), "200000");
         /// How long a transactional id must be idle before it may be evicted.
         loggos_transaction_ids_min_idle: Duration =
@@ -138,7 +138,7 @@ configs! {
         super_users: String = ("super.users", Text, "").read_only();
         /// The largest push of a client's metrics, uncompressed.
         telemetry_max_bytes: i32 = ("telemetry.max.bytes", Int(at_least(1)), "1048576");
-        /// The longest transaction.timeout.ms that a producer may ask for.
+        /// The longest transaction.timeout.ms that a producer may request.
         transaction_max_timeout: Duration = ("transaction.max.timeout.ms", Int(at_least(1)), "900000");
     }
     with {

@@ -1,6 +1,6 @@
-//! Broker configs that are accepted without effect, because tools, charts and old `server.properties` set them.
-//! Each sizes a part of Kafka that Loggos doesn't have. Configs that are unsafe to ignore (access control,
-//! encryption) are rejected.
+//! Broker configs that are accepted without effect, because tools, charts and old `server.properties` set
+//! them. Each sizes a part of Kafka that Loggos doesn't have. Configs that are unsafe to ignore (access
+//! control, encryption) are rejected.
 
 use super::Key;
 use crate::value::Kind::{Boolean, Double, Int, Long, Text};

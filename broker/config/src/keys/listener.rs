@@ -10,7 +10,7 @@ use crate::value::at_least;
 configs! {
     /// One listener's effective configs. It holds passwords, so it is not `Debug`.
     pub struct ListenerConfig in LISTENER_KEYS {
-        /// Where clients are told to connect, as `NAME://HOST:PORT,…`.
+        /// The addresses that clients get, as `NAME://HOST:PORT,…`.
         advertised_listeners: Vec<String> = ("advertised.listeners", List(&[])).read_only();
         /// Delay of a failed login; doubles per address up to 1 s.
         connection_failed_authentication_delay: Duration =
@@ -87,7 +87,7 @@ configs! {
         ssl_keystore_location: Option<String> = ("ssl.keystore.location", Text).read_only();
         /// The password of the keystore.
         ssl_keystore_password: Option<String> = ("ssl.keystore.password", Text).read_only();
-        /// Stored only; the format is told by the content.
+        /// Stored only; the format is detected from the content.
         ssl_keystore_type: Option<String> = ("ssl.keystore.type", STORE_TYPE).read_only();
         /// Turns a certificate's subject into a user name.
         ssl_principal_mapping_rules: String = ("ssl.principal.mapping.rules", Text, "DEFAULT").read_only();
@@ -99,7 +99,7 @@ configs! {
         ssl_truststore_location: Option<String> = ("ssl.truststore.location", Text).read_only();
         /// The password of the truststore.
         ssl_truststore_password: Option<String> = ("ssl.truststore.password", Text).read_only();
-        /// Stored only; the format is told by the content.
+        /// Stored only; the format is detected from the content.
         ssl_truststore_type: Option<String> = ("ssl.truststore.type", STORE_TYPE).read_only();
     }
     with {}

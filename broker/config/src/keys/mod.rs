@@ -26,9 +26,9 @@ pub use topic::TOPIC_KEYS;
 /// `field: Type = ("name", kind, "default") broker("synonym").modifier();` where all that follows the kind is
 /// optional and a modifier is a method of [`Key`]. Its doc comment is what DescribeConfigs returns.
 ///
-/// Each row yields a field of the struct, an entry of the table, and a constant with the field's name that holds
-/// its key. `broker` also declares the broker config that gives a topic config its default. `with` adds fields
-/// that are not configs.
+/// Each row yields a field of the struct, an entry of the table, and a constant with the field's name that
+/// holds its key. `broker` also declares the broker config that gives a topic config its default. `with` adds
+/// fields that are not configs.
 macro_rules! configs {
     (
         $(#[$attribute:meta])*

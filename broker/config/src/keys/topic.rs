@@ -92,7 +92,7 @@ configs! {
         remote_log_copy_disable: bool = ("remote.log.copy.disable", Boolean, "false");
         /// Stored only; there is no tiered storage.
         remote_log_delete_on_disable: bool = ("remote.log.delete.on.disable", Boolean, "false");
-        /// There is no tiered storage: true is refused.
+        /// There is no tiered storage: true is rejected.
         remote_storage_enable: bool = ("remote.storage.enable", Boolean, "false");
         /// Bytes per partition beyond which old segments are deleted; -1 is unlimited.
         retention_bytes: Option<u64> = ("retention.bytes", Long(ANY), "-1") broker("log.retention.bytes")

@@ -14,7 +14,7 @@ fn hash(text: &str) -> String {
     digest(&SHA256, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// An entry's place in its chain.
+/// An entry's position in its chain.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Link {
     broker: i32,
@@ -38,7 +38,7 @@ impl Link {
         Self { broker, started_ms, sequence: 0, previous: String::new() }
     }
 
-    /// Writes the entry for `count` equal events at this place, and moves on.
+    /// Formats the entry for `count` equal events at this position, and advances.
     pub(super) fn append(&mut self, time_ms: i64, event: &impl Serialize, count: u64) -> String {
         let mut text = serde_json::to_string(&Entry { time_ms, event, count, link: self })
             .expect("an event is a plain struct");
@@ -70,6 +70,26 @@ pub struct Chain {
 /// The most entries that a broker sends, and so may repeat, at once.
 pub(super) const BATCH_ENTRIES: usize = 256;
 
+/// What is wrong with an entry. The fields are the broker's id and sequence numbers.
+#[derive(Debug, thiserror::Error)]
+pub enum ChainError {
+    /// It can't be parsed.
+    #[error("not an audit entry")]
+    NotAnEntry,
+    /// Its sequence number is not above the last one.
+    #[error("entry {1} of broker {0} is out of place")]
+    OutOfOrder(i32, u64),
+    /// Its hash doesn't match its text.
+    #[error("entry {1} of broker {0} was altered")]
+    Altered(i32, u64),
+    /// The entries of this inclusive range are missing before it.
+    #[error("entries {1} to {2} of broker {0} are missing")]
+    Missing(i32, u64, u64),
+    /// It names another predecessor.
+    #[error("entry {1} of broker {0} does not follow the one before it")]
+    BrokenLink(i32, u64),
+}
+
 /// Checks entries in the order in which they were written.
 #[derive(Debug, Default)]
 pub struct Verifier {
@@ -81,9 +101,9 @@ impl Verifier {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn check(&mut self, entry: &[u8]) -> Result<(), String> {
+    pub fn check(&mut self, entry: &[u8]) -> Result<(), ChainError> {
         let (Link { broker, started_ms, sequence, previous }, own, stated) =
-            parse(entry).ok_or("not an audit entry")?;
+            parse(entry).ok_or(ChainError::NotAnEntry)?;
         let chain = self.chains.entry((broker, started_ms)).or_insert_with(|| Chain {
             broker,
             started_ms,
@@ -96,14 +116,14 @@ impl Verifier {
             return Ok(());
         }
         if !chain.recent.is_empty() && sequence <= chain.last {
-            return Err(format!("entry {sequence} of broker {broker} is out of place"));
+            return Err(ChainError::OutOfOrder(broker, sequence));
         }
         let result = if own != stated {
-            Err(format!("entry {sequence} of broker {broker} was altered"))
+            Err(ChainError::Altered(broker, sequence))
         } else if sequence - chain.last > 1 {
-            Err(format!("entries {} to {} of broker {broker} are missing", chain.last + 1, sequence - 1))
+            Err(ChainError::Missing(broker, chain.last + 1, sequence - 1))
         } else if previous != chain.hash {
-            Err(format!("entry {sequence} of broker {broker} does not follow the one before it"))
+            Err(ChainError::BrokenLink(broker, sequence))
         } else {
             Ok(())
         };
@@ -140,7 +160,11 @@ mod tests {
 
     fn problems(entries: &[&Vec<u8>]) -> Vec<String> {
         let mut verifier = Verifier::default();
-        entries.iter().filter_map(|entry| verifier.check(entry).err()).collect()
+        entries
+            .iter()
+            .filter_map(|entry| verifier.check(entry).err())
+            .map(|error| error.to_string())
+            .collect()
     }
 
     #[test]

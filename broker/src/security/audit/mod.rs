@@ -1,5 +1,5 @@
-//! The audit log: administrative changes, denials and failed logins, as JSON in the log target `audit` and in a
-//! topic. Recording never waits: an entry that finds the topic's queue full is only logged, and counted.
+//! The audit log: administrative changes, denials and failed logins, as JSON in the log target `audit` and in
+//! a topic. Recording never waits: an entry that finds the topic's queue full is only logged, and counted.
 
 mod chain;
 mod event;
@@ -23,7 +23,7 @@ use super::identity::{Identity, Principal};
 use crate::client_text::{one_line, printable};
 use crate::config::AuditLevel;
 use chain::Link;
-pub use chain::{Chain, Verifier};
+pub use chain::{Chain, ChainError, Verifier};
 use event::ITEM_LENGTH_MAX;
 pub(crate) use event::{Event, EventKind, Transition};
 pub(crate) use topic::TopicWriter;
@@ -50,7 +50,8 @@ const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 const QUEUE_BYTES: usize = 8 << 20;
 /// Actions, reasons and errors in one entry. A larger change has several entries.
 const ITEMS_MAX: usize = 25;
-/// Changed values in one entry. With [`ITEM_LENGTH_MAX`], these keep an entry below the largest batch of the topic.
+/// Changed values in one entry. With [`ITEM_LENGTH_MAX`], these keep an entry below the largest batch of the
+/// topic.
 const CHANGES_MAX: usize = 8;
 /// The listener in entries about the coordinator's port.
 const COORDINATOR: &str = "COORDINATOR";

@@ -1,10 +1,11 @@
-//! Writes queued audit entries to the audit topic, at least once and in order. Creates the topic at the first entry.
+//! Writes queued audit entries to the audit topic, at least once and in order. Creates the topic at the first
+//! entry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_client::Connection;
+use loggos_client::{ClientError, Connection};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use super::chain::BATCH_ENTRIES;
 use super::{Queue, TOPIC};
 use crate::config::Configs;
-use crate::controller::{Admin, Placement, TopicSpec};
+use crate::controller::{Admin, AdminError, Placement, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::{Metadata, TopicView};
 use crate::security::Security;
@@ -37,7 +38,21 @@ const CONFIGS: [(&str, &str); 5] = [
     ("segment.bytes", "67108864"),
 ];
 
-type Error = Box<dyn std::error::Error + Send + Sync>;
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Create(#[from] AdminError),
+    #[error("the new topic is not visible yet")]
+    NotVisible,
+    #[error("the topic has no partition")]
+    NoPartition,
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("an empty response")]
+    EmptyResponse,
+    #[error("{0}")]
+    Rejected(ErrorCode),
+}
 
 /// The producer of the audit topic.
 pub(crate) struct TopicWriter {
@@ -77,9 +92,9 @@ impl TopicWriter {
         }
     }
 
-    async fn write(&mut self, batch: Bytes) -> Result<(), Error> {
+    async fn write(&mut self, batch: Bytes) -> Result<(), WriteError> {
         let topic = self.topic().await?;
-        let leader = topic.partitions.values().next().ok_or("the topic has no partition")?.leader;
+        let leader = topic.partitions.values().next().ok_or(WriteError::NoPartition)?.leader;
         let connection = match self.leader.take() {
             Some((known, connection)) if known == leader && !connection.is_broken() => connection,
             _ => self.dialer.connect(leader, Instant::now() + TIMEOUT).await?,
@@ -94,14 +109,14 @@ impl TopicWriter {
             .with_topic_data(vec![data]);
         let response = connection.call(&request, 2 * TIMEOUT).await?;
         let result = response.responses.first().and_then(|topic| topic.partition_responses.first());
-        ErrorCode::new(result.ok_or("an empty response")?.error_code)
+        ErrorCode::new(result.ok_or(WriteError::EmptyResponse)?.error_code)
             .ok()
-            .map_err(|code| code.to_string())?;
+            .map_err(WriteError::Rejected)?;
         self.leader = Some((leader, connection));
         Ok(())
     }
 
-    async fn topic(&self) -> Result<Arc<TopicView>, Error> {
+    async fn topic(&self) -> Result<Arc<TopicView>, WriteError> {
         let (name, view) = (TopicName::new(TOPIC), self.metadata.view());
         if !view.topics.contains_key(&name) {
             let configs: Configs =
@@ -115,7 +130,7 @@ impl TopicWriter {
             self.admin.create_topic(&self.admin.check_topic(&spec).await?).await?;
         }
         let view = self.metadata.wait_for(TIMEOUT, |view| view.topics.contains_key(&name)).await;
-        Ok(view.and_then(|view| view.topics.get(&name).cloned()).ok_or("the new topic is not visible yet")?)
+        view.and_then(|view| view.topics.get(&name).cloned()).ok_or(WriteError::NotVisible)
     }
 }
 

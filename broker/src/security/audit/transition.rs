@@ -46,7 +46,8 @@ impl Transitions {
     }
 }
 
-/// The checksum of its salt tells a new credential from the old one, and says nothing about the password.
+/// The checksum of its salt distinguishes a new credential from the old one, and says nothing about the
+/// password.
 fn describe_credential(stored: &str) -> String {
     let field = |name| stored.split(',').find_map(|field| field.strip_prefix(name)).unwrap_or_default();
     format!(

@@ -1,4 +1,4 @@
-//! What logs and tools tell people about ACLs.
+//! Advice about ACLs, for logs and tools.
 
 use std::net::IpAddr;
 
@@ -11,8 +11,9 @@ use super::USER_TYPE;
 /// The longest name in an advised command, in bytes.
 const NAME_BYTES_MAX: usize = 400;
 
-/// The command that allows exactly this user this operation on this resource, quoted for a shell: clients choose the
-/// names in it. `None` if no ACL is that exact, as for a group named `*`, or if a name can't be printed as it is.
+/// The command that allows exactly this user this operation on this resource, quoted for a shell: clients
+/// choose the names in it. `None` if no ACL is that exact, as for a group named `*`, or if a name can't be
+/// printed as it is.
 pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -> Option<String> {
     let Resource { resource_type, name } = resource;
     let fits = |name: &str| {

@@ -1,8 +1,8 @@
-//! Decides by ACLs whether a user may do an operation, as Kafka's `StandardAuthorizer` and `AclAuthorizer` do.
-//! No I/O, and no result depends on the order of a hash map.
+//! Decides by ACLs whether a user may do an operation, as Kafka's `StandardAuthorizer` and `AclAuthorizer`
+//! do. No I/O, and no result depends on the order of a hash map.
 //!
-//! A check costs one hash lookup for the name and one for each length of prefix in use, and a binary search for the
-//! user in each pattern found.
+//! A check costs one hash lookup for the name and one for each length of prefix in use, and a binary search
+//! for the user in each pattern found.
 
 mod advice;
 #[cfg(test)]
@@ -22,6 +22,20 @@ pub use advice::{allow_command, why_ineffective};
 /// The only principal type that clients have.
 const USER_TYPE: &str = "User:";
 
+/// Why `super.users` is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum SuperUsersError {
+    /// This entry can match no principal.
+    #[error("super.users has {0:?}: write User:a;User:b, with semicolons")]
+    Malformed(String),
+    /// It names the anonymous user on a server that other machines can reach.
+    #[error(
+        "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
+         remove it, brokers don't need it"
+    )]
+    Anonymous,
+}
+
 /// The broker configs that take part in decisions.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
@@ -33,11 +47,11 @@ impl Policy {
     /// From the values of `super.users` and `allow.everyone.if.no.acl.found`.
     ///
     /// # Errors
-    /// A sentence, for a super user that could match nobody.
-    pub fn new(super_users: &str, allow_if_no_acl: bool) -> Result<Self, String> {
+    /// A super user could match no principal.
+    pub fn new(super_users: &str, allow_if_no_acl: bool) -> Result<Self, SuperUsersError> {
         let name = |principal: &str| match principal.strip_prefix(USER_TYPE) {
             Some(name) if !name.replace(' ', "").contains(",User:") => Ok(name.to_owned()),
-            _ => Err(format!("super.users has {principal:?}: write User:a;User:b, with semicolons")),
+            _ => Err(SuperUsersError::Malformed(principal.to_owned())),
         };
         let principals = super_users.split(';').map(str::trim).filter(|principal| !principal.is_empty());
         Ok(Self { super_users: principals.map(name).collect::<Result<_, _>>()?, allow_if_no_acl })
@@ -49,7 +63,7 @@ impl Policy {
     }
 }
 
-/// A user's wish to do an operation.
+/// An operation that a user requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Action<'a> {
     /// The name after `User:`.
@@ -74,7 +88,7 @@ pub enum Decision<'a> {
 }
 
 impl Decision<'_> {
-    /// Whether the answer is yes.
+    /// Whether the action is allowed.
     pub fn is_allowed(self) -> bool {
         match self {
             Self::SuperUser | Self::Unprotected => true,
@@ -125,7 +139,7 @@ impl PatternAcls {
         allowing
     }
 
-    fn says(&self, permission: Permission, action: Action<'_>) -> bool {
+    fn decides_as(&self, permission: Permission, action: Action<'_>) -> bool {
         self.deciding(action).is_some_and(|entry| entry.permission == permission)
     }
 }
@@ -138,7 +152,7 @@ fn applies(entry: &AclEntry, action: Action<'_>) -> bool {
         (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs) => {
             entry.permission == Permission::Allow
         }
-        (stated, wanted) => stated == wanted,
+        (stated, requested) => stated == requested,
     };
     let is_host = |host: IpAddr| host.to_canonical() == action.host.to_canonical();
     covers && (entry.host == WILDCARD || entry.host.parse().is_ok_and(is_host))
@@ -243,8 +257,9 @@ impl Authorizer {
             decision => return decision.is_allowed(),
         }
         let Some(index) = self.types.get(&resource_type) else { return false };
-        let is_denied = |name: &str| index.prefixes_of(name).any(|acls| acls.says(Permission::Deny, action));
-        index.all().any(|acls| acls.says(Permission::Allow, action) && !is_denied(&acls.pattern.name))
+        let is_denied =
+            |name: &str| index.prefixes_of(name).any(|acls| acls.decides_as(Permission::Deny, action));
+        index.all().any(|acls| acls.decides_as(Permission::Allow, action) && !is_denied(&acls.pattern.name))
     }
 
     /// The ACLs that a filter selects, sorted.

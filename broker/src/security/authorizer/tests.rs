@@ -105,7 +105,7 @@ fn hosts_are_compared_as_addresses() {
 }
 
 #[test]
-fn super_users_that_match_nobody_are_refused() {
+fn super_users_that_match_no_principal_are_rejected() {
     assert!(Policy::new(" User:CN=a,O=b ; User:c;", false).unwrap().is_super_user("CN=a,O=b"));
     for wrong in ["admin", "user:admin", "User:a, User:b"] {
         assert!(Policy::new(wrong, false).is_err(), "{wrong}");

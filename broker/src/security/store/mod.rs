@@ -1,7 +1,8 @@
 //! This broker's copy of the ACLs, users of both kinds and quotas in the registry, and the changes to them.
 //!
-//! Watches keep the copy current within milliseconds. A caller that is about to refuse a client calls
-//! [`Store::refresh`] first, so a user or an ACL works on every broker as soon as its creation is acknowledged.
+//! Watches keep the copy current within milliseconds. A caller that is about to deny a client calls
+//! [`Store::refresh`] first, so a user or an ACL works on every broker as soon as its creation is
+//! acknowledged.
 
 mod state;
 mod watcher;
@@ -31,7 +32,7 @@ pub use state::State;
 
 /// How long a refresh is waited for. After that, the known state decides.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(2);
-/// Attempts at a change that other brokers' changes overtake.
+/// Attempts at a change that conflicts with other brokers' changes.
 const ATTEMPTS: u64 = 20;
 /// Patterns that are written at the same time.
 const WRITES: usize = 32;
@@ -61,8 +62,8 @@ struct Shared {
     tickets: AtomicU64,
     /// The last of them that has been served.
     served: watch::Sender<u64>,
-    refresh_wanted: Notify,
-    catch_up_wanted: Notify,
+    refresh_requested: Notify,
+    catch_up_requested: Notify,
     /// Keeps this broker's own changes from conflicting with each other.
     writing: Mutex<()>,
 }
@@ -106,8 +107,8 @@ impl Store {
             version: watch::Sender::new(0),
             tickets: AtomicU64::new(0),
             served: watch::Sender::new(0),
-            refresh_wanted: Notify::new(),
-            catch_up_wanted: Notify::new(),
+            refresh_requested: Notify::new(),
+            catch_up_requested: Notify::new(),
             writing: Mutex::new(()),
         });
         let watching = Box::pin(watcher::run(Arc::clone(&shared), registry.clone(), watches));
@@ -144,25 +145,25 @@ impl Store {
         *self.shared.version.borrow()
     }
 
-    /// Tells of changes.
+    /// Notifies of changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.version.subscribe()
     }
 
-    /// Waits until the state has every change that was acknowledged before the call, if the registry answers.
-    /// Callers share at most ten syncs a second.
+    /// Waits until the state has every change that was acknowledged before the call, if the registry
+    /// responds. Callers share at most ten syncs a second.
     pub async fn refresh(&self) {
-        self.request_sync(&self.shared.refresh_wanted).await;
+        self.request_sync(&self.shared.refresh_requested).await;
     }
 
-    /// The same without the rate limit, for authorized requests. Returns whether the registry answered.
+    /// The same without the rate limit, for authorized requests. Returns whether the registry responded.
     pub async fn catch_up(&self) -> bool {
-        self.request_sync(&self.shared.catch_up_wanted).await
+        self.request_sync(&self.shared.catch_up_requested).await
     }
 
-    async fn request_sync(&self, wanted: &Notify) -> bool {
+    async fn request_sync(&self, requested: &Notify) -> bool {
         let ticket = self.shared.tickets.fetch_add(1, Ordering::SeqCst) + 1;
-        wanted.notify_one();
+        requested.notify_one();
         let mut served = self.shared.served.subscribe();
         tokio::time::timeout(REFRESH_DEADLINE, served.wait_for(|served| *served >= ticket)).await.is_ok()
     }
@@ -220,7 +221,8 @@ impl Store {
         Ok(())
     }
 
-    /// Creates or deletes ACLs, atomically for each pattern, and waits until the state shows it. Returns the failures.
+    /// Creates or deletes ACLs, atomically for each pattern, and waits until the state shows it. Returns the
+    /// failures.
     pub async fn alter_acls(
         &self,
         change: AclChange,

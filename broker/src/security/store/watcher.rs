@@ -63,12 +63,12 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
     loop {
         let refresh = async {
             tokio::time::sleep_until(next_refresh).await;
-            shared.refresh_wanted.notified().await;
+            shared.refresh_requested.notified().await;
         };
         let changed = tokio::select! {
             (event, ..) = futures::future::select_all(watches.events.iter_mut().map(StreamExt::next)) => Some(event??),
             () = refresh => None,
-            () = shared.catch_up_wanted.notified() => None,
+            () = shared.catch_up_requested.notified() => None,
         };
         let ticket = changed.is_none().then(|| shared.tickets.load(Ordering::SeqCst));
         if ticket.is_some() {
