@@ -1,9 +1,10 @@
-//! House rules as a test: who may name whom, what a pure room may not touch, how long a file may get, and words
-//! that say nothing. The rules and their reasons stand in docs/ARCHITECTURE.md.
+//! House rules as a test: imports, pure modules, file names and lengths, comments, error types, and the links and
+//! paths in the docs. docs/ARCHITECTURE.md has the rules and their reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// A file longer than this has outgrown its name (tests and generated tables aside).
 const LINES_LIMIT: usize = 600;
@@ -33,7 +34,7 @@ const CRATES: [(&str, &[&str], &[&str]); 7] = [
     ),
 ];
 
-/// Edges between rooms of one crate that must not exist: no file under the first path names the second.
+/// Edges between modules of one crate that must not exist: no file under the first path names the second.
 const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("coordinator/src/paxos", "crate::tree", "votes are opaque bytes"),
     ("coordinator/src/tree", "crate::paxos", "the tree knows no ballot"),
@@ -79,49 +80,74 @@ fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn sources(under: &Path) -> Vec<PathBuf> {
+/// Every file under a directory. Build output and downloaded packages are left out.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let is_ours = |path: &PathBuf| {
+        ![".git", "target", "node_modules"].iter().any(|name| path.ends_with(name))
+            && !path.join("CACHEDIR.TAG").exists()
+    };
     let mut found = Vec::new();
-    if under.is_file() {
-        return vec![under.to_owned()];
-    }
-    let entries =
-        fs::read_dir(under).unwrap_or_else(|error| panic!("a rule names {}: {error}", under.display()));
-    for entry in entries.map(|entry| entry.expect("a directory entry").path()) {
-        if entry.is_dir() {
-            found.extend(sources(&entry));
-        } else if entry.extension().is_some_and(|extension| extension == "rs") {
-            found.push(entry);
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| is_ours(&entry.path())) {
+        match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            true => found.extend(files(&entry.path())),
+            false => found.push(entry.path()),
         }
     }
     found.sort();
     found
 }
 
-/// A file's lines of code with their numbers: comments and the inline tests at the end are left out.
-fn code_lines(path: &Path) -> Vec<(usize, String)> {
-    let text = fs::read_to_string(path).expect("a readable source file");
-    text.lines()
-        .enumerate()
-        .take_while(|(_, line)| !line.starts_with("#[cfg(test)]"))
-        .filter(|(_, line)| !line.trim_start().starts_with("//"))
-        .map(|(number, line)| (number + 1, line.split(" // ").next().unwrap_or(line).to_owned()))
-        .collect()
+/// The repository's files with this extension, by their paths from the root.
+fn read_all(extension: &str) -> BTreeMap<PathBuf, String> {
+    let paths =
+        files(&root()).into_iter().filter(|path| path.extension().is_some_and(|own| own == extension));
+    let read = |path: PathBuf| {
+        let text = fs::read_to_string(&path).expect("a readable file");
+        (path.strip_prefix(root()).expect("it is under the root").to_owned(), text)
+    };
+    paths.map(read).collect()
 }
 
-fn places_naming(under: &str, word: &str) -> Vec<String> {
-    let mut places = Vec::new();
-    for file in sources(&root().join(under)) {
-        if !fs::read_to_string(&file).expect("a readable source file").contains(word) {
-            continue;
-        }
-        for (number, line) in code_lines(&file) {
-            if names(&line, word) {
-                let shown = file.strip_prefix(root()).unwrap_or(&file).display().to_string();
-                places.push(format!("{shown}:{number}: {}", line.trim()));
-            }
-        }
+/// Every Rust file with its text.
+static SOURCES: LazyLock<BTreeMap<PathBuf, String>> = LazyLock::new(|| read_all("rs"));
+
+/// The Rust files of the product's crates.
+fn production() -> impl Iterator<Item = (&'static PathBuf, &'static String)> {
+    SOURCES.iter().filter(|(file, _)| {
+        file.iter().any(|part| part == "src")
+            && !["tests", "benches", "fuzz"].iter().any(|dir| file.starts_with(dir))
+    })
+}
+
+/// A file's lines before its inline tests.
+fn lines_before_tests(text: &str) -> std::str::Lines<'_> {
+    let is_inline_module = |rest: &str| {
+        let item = rest.lines().find(|line| !line.starts_with("#["));
+        item.is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
+    };
+    let tests = text.match_indices("\n#[cfg(test)]").find(|(at, _)| is_inline_module(&text[at + 1..]));
+    text[..tests.map_or(text.len(), |(at, _)| at)].lines()
+}
+
+/// Those lines without comments, each with its number.
+fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..)
+        .zip(lines_before_tests(text))
+        .filter(|(_, line)| !line.trim_start().starts_with("//"))
+        .map(|(number, line)| (number, line.split(" // ").next().unwrap_or(line)))
+}
+
+/// The lines of code that name `word` in a file or under a directory, each as `path:number: line`.
+fn lines_naming(under: impl AsRef<Path>, word: &str) -> Vec<String> {
+    let under = under.as_ref();
+    assert!(root().join(under).exists(), "a rule names {}, which doesn't exist", under.display());
+    let mut found = Vec::new();
+    let files = SOURCES.range(under.to_owned()..).take_while(|(file, _)| file.starts_with(under));
+    for (file, text) in files.filter(|(_, text)| text.contains(word)) {
+        let lines = code_lines(text).filter(|(_, line)| names(line, word));
+        found.extend(lines.map(|(number, line)| format!("{}:{number}: {}", file.display(), line.trim())));
     }
-    places
+    found
 }
 
 /// Whether `line` holds `word` as a whole path and not as a part of a longer name.
@@ -149,22 +175,22 @@ fn crates_name_only_those_below_them() {
         for other in
             ours.iter().filter(|other| !allowed.contains(other) && **other != format!("loggos_{name}"))
         {
-            broken.extend(places_naming(&source, other));
+            broken.extend(lines_naming(&source, other));
         }
         for word in never {
-            broken.extend(places_naming(&source, word));
+            broken.extend(lines_naming(&source, word));
         }
     }
-    assert!(broken.is_empty(), "imports that the crate wall forbids:\n{}", broken.join("\n"));
+    assert!(broken.is_empty(), "forbidden imports between crates:\n{}", broken.join("\n"));
 }
 
 #[test]
-fn rooms_name_only_what_they_may() {
+fn modules_import_only_what_they_may() {
     let mut broken = Vec::new();
-    for &(room, word, why) in FORBIDDEN_EDGES {
-        broken.extend(places_naming(room, word).into_iter().map(|place| format!("{place}   ({why})")));
+    for &(module, word, why) in FORBIDDEN_EDGES {
+        broken.extend(lines_naming(module, word).into_iter().map(|line| format!("{line}   ({why})")));
     }
-    assert!(broken.is_empty(), "imports that the rooms forbid:\n{}", broken.join("\n"));
+    assert!(broken.is_empty(), "forbidden imports between modules:\n{}", broken.join("\n"));
 }
 
 /// Whether a file's `//!` header says `Pure.` outside its tables, which describe other files.
@@ -174,46 +200,30 @@ fn says_pure(text: &str) -> bool {
 }
 
 #[test]
-fn pure_rooms_touch_nothing() {
+fn pure_modules_do_no_io() {
     assert!(says_pure("//! A plan.\n//! Pure.") && !says_pure("//! | `plan` | Pure. |\n\n/// Pure."));
-    let mut pure = BTreeSet::new();
-    for (file, _) in all_sources().filter(|(_, text)| says_pure(text)) {
-        // The header also speaks for the module's children.
-        let children = folder_of(&file);
-        pure.extend(if children.is_dir() { sources(&children) } else { Vec::new() });
-        pure.insert(file);
-    }
-    assert!(pure.contains(&root().join("coordinator/src/paxos/engine/leader.rs")));
-    let mut broken = Vec::new();
-    for file in pure {
-        for word in IMPURE {
-            broken.extend(places_naming(&file.to_string_lossy(), word));
-        }
-    }
-    assert!(broken.is_empty(), "a pure room touches the world:\n{}", broken.join("\n"));
+    // A header also speaks for the module's children.
+    let modules: Vec<_> = SOURCES
+        .iter()
+        .filter(|(_, text)| says_pure(text))
+        .map(|(file, _)| (file, children_dir(file)))
+        .collect();
+    let is_pure =
+        |file: &Path| modules.iter().any(|(own, children)| file == *own || file.starts_with(children));
+    assert!(is_pure("coordinator/src/paxos/engine/leader.rs".as_ref()) && !is_pure("src/main.rs".as_ref()));
+    let pure = SOURCES.keys().filter(|file| is_pure(file));
+    let broken: Vec<_> =
+        pure.flat_map(|file| IMPURE.map(|word| lines_naming(file, word))).flatten().collect();
+    assert!(broken.is_empty(), "pure modules that are not:\n{}", broken.join("\n"));
 }
 
 #[test]
 fn only_one_file_names_each_foreign_wire() {
     let only = |word: &str, home: &str| -> Vec<String> {
-        [
-            "protocol/src",
-            "storage/src",
-            "trust/src",
-            "coordinator/src",
-            "client/src",
-            "client/registry/src",
-            "broker/src",
-            "limits/src",
-            "broker/config/src",
-            "broker/log/src",
-            "apps",
-            "src",
-        ]
-        .iter()
-        .flat_map(|under| places_naming(under, word))
-        .filter(|place| !place.starts_with(home))
-        .collect()
+        production()
+            .filter(|(file, _)| !file.to_string_lossy().starts_with(home))
+            .flat_map(|(file, _)| lines_naming(file, word))
+            .collect()
     };
     let mut broken = only("zookeeper_client", "client/registry/src/session");
     broken.extend(only("kafka_protocol", "protocol/src/kafka"));
@@ -225,9 +235,9 @@ fn tools_print_through_the_escaping_writer() {
     // These print payloads, files, JSON, text that is escaped already, or nothing that a client chose.
     let direct =
         "output json registry.rs dump_log cell recover perf/ user/delivery doctor/ security/ registry_user";
-    let mut broken = places_naming("apps/tools/src", "io::stdout");
-    broken.retain(|place| !direct.split(' ').any(|file| place.starts_with(&format!("apps/tools/src/{file}"))));
-    broken.extend(places_naming("src/access_tools", "io::stdout"));
+    let mut broken = lines_naming("apps/tools/src", "io::stdout");
+    broken.retain(|line| !direct.split(' ').any(|file| line.starts_with(&format!("apps/tools/src/{file}"))));
+    broken.extend(lines_naming("src/access_tools", "io::stdout"));
     assert!(
         broken.is_empty(),
         "use terminal::stdout, which escapes control characters:\n{}",
@@ -238,57 +248,21 @@ fn tools_print_through_the_escaping_writer() {
 #[test]
 fn files_have_names_that_say_something_and_stay_short() {
     let mut broken = Vec::new();
-    for under in [
-        "protocol/src",
-        "storage/src",
-        "trust/src",
-        "coordinator/src",
-        "client/src",
-        "client/registry/src",
-        "broker/src",
-        "limits/src",
-        "broker/config/src",
-        "broker/log/src",
-        "apps",
-        "src",
-    ] {
-        for file in sources(&root().join(under)) {
-            let shown = file.strip_prefix(root()).unwrap_or(&file).display().to_string();
-            let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-            if EMPTY_NAMES.contains(&stem) {
-                broken.push(format!("{shown}: '{stem}' says nothing"));
-            }
-            let text = fs::read_to_string(&file).expect("a readable source file");
-            let lines = text.lines().take_while(|line| !line.starts_with("#[cfg(test)]")).count();
-            if lines > LINES_LIMIT {
-                broken.push(format!("{shown}: {lines} lines; split it by meaning"));
-            }
-            if !text.starts_with("//!") {
-                broken.push(format!("{shown}: begins without its //! purpose"));
-            }
+    for (file, text) in production() {
+        let shown = file.display();
+        let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
+        if EMPTY_NAMES.contains(&stem) {
+            broken.push(format!("{shown}: '{stem}' says nothing"));
+        }
+        let lines = lines_before_tests(text).count();
+        if lines > LINES_LIMIT {
+            broken.push(format!("{shown}: {lines} lines; split it by meaning"));
+        }
+        if !text.starts_with("//!") {
+            broken.push(format!("{shown}: begins without its //! purpose"));
         }
     }
-    assert!(broken.is_empty(), "files against the house:\n{}", broken.join("\n"));
-}
-
-/// Every Markdown file under a folder, with its text. Build output and downloaded packages are left out.
-fn documents(folder: &Path) -> Vec<(PathBuf, String)> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if [".git", "target", "node_modules"].iter().any(|name| path.ends_with(name))
-            || path.join("CACHEDIR.TAG").exists()
-        {
-            continue;
-        }
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            found.extend(documents(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            let text = fs::read_to_string(&path).expect("a readable document");
-            found.push((path, text));
-        }
-    }
-    found
+    assert!(broken.is_empty(), "files that break the house rules:\n{}", broken.join("\n"));
 }
 
 /// Whether a heading in `text` has this anchor.
@@ -301,12 +275,12 @@ fn has_anchor(text: &str, anchor: &str) -> bool {
 
 /// A document's relative links whose file or heading doesn't exist.
 fn dead_links<'a>(document: &Path, text: &'a str) -> Vec<&'a str> {
-    let folder = document.parent().expect("a document lies in a folder");
+    let dir = document.parent().expect("a document lies in a directory");
     let exists = |link: &str| match link.split_once('#') {
-        None => folder.join(link).exists(),
+        None => dir.join(link).exists(),
         Some(("", anchor)) => has_anchor(text, anchor),
         Some((path, anchor)) => {
-            fs::read_to_string(folder.join(path)).is_ok_and(|text| has_anchor(&text, anchor))
+            fs::read_to_string(dir.join(path)).is_ok_and(|text| has_anchor(&text, anchor))
         }
     };
     let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
@@ -315,33 +289,21 @@ fn dead_links<'a>(document: &Path, text: &'a str) -> Vec<&'a str> {
 
 #[test]
 fn links_lead_somewhere() {
-    let documents = documents(&root());
+    let documents = read_all("md");
     assert!(documents.iter().any(|(path, _)| path.ends_with("docs/guides/start.md")));
-    let dead = documents.iter().map(|(path, text)| (path, dead_links(path, text)));
+    let dead = documents.iter().map(|(path, text)| (path, dead_links(&root().join(path), text)));
     let broken: Vec<_> = dead.filter(|(_, links)| !links.is_empty()).collect();
     assert!(broken.is_empty(), "links that lead nowhere: {broken:#?}");
 }
 
-/// Paths in backticks that start with a top-level folder and don't exist. Patterns and commands aren't paths.
+/// Paths in backticks that start with a top-level directory and don't exist. Patterns and commands aren't paths.
 fn missing_paths(text: &str) -> Vec<&str> {
-    let folders = [
-        ".ci",
-        "apps",
-        "benches",
-        "broker",
-        "client",
-        "coordinator",
-        "docs",
-        "protocol",
-        "src",
-        "storage",
-        "tests",
-        "trust",
-    ];
+    // `target` is build output, which may or may not be there.
+    let is_top_level = |name: &str| !["", "..", ".", "target"].contains(&name) && root().join(name).is_dir();
     text.split('`')
         .skip(1)
         .step_by(2)
-        .filter(|span| span.split_once('/').is_some_and(|(first, _)| folders.contains(&first)))
+        .filter(|span| span.split_once('/').is_some_and(|(first, _)| is_top_level(first)))
         .filter(|span| !span.contains([' ', '*', '<']) && !root().join(span).exists())
         .collect()
 }
@@ -349,7 +311,7 @@ fn missing_paths(text: &str) -> Vec<&str> {
 #[test]
 fn paths_in_documents_exist() {
     assert_eq!(missing_paths("`src/main.rs`, `src/gone.rs`, `src/*.rs`, `/brokers/ids`"), ["src/gone.rs"]);
-    let documents = documents(&root());
+    let documents = read_all("md");
     let missing = documents.iter().map(|(path, text)| (path, missing_paths(text)));
     let broken: Vec<_> = missing.filter(|(_, paths)| !paths.is_empty()).collect();
     assert!(broken.is_empty(), "paths that don't exist: {broken:#?}");
@@ -365,45 +327,32 @@ fn the_rules_can_fail() {
     assert!(!names("use crate::trees::Tree;", "crate::tree"));
     assert!(names("let now = Instant::now();", "Instant::now"));
     assert!(!names("use tokio_not::x;", "tokio"));
-    assert!(!places_naming("tests/tidy.rs", "fs::read_dir").is_empty());
+    assert!(!lines_naming("tests/tidy.rs", "fs::read_dir").is_empty());
 }
 
 #[test]
 #[should_panic = "a rule names"]
 fn a_rule_for_a_path_that_is_not_there_fails() {
-    places_naming("broker/src/nowhere.rs", "tokio");
+    lines_naming("broker/src/nowhere.rs", "tokio");
 }
 
-/// Every Rust file of the repository, with its text.
-fn all_sources() -> impl Iterator<Item = (PathBuf, String)> {
-    let folders =
-        ["protocol", "storage", "trust", "coordinator", "client", "broker", "apps", "src", "tests", "benches"];
-    let files = folders.into_iter().flat_map(|folder| sources(&root().join(folder)));
-    files
-        .filter(|file| !file.strip_prefix(root()).is_ok_and(|path| path.iter().any(|part| part == "target")))
-        .map(|file| {
-            let text = fs::read_to_string(&file).expect("a readable source file");
-            (file, text)
-        })
-}
-
-/// The folder that holds a module's children.
-fn folder_of(file: &Path) -> PathBuf {
+/// The directory that holds a module's children.
+fn children_dir(file: &Path) -> PathBuf {
     let is_root = ["mod.rs", "lib.rs", "main.rs"].iter().any(|name| file.ends_with(name));
     if is_root { file.with_file_name("") } else { file.with_extension("") }
 }
 
-/// The names in the first column of a head's table of files that are no files.
+/// The names in the first column of a header's table of files that are no files.
 fn missing_files(file: &Path, text: &str) -> Vec<String> {
     let is_header = |line: &str| {
-        ["file", "room", "module", "folder"].iter().any(|word| line.starts_with(&format!("//! | {word} |")))
+        ["file", "module", "directory"].iter().any(|word| line.starts_with(&format!("//! | {word} |")))
     };
     let cells = text
         .lines()
         .skip_while(|line| !is_header(line))
         .map_while(|line| line.strip_prefix("//! |")?.split('|').next());
     let exists = |name: &&str| {
-        let path = folder_of(file).join(name.replace("::", "/"));
+        let path = children_dir(file).join(name.replace("::", "/"));
         path.exists() || path.with_extension("rs").exists() || file.with_extension("").ends_with(name)
     };
     cells
@@ -414,15 +363,15 @@ fn missing_files(file: &Path, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn tables_in_module_heads_name_files_that_exist() {
+fn tables_in_module_headers_name_files_that_exist() {
     let table = "//! | file | job |\n//! |---|---|\n//! | `api`, [`gone`] | `other` |";
     assert_eq!(missing_files(&root().join("broker/src/lib.rs"), table), ["gone"]);
-    let missing = all_sources().map(|(file, text)| (missing_files(&file, &text), file));
+    let missing = SOURCES.iter().map(|(file, text)| (missing_files(&root().join(file), text), file));
     let broken: Vec<_> = missing.filter(|(names, _)| !names.is_empty()).collect();
     assert!(broken.is_empty(), "tables name files that are not there: {broken:#?}");
 }
 
-/// The modules that lie on a circle of imports, or between two.
+/// The modules that lie on an import cycle, or between two.
 fn circular(mut imports: BTreeMap<PathBuf, BTreeSet<PathBuf>>) -> Vec<PathBuf> {
     loop {
         let left = imports.clone();
@@ -437,16 +386,13 @@ fn circular(mut imports: BTreeMap<PathBuf, BTreeSet<PathBuf>>) -> Vec<PathBuf> {
 }
 
 #[test]
-fn files_of_one_folder_import_each_other_in_no_circle() {
+fn sibling_modules_have_no_import_cycle() {
     let edge = |from: &str, to: &str| (PathBuf::from(from), BTreeSet::from([PathBuf::from(to)]));
     assert_eq!(circular([edge("a", "b"), edge("b", "a"), edge("c", "a")].into()).len(), 2);
-    let production = all_sources().filter(|(file, _)| {
-        file.strip_prefix(root()).is_ok_and(|path| path.iter().any(|part| part == "src"))
-    });
-    let imports = production.map(|(file, _)| {
-        let module = folder_of(&file);
+    let imports = production().map(|(file, text)| {
+        let module = children_dir(file);
         let prefix = if module.with_file_name("").ends_with("src") { "use crate::" } else { "use super::" };
-        let code: String = code_lines(&file).into_iter().map(|(_, line)| line).collect();
+        let code: String = code_lines(text).map(|(_, line)| line).collect();
         let paths = code.split(prefix).skip(1).filter_map(|rest| rest.split(';').next());
         let names = paths.flat_map(|path| match path.strip_prefix('{') {
             Some(list) => list.split([',', '}']).collect(),
@@ -459,7 +405,7 @@ fn files_of_one_folder_import_each_other_in_no_circle() {
         (module, used)
     });
     let broken = circular(imports.collect());
-    assert!(broken.is_empty(), "circles of imports: {broken:#?}");
+    assert!(broken.is_empty(), "import cycles: {broken:#?}");
 }
 
 /// Whether a line cites a numbered design or decision that isn't in docs/decisions.
@@ -477,12 +423,11 @@ fn cites_nothing(line: &str, decisions: &[String]) -> bool {
 
 #[test]
 fn comments_cite_only_decisions_that_exist() {
-    let folder = fs::read_dir(root().join("docs/decisions")).expect("a folder").flatten();
-    let decisions: Vec<String> =
-        folder.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let dir = fs::read_dir(root().join("docs/decisions")).expect("a directory").flatten();
+    let decisions: Vec<String> = dir.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     assert!(cites_nothing("(decision D4)", &decisions) && !cites_nothing("docs/decisions/0006", &decisions));
     let mut broken = Vec::new();
-    for (file, text) in all_sources() {
+    for (file, text) in SOURCES.iter() {
         let lines = text
             .lines()
             .filter(|line| line.trim_start().starts_with("//") && cites_nothing(line, &decisions));
