@@ -254,11 +254,11 @@ async fn groups_are_described_where_the_newer_protocol_is_switched_off() {
 async fn batched_calls_have_a_result_per_broker_and_per_item() {
     let stub = Stub::start(2).await;
     send_all(&producer(&stub, ProducerConfig::default()), 3).await;
-    // It accepts connections, and never responds.
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    *stub.elsewhere.lock() = (BTreeSet::new(), i32::from(silent.local_addr().expect("an address").port()));
-    let connect_timeout = Duration::from_secs(2);
-    let admin = Admin::new(Cluster::new(ClusterConfig { connect_timeout, ..cluster(&stub) }));
+    // Broker 2 closes every connection.
+    let broken = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    *stub.elsewhere.lock() = (BTreeSet::new(), i32::from(broken.local_addr().expect("an address").port()));
+    tokio::spawn(async move { while broken.accept().await.is_ok() {} });
+    let admin = Admin::new(Cluster::new(cluster(&stub)));
 
     let ids = [0, 1].map(|index| TopicPartition::new(TOPIC, PartitionId::new(index)));
     let listed = admin.each_broker(|broker| broker.list_offsets(&ids, LATEST, Isolation::ReadUncommitted));

@@ -49,7 +49,8 @@ impl Admin {
         let deadline = Instant::now() + any.timeout;
         let mut failures = 0;
         loop {
-            let error = match async { call(self.broker(any.find_coordinator(&key).await?)).await }.await {
+            let attempt = async { call(self.broker(any.find_coordinator(&key).await?)).await };
+            let error = match attempt.await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
