@@ -412,6 +412,7 @@ pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path)
         options.common().origins = Origins { file: file.to_owned(), lines };
         Ok(options)
     })
+    .map_err(|error| error.to_string())
 }
 
 /// A value of the file, converted to the type of the option's default.

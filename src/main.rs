@@ -37,9 +37,9 @@ fn main() -> ExitCode {
             let origins = options.common.origins.clone();
             roles::coordinate(*options).map_err(|refusal| origins.annotate(&refusal))
         }
-        cli::Command::Mirror(options) => loggos_mirror::run(&options),
-        cli::Command::Load(options) => loggos_load::run(&options),
-        cli::Command::Agent(options) => loggos_agent::run(&options),
+        cli::Command::Mirror(options) => Ok(loggos_mirror::run(&options)),
+        cli::Command::Load(options) => Ok(loggos_load::run(&options)),
+        cli::Command::Agent(options) => Ok(loggos_agent::run(&options)),
         cli::Command::Generate(artifact) => Ok(exit::code(generate::run(&artifact, cli::definition()))),
         cli::Command::Print(text) => {
             Ok(exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into)))

@@ -38,7 +38,7 @@ const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 /// Runs `loggos serve` until a signal ends it.
 pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
     let started = Instant::now();
-    telemetry::start_for_server(&options.common.lines())?;
+    telemetry::start_for_server(&options.common.lines()).map_err(|error| error.to_string())?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
     if external && (!options.cell.servers.is_empty() || !options.cell.join.is_empty()) {
@@ -51,7 +51,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
             "--coordinator-config is for an external ZooKeeper: name it with --coordinator".to_owned()
         );
     }
-    let _lock = data_dir::claim(&options.common.data_dir)?;
+    let _lock = data_dir::claim(&options.common.data_dir).map_err(|error| error.to_string())?;
     banner::name_foreign_variables();
     live(thread_pool(options.common.threads), started, bring_up(options, broker_options))
 }
@@ -142,8 +142,8 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
 /// Runs `loggos coordinator` until a signal ends it.
 pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let started = Instant::now();
-    telemetry::start_for_server(&options.common.lines())?;
-    let _lock = data_dir::claim(&options.common.data_dir)?;
+    telemetry::start_for_server(&options.common.lines()).map_err(|error| error.to_string())?;
+    let _lock = data_dir::claim(&options.common.data_dir).map_err(|error| error.to_string())?;
     let common = &options.common;
     let starting = async {
         let trust = security_options::open(&options.common, reach(&options.cell, None)?, "")?;
@@ -197,8 +197,15 @@ async fn open_http(
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
-    let (listener, guard) = (http::bind(common.http_listen).await?, Arc::new(Guard::new(trust.clone())));
-    Ok((Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())?, guard))
+    let (listener, guard) = (
+        http::bind(common.http_listen).await.map_err(|error| error.to_string())?,
+        Arc::new(Guard::new(trust.clone())),
+    );
+    Ok((
+        Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())
+            .map_err(|error| error.to_string())?,
+        guard,
+    ))
 }
 
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.

@@ -8,9 +8,10 @@ use loggos_client::{ClusterConfig, ProducerConfig};
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::config_file;
+use loggos_runtime::terminal::regex_error;
 use serde::{Deserialize, Deserializer, de};
 
-use crate::listener::{self, Format};
+use crate::listener::{self, Format, ListenError};
 use crate::text::{self, Encoding, LongLines};
 
 /// The delivery time-out: in effect, the agent never gives a record up.
@@ -20,7 +21,28 @@ const MAX_BLOCK: Duration = Duration::from_secs(1);
 /// Room in a request beside the record's text: headers, key, the batch's own.
 const RECORD_ROOM: usize = 64 * 1024;
 
-/// Everything that can be set.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error(
+        "nothing to ship: name files, or a --config with [[files]], [stdin], [[lines]], [[syslog]], \
+         [[journal]] or [metrics]"
+    )]
+    NoInput,
+    #[error("expected a regular expression: {}", regex_error(.0))]
+    Regex(#[source] regex::Error),
+    #[error("'{0}' is not a shell pattern: {1}")]
+    Pattern(String, #[source] glob::PatternError),
+    #[error(transparent)]
+    Listen(ListenError),
+    #[error("'{0}' is not a topic's name: 1 to 249 of a-z A-Z 0-9 . _ -")]
+    Topic(String),
+    #[error("expected a number from {min} to {max}, found {value}")]
+    OutOfRange { min: u64, max: u64, value: u64 },
+    #[error("expected none, gzip, snappy, lz4 or zstd, found {0:?}")]
+    Compression(String),
+}
+
+/// The agent's configuration.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
@@ -296,16 +318,16 @@ const fn ten_seconds() -> u64 {
 
 impl Config {
     /// Reads a file; the error is a sentence.
-    pub fn read(file: &Path) -> Result<Self, String> {
+    pub fn read(file: &Path) -> Result<Self, config_file::ReadError> {
         config_file::read(file, |root| {
             let config = Self::deserialize(root)?;
-            config.check_values().map_err(|(key, message)| root.find(&key).error(message))?;
+            config.check_values().map_err(|(key, error)| root.find(&key).error(error))?;
             Ok(config)
         })
     }
 
     /// Refuses what can't be, before anything is opened.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), ConfigError> {
         let no_input = self.files.is_empty()
             && self.stdin.is_none()
             && self.lines.is_empty()
@@ -313,17 +335,13 @@ impl Config {
             && self.journal.is_empty()
             && self.metrics.is_none();
         if no_input {
-            return Err(
-                "nothing to ship: name files, or a --config with [[files]], [stdin], [[lines]], [[syslog]], \
-                        [[journal]] or [metrics]"
-                    .to_owned(),
-            );
+            return Err(ConfigError::NoInput);
         }
-        self.check_values().map_err(|(_, message)| message)
+        self.check_values().map_err(|(_, error)| error)
     }
 
     /// Checks each input's values; the error is a key such as `files.0.topic`, and a message.
-    fn check_inputs(&self) -> Result<(), (String, String)> {
+    fn check_inputs(&self) -> Result<(), (String, ConfigError)> {
         let mut topics = vec![
             ("topic".to_owned(), Some(&self.topic)),
             ("stdin.0.topic".to_owned(), self.stdin.as_ref().and_then(|input| input.topic.as_ref())),
@@ -333,19 +351,12 @@ impl Config {
             let key = |name: &str| format!("files.{index}.{name}");
             topics.push((key("topic"), input.topic.as_ref()));
             if let Some(Err(error)) = input.multiline.as_deref().map(regex::bytes::Regex::new) {
-                return Err((
-                    key("multiline"),
-                    format!(
-                        "expected a regular expression: {}",
-                        loggos_runtime::terminal::regex_error(&error)
-                    ),
-                ));
+                return Err((key("multiline"), ConfigError::Regex(error)));
             }
             for (name, patterns) in [("paths", &input.paths), ("exclude", &input.exclude)] {
                 for pattern in patterns {
-                    glob::Pattern::new(pattern).map_err(|error| {
-                        (key(name), format!("'{pattern}' is not a shell pattern: {error}"))
-                    })?;
+                    glob::Pattern::new(pattern)
+                        .map_err(|error| (key(name), ConfigError::Pattern(pattern.clone(), error)))?;
                 }
             }
         }
@@ -355,7 +366,7 @@ impl Config {
             for (index, input) in inputs.iter().enumerate() {
                 topics.push((format!("{name}.{index}.topic"), input.topic.as_ref()));
                 listener::parse(&input.listen, format)
-                    .map_err(|error| (format!("{name}.{index}.listen"), error))?;
+                    .map_err(|error| (format!("{name}.{index}.listen"), ConfigError::Listen(error)))?;
             }
         }
         for (index, input) in self.journal.iter().enumerate() {
@@ -363,17 +374,17 @@ impl Config {
         }
         for (key, topic) in topics {
             if let Some(wrong) = topic.filter(|name| !TopicName::is_valid(name)) {
-                return Err((key, format!("'{wrong}' is not a topic's name: 1 to 249 of a-z A-Z 0-9 . _ -")));
+                return Err((key, ConfigError::Topic(wrong.clone())));
             }
         }
         Ok(())
     }
 
     /// Checks every value; the error is a key and a message.
-    fn check_values(&self) -> Result<(), (String, String)> {
-        self.compression().map_err(|message| ("compression".to_owned(), message))?;
+    fn check_values(&self) -> Result<(), (String, ConfigError)> {
+        self.compression().map_err(|error| ("compression".to_owned(), error))?;
         self.check_inputs()?;
-        let at_least = [
+        let ranges = [
             ("linger-ms", self.linger_ms, 0, 60_000),
             ("batch-bytes", self.batch_bytes as u64, 1_024, 16 << 20),
             ("window-bytes", self.window_bytes as u64, 64 * 1_024, 1 << 30),
@@ -383,12 +394,9 @@ impl Config {
             ("spool.max-bytes", self.spool.max_bytes, 1 << 20, 1 << 50),
             ("spool.after-ms", self.spool.after_ms, 0, 3_600_000),
         ];
-        for (name, value, least, most) in at_least {
-            if value < least || value > most {
-                return Err((
-                    name.to_owned(),
-                    format!("expected a number from {least} to {most}, found {value}"),
-                ));
+        for (name, value, min, max) in ranges {
+            if value < min || value > max {
+                return Err((name.to_owned(), ConfigError::OutOfRange { min, max, value }));
             }
         }
         Ok(())
@@ -399,13 +407,13 @@ impl Config {
         TopicName::new(own.unwrap_or(&self.topic).as_str())
     }
 
-    fn compression(&self) -> Result<Compression, String> {
+    fn compression(&self) -> Result<Compression, ConfigError> {
         Compression::from_name(&self.compression.to_ascii_lowercase())
-            .ok_or_else(|| format!("expected none, gzip, snappy, lz4 or zstd, found {:?}", self.compression))
+            .ok_or_else(|| ConfigError::Compression(self.compression.clone()))
     }
 
     /// How records are sent: in order, numbered, and never given up.
-    pub fn producer(&self) -> Result<ProducerConfig, String> {
+    pub fn producer(&self) -> Result<ProducerConfig, ConfigError> {
         let cluster = ClusterConfig {
             client_id: "loggos-agent".to_owned(),
             auto_create_topics: true,

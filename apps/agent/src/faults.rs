@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::error::AgentError;
+
 /// A fault that comes and goes is logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -54,9 +56,8 @@ impl Faults {
     }
 
     /// Fails with a list of the current faults, if there are any.
-    pub fn check(&self) -> Result<(), String> {
-        let each: Vec<String> =
-            self.current().iter().map(|(subject, reason)| format!("\n  {subject}: {reason}")).collect();
-        if each.is_empty() { Ok(()) } else { Err(format!("the run ended with faults:{}", each.concat())) }
+    pub fn check(&self) -> Result<(), AgentError> {
+        let faults = self.current();
+        if faults.is_empty() { Ok(()) } else { Err(AgentError::Faults(faults)) }
     }
 }

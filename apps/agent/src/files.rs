@@ -13,6 +13,7 @@ use crate::checkpoints::{Checkpoint, Restored, State, last_written};
 use crate::config::Config;
 use crate::directories::nanoseconds;
 use crate::discovery::Discovery;
+use crate::error::AgentError;
 use crate::file_system::FileSystem;
 use crate::input::{self, Input};
 use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
@@ -102,7 +103,7 @@ impl Follower {
         batches: mpsc::Sender<ItemBatch>,
         status: Arc<Status>,
         run: Run,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, AgentError> {
         let inputs = input::compile(config)?;
         let discovery = Discovery::new(&inputs, &config.state_dir, Arc::clone(&status));
         let rotated_wait = Duration::from_millis(config.rotated_wait_ms);

@@ -8,6 +8,7 @@ use loggos_protocol::ids::TopicName;
 use regex::bytes::Regex;
 
 use crate::config::{Config, Files, From as Begin, Key};
+use crate::error::AgentError;
 use crate::pattern::{Pattern, normalize};
 use crate::text::{Encoding, Rules};
 
@@ -45,7 +46,7 @@ pub enum Selection {
 }
 
 /// Compiles all sections; the error is a sentence.
-pub fn compile(config: &Config) -> Result<Vec<Arc<Input>>, String> {
+pub fn compile(config: &Config) -> Result<Vec<Arc<Input>>, AgentError> {
     config.files.iter().map(|files| Input::new(config, files).map(Arc::new)).collect()
 }
 
@@ -63,7 +64,7 @@ pub fn select(inputs: &[Arc<Input>], path: &str) -> Selection {
 }
 
 impl Input {
-    fn new(config: &Config, files: &Files) -> Result<Self, String> {
+    fn new(config: &Config, files: &Files) -> Result<Self, AgentError> {
         let unless_zero = |ms| (ms > 0).then(|| Duration::from_millis(ms));
         let multiline = files.multiline.as_deref().map(Regex::new).transpose();
         Ok(Self {
@@ -77,7 +78,7 @@ impl Input {
             encoding: files.encoding,
             rules: Rules {
                 format: files.format,
-                multiline: multiline.map_err(|error| format!("multiline: {error}"))?,
+                multiline: multiline.map_err(AgentError::Multiline)?,
                 multiline_wait: Duration::from_millis(files.multiline_wait_ms),
                 newline_wait: unless_zero(files.newline_wait_ms),
                 limit: config.max_record_bytes,

@@ -27,6 +27,7 @@ mod checkpoints;
 mod config;
 mod directories;
 mod discovery;
+mod error;
 mod faults;
 mod file_identity;
 mod file_system;
@@ -68,6 +69,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use self::config::{Config, Files, Key, Stdin};
+use self::error::AgentError;
 use self::item::{ItemBatch, Origin, Stamp, wall_clock};
 use self::listener::Format;
 use self::position::Positions;
@@ -125,7 +127,7 @@ pub struct Options {
 }
 
 impl Options {
-    fn config(&self) -> Result<(Config, Security), String> {
+    fn config(&self) -> Result<(Config, Security), AgentError> {
         let mut config = self.config.as_deref().map_or_else(|| Ok(Config::default()), Config::read)?;
         if !self.paths.is_empty() {
             config.files.push(Files::with_paths(self.paths.clone()));
@@ -161,37 +163,40 @@ struct Addresses {
     pid: u32,
 }
 
-/// Runs the agent to its end; the error is a sentence.
-pub fn run(options: &Options) -> Result<ExitCode, String> {
+/// Runs the agent to its end.
+pub fn run(options: &Options) -> ExitCode {
+    start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
+}
+
+fn start(options: &Options) -> Result<ExitCode, AgentError> {
     telemetry::start_for_server(&options.log)?;
     let (config, security) = options.config()?;
     std::fs::create_dir_all(&config.state_dir)
-        .map_err(|error| format!("state-dir: can't make {}: {error}", config.state_dir.display()))?;
+        .map_err(|error| AgentError::CreateStateDir(config.state_dir.clone(), error))?;
     let _lock = lock(&config.state_dir)?;
     // One thread does all the sending: an agent is a guest on its machine.
-    let work = async { ship(Arc::new(config), security, options.once).await.map_err(exit::Failure::Failed) };
+    let work = async { ship(Arc::new(config), security, options.once).await.map_err(exit::Failure::failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
 }
 
-fn lock(directory: &Path) -> Result<File, String> {
+fn lock(directory: &Path) -> Result<File, AgentError> {
     let path = directory.join("lock");
-    let file = File::create(&path).map_err(|error| format!("state-dir: {}: {error}", path.display()))?;
+    let file = File::create(&path).map_err(|error| AgentError::StateFile(path.clone(), error))?;
     rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)
-        .map_err(|_| format!("state-dir: another agent uses {}", directory.display()))?;
+        .map_err(|_| AgentError::StateDirInUse(directory.to_owned()))?;
     Ok(file)
 }
 
-async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(), String> {
+async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(), AgentError> {
     let status = Arc::new(Status::default());
-    let kept =
-        |what: &str, error: std::io::Error| format!("{what} in {}: {error}", config.state_dir.display());
-    let (mut positions, clean) =
-        Positions::open(&config.state_dir).map_err(|error| kept("positions", error))?;
+
+    let (mut positions, clean) = Positions::open(&config.state_dir)
+        .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
     status::set(&status.unclean_start, u64::from(!clean));
     let spool = &config.spool;
     let spool =
         Spool::open(&config.state_dir.join("spool"), spool.max_bytes, spool.when_full, positions.spool())
-            .map_err(|error| kept("the spool", error))?;
+            .map_err(|error| AgentError::OpenSpool(config.state_dir.clone(), error))?;
     let (files_to, files) = mpsc::channel(QUEUED_BATCHES);
     let (live_to, live) = mpsc::channel(QUEUED_BATCHES);
     let (stop, stopped) = watch::channel(false);
@@ -211,7 +216,7 @@ async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(),
         std::thread::Builder::new()
             .name("tail".to_owned())
             .spawn(move || follower.run())
-            .map_err(|error| format!("can't start a thread: {error}"))?;
+            .map_err(AgentError::Thread)?;
     }
     inputs.journals(&positions, &files_to);
     let listeners = inputs.live(&live_to).await?;
@@ -266,7 +271,7 @@ impl Starting<'_> {
     }
 
     /// Starts what can't be read twice; the addresses that listen.
-    async fn live(&mut self, to: &mpsc::Sender<ItemBatch>) -> Result<Vec<String>, String> {
+    async fn live(&mut self, to: &mpsc::Sender<ItemBatch>) -> Result<Vec<String>, AgentError> {
         let mut addresses = Vec::new();
         if let Some(stdin) = &self.config.stdin {
             let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key, to);
@@ -316,21 +321,21 @@ async fn serve_http(
     status: &Arc<Status>,
     listeners: &[String],
     stopped: watch::Receiver<bool>,
-) -> Result<tokio::task::JoinHandle<std::io::Result<()>>, String> {
+) -> Result<tokio::task::JoinHandle<std::io::Result<()>>, AgentError> {
     let listener = http::bind(config.http_listen).await?;
-    let http = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
+    let http = listener.local_addr().map_err(http::HttpError::Start)?;
     let addresses = Addresses { http, listeners: listeners.to_vec(), pid: std::process::id() };
-    let text = serde_json::to_string_pretty(&addresses).map_err(|error| error.to_string())?;
+    let text = serde_json::to_string_pretty(&addresses).expect("addresses and numbers are JSON");
     let (aside, path) =
         (config.state_dir.join("addresses.json.new"), config.state_dir.join("addresses.json"));
     std::fs::write(&aside, text)
         .and_then(|()| std::fs::rename(&aside, &path))
         // The sender reports a full disk.
         .or_else(|error| if spooler::is_exhaustion(&error) { Ok(()) } else { Err(error) })
-        .map_err(|error| format!("state-dir: {}: {error}", path.display()))?;
+        .map_err(|error| AgentError::StateFile(path.clone(), error))?;
     tracing::info!(%http, listeners = listeners.join(" "), "agent started");
     let shown = Arc::clone(status);
-    http::serve_status(listener, move || shown.to_json(), stopped)
+    Ok(http::serve_status(listener, move || shown.to_json(), stopped)?)
 }
 
 fn machine_name() -> String {

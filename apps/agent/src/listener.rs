@@ -10,6 +10,16 @@ use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
 /// The receive buffer that a UDP socket asks for, to outlast bursts. The kernel grants up to `net.core.rmem_max`.
 const UDP_BUFFER: usize = 8 * 1024 * 1024;
 
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error(
+        "expected tcp:ADDR:PORT or unix:PATH, for syslog also udp:ADDR:PORT or unixgram:PATH, found {0:?}"
+    )]
+    InvalidAddress(String),
+    #[error("can't listen on {0}: {1}")]
+    Bind(String, #[source] io::Error),
+}
+
 /// The format of a listener's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -42,7 +52,7 @@ pub enum Socket {
 }
 
 /// Splits `tcp:ADDR:PORT` or `tcp://ADDR:PORT` into transport and address; the error is a sentence.
-pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), String> {
+pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), ListenError> {
     let (scheme, address) = listen.split_once(':').unwrap_or_default();
     // The path `//run/x` is `/run/x`, so only a host loses its slashes.
     let host = address.trim_start_matches("//");
@@ -53,14 +63,12 @@ pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), String> 
         ("udp", Format::Syslog) if has_port => Ok((Transport::Udp, host)),
         ("unix", _) if !address.is_empty() => Ok((Transport::Unix, address)),
         ("unixgram", Format::Syslog) if !address.is_empty() => Ok((Transport::Unixgram, address)),
-        _ => Err(format!(
-            "expected tcp:ADDR:PORT or unix:PATH, for syslog also udp:ADDR:PORT or unixgram:PATH, found {listen:?}"
-        )),
+        _ => Err(ListenError::InvalidAddress(listen.to_owned())),
     }
 }
 
 /// Binds a listener's socket; the error is a sentence.
-pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, String> {
+pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, ListenError> {
     let (transport, address) = parse(listen, format)?;
     let bound = match transport {
         Transport::Tcp => TcpListener::bind(address).await.map(Socket::Tcp),
@@ -71,7 +79,7 @@ pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, Str
         Transport::Unix => bind_path(address, mode, UnixListener::bind).map(Socket::Unix),
         Transport::Unixgram => bind_path(address, mode, UnixDatagram::bind).map(Socket::Unixgram),
     };
-    bound.map_err(|error| format!("can't listen on {listen}: {error}"))
+    bound.map_err(|error| ListenError::Bind(listen.to_owned(), error))
 }
 
 fn bind_path<'a, S>(path: &'a str, mode: u32, bind: impl Fn(&'a str) -> io::Result<S>) -> io::Result<S> {

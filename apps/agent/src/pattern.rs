@@ -1,6 +1,14 @@
 //! Shell patterns and paths as text. One matcher decides which directories are searched, which files are followed
 //! and which are excluded, so `*` never matches a `/`. Used by `input`, `files` and `tail`. Pure.
 
+/// An invalid shell pattern.
+#[derive(Debug, thiserror::Error)]
+#[error("'{text}' is not a pattern: {}", .source.msg)]
+pub struct PatternError {
+    text: String,
+    source: glob::PatternError,
+}
+
 /// A compiled shell pattern.
 #[derive(Clone, Debug)]
 pub struct Pattern {
@@ -18,19 +26,19 @@ enum Part {
 
 impl Pattern {
     /// Compiles a pattern; the error is a sentence.
-    pub fn new(text: &str) -> Result<Self, String> {
+    pub fn new(text: &str) -> Result<Self, PatternError> {
         let part = |name: &str| match name {
             "**" => Ok(Part::AnyDepth),
             _ if name.contains(['*', '?', '[']) => glob::Pattern::new(name).map(Part::Glob),
             _ => Ok(Part::Literal(name.to_owned())),
         };
         let parts: Result<_, _> = components(text).map(part).collect();
-        let parts = parts.map_err(|error| format!("'{text}' is not a pattern: {}", error.msg))?;
+        let parts = parts.map_err(|error| PatternError { text: text.to_owned(), source: error })?;
         Ok(Self { text: text.to_owned(), parts })
     }
 
     /// Compiles an exclusion. A relative one, such as `*.tmp`, applies at any depth.
-    pub fn exclusion(text: &str) -> Result<Self, String> {
+    pub fn exclusion(text: &str) -> Result<Self, PatternError> {
         let mut pattern = Self::new(text)?;
         if !text.starts_with('/') && (!text.contains('/') || text.starts_with('*')) {
             pattern.parts.insert(0, Part::AnyDepth);

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::brokers::Brokers;
 use crate::config::Config;
+use crate::error::AgentError;
 use crate::in_flight::{InFlight, is_hopeless};
 use crate::item::{Item, ItemBatch, wall_clock, weight};
 use crate::position::Positions;
@@ -97,31 +98,35 @@ impl Sender {
     }
 
     /// Runs until the inputs have ended and everything has arrived, or until `stop` says so.
-    pub async fn run(mut self, mut inputs: Inputs, mut stop: watch::Receiver<bool>) -> Result<(), String> {
+    pub async fn run(
+        mut self,
+        mut inputs: Inputs,
+        mut stop: watch::Receiver<bool>,
+    ) -> Result<(), AgentError> {
         let saved = self.positions.save(false);
-        self.tolerate_full_disk(saved).map_err(|error| disk("positions", &error))?;
+        self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
         let (mut files_open, mut live_open) = (true, true);
         loop {
             self.settle();
-            let more = self.send_some().await.map_err(|error| disk("the spool", &error))?;
-            self.divert().map_err(|error| disk("the spool", &error))?;
+            let more = self.send_some().await.map_err(AgentError::Spool)?;
+            self.divert().map_err(AgentError::Spool)?;
             if Instant::now() >= self.next_commit {
-                self.commit(false).map_err(|error| disk("positions", &error))?;
+                self.commit(false).map_err(AgentError::Positions)?;
             }
             let hopeless = self.check_progress();
             if self.once && !files_open && !live_open && self.is_empty() {
-                self.commit(true).map_err(|error| disk("positions", &error))?;
+                self.commit(true).map_err(AgentError::Positions)?;
                 // A wrong address must show even if there was nothing to ship.
                 self.brokers.probe().await;
                 return self.status.faults.check();
             }
             if self.once && hopeless {
-                self.commit(false).map_err(|error| disk("positions", &error))?;
+                self.commit(false).map_err(AgentError::Positions)?;
                 return self
                     .status
                     .faults
                     .check()
-                    .and(Err(format!("{} takes no records", self.config.bootstrap)));
+                    .and(Err(AgentError::Undeliverable { bootstrap: self.config.bootstrap.clone() }));
             }
             set(&self.status.spool_full, u64::from(self.spooler.is_stalled()));
             // With the window full, sending resumes at the next outcome.
@@ -140,7 +145,7 @@ impl Sender {
                     None => files_open = false,
                 },
                 batch = inputs.live.recv(), if takes_live => match batch {
-                    Some(batch) => self.spooler.take(batch).map_err(|error| disk("the spool", &error))?,
+                    Some(batch) => self.spooler.take(batch).map_err(AgentError::Spool)?,
                     None => live_open = false,
                 },
                 () = sleep_until(wake.min(now + TICK)) => {}
@@ -318,16 +323,16 @@ impl Sender {
         Ok(())
     }
 
-    async fn stop(mut self, mut inputs: Inputs) -> Result<(), String> {
+    async fn stop(mut self, mut inputs: Inputs) -> Result<(), AgentError> {
         let deadline = Instant::now() + STOP_TIMEOUT;
         // Spool the records that listeners have already received.
         inputs.live.close();
         while let Some(batch) = inputs.live.recv().await {
-            self.spooler.take(batch).map_err(|error| disk("the spool", &error))?;
+            self.spooler.take(batch).map_err(AgentError::Spool)?;
         }
         drop(inputs);
         if self.spooler.unsaved() > 0 {
-            while self.send_some().await.map_err(|error| disk("the spool", &error))? {}
+            while self.send_some().await.map_err(AgentError::Spool)? {}
         }
         self.rate_limit = None;
         loop {
@@ -346,9 +351,7 @@ impl Sender {
         }
         if self.in_flight.is_empty() {
             // A file's position moves with the last record of a chunk, so the next run sends the rest from the spool.
-            self.spooler
-                .append(self.waiting.drain(..).collect())
-                .map_err(|error| disk("the spool", &error))?;
+            self.spooler.append(self.waiting.drain(..).collect()).map_err(AgentError::Spool)?;
         }
         if self.spooler.unsaved() > 0 {
             tracing::error!(
@@ -357,10 +360,6 @@ impl Sender {
             );
         }
         let clean = self.in_flight.is_empty();
-        self.commit(clean).map_err(|error| disk("positions", &error))
+        self.commit(clean).map_err(AgentError::Positions)
     }
-}
-
-fn disk(what: &str, error: &io::Error) -> String {
-    format!("{what} can't be kept: {error}")
 }

@@ -4,10 +4,10 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::*;
 use crate::config::{Config, Files};
 use crate::file_identity::{FileId, FileStat};
 use crate::pattern::split;
-use super::*;
 
 const LOG: &str = "/log/app.log";
 const SEEDS: u64 = 400;
@@ -290,8 +290,8 @@ impl Agent {
     }
 }
 
-/// Plays one history. The error is its trace.
-fn play(seed: u64) -> Result<(), String> {
+/// Plays one history. Returns its trace if it fails.
+fn play(seed: u64) -> Option<String> {
     let mut random = StdRng::seed_from_u64(seed);
     let setup = Setup {
         mode: [Mode::Rename, Mode::RenameAndCreate, Mode::CopyTruncate, Mode::CopyTruncateWithHole]
@@ -356,10 +356,10 @@ fn play(seed: u64) -> Result<(), String> {
         agent.delivered.sort();
     }
     if agent.delivered == expected && disk.open.len() <= 1 {
-        return Ok(());
+        return None;
     }
     let right = expected.iter().zip(&agent.delivered).take_while(|(a, b)| a == b).count();
-    Err(format!(
+    Some(format!(
         "seed {seed}, {setup:?}: {right} of {} lines right, {:?} open\n{}",
         disk.written,
         disk.open,
@@ -370,7 +370,7 @@ fn play(seed: u64) -> Result<(), String> {
 #[test]
 fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
     let seeds = std::env::var("LOGGOS_TAIL_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
-    let mut failures: Vec<String> = (0..seeds).filter_map(|seed| play(seed).err()).collect();
+    let mut failures: Vec<String> = (0..seeds).filter_map(play).collect();
     failures.sort_by_key(String::len);
     assert!(
         failures.is_empty(),

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::error::AgentError;
+
 /// Paths that are remembered for each reason.
 const ENTRY_LIMIT: usize = 100_000;
 /// Paths that `/status` lists for each reason.
@@ -140,18 +142,17 @@ impl Unread {
     }
 
     /// The outcome of `--once`; the error is a sentence.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), AgentError> {
         let (count, _) = self.counts();
         let groups = self.0.lock();
         let mut failures =
             groups.iter().filter(|(reason, _)| reason.is_failure()).flat_map(|(_, group)| &group.details);
         failures.next().map_or(Ok(()), |(path, detail)| {
-            let others = if count > 1 {
-                format!("; {} more paths were not read either", count - 1)
-            } else {
-                String::new()
-            };
-            Err(format!("{path} was not read: {detail}{others}"))
+            Err(AgentError::Unread {
+                path: Arc::clone(path),
+                detail: detail.clone(),
+                others: count.saturating_sub(1),
+            })
         })
     }
 }

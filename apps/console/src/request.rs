@@ -219,7 +219,7 @@ impl Request {
             return Ok(Some(Timestamp::new((clock::now().raw() - ago).max(0))));
         }
         let completed = ["", "Z", ":00Z", "T00:00:00Z"].iter().find_map(|rest| {
-            match instant::place(&format!("{text}{rest}")) {
+            match instant::position(&format!("{text}{rest}")) {
                 Ok(OffsetSpec::At(at)) => Some(Some(at)),
                 _ => None,
             }

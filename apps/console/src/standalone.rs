@@ -57,18 +57,18 @@ pub fn run(options: Options) -> ExitCode {
 }
 
 async fn serve(options: Options) -> Result<(), Failure> {
-    telemetry::start_for_server(telemetry::DEFAULT_FILTER).map_err(Failure::Refused)?;
+    telemetry::start_for_server(telemetry::DEFAULT_FILTER).map_err(Failure::usage)?;
     let policy = options.console.policy().map_err(Failure::Refused)?;
     let cluster = options.bootstrap.cluster().await?;
     cluster.refresh_now(&[]).await?;
-    let listener = http::bind(options.http_listen).await.map_err(Failure::Refused)?;
+    let listener = http::bind(options.http_listen).await.map_err(Failure::usage)?;
     let address = listener.local_addr()?;
     let cell = Cell { ensemble: options.coordinator, ..Cell::default() };
     let routes = routes(Console::new(Box::new(cluster), policy, address, cell));
     let names = Names { own: Vec::new(), given: options.http_host };
     writeln!(std::io::stdout(), "console at http://{address}/")?;
     tokio::select! {
-        served = http::serve_console(listener, routes, names) => served.map_err(Failure::Failed),
+        served = http::serve_console(listener, routes, names) => served.map_err(Failure::failed),
         () = signals::wait() => Ok(()),
     }
 }

@@ -7,7 +7,8 @@ use loggos_protocol::ids::{TopicId, TopicName, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use crate::Options;
-use crate::drain::{FETCH_BYTES, Failure, parse, refused};
+use crate::drain::{FETCH_BYTES, parse};
+use crate::error::LoadError;
 use crate::format::Format;
 use crate::layout::{Layout, TextColumns};
 use crate::manifest::Subject;
@@ -21,7 +22,11 @@ const SCHEMA_FOLDER: &str = "_schema";
 const SCHEMA_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(20));
 
 /// The subject of this run's manifests, apart from the partition's number.
-pub async fn describe(options: &Options, consumer: &SimpleConsumer, root: &Root) -> Result<Subject, Failure> {
+pub async fn describe(
+    options: &Options,
+    consumer: &SimpleConsumer,
+    root: &Root,
+) -> Result<Subject, LoadError> {
     let topic = TopicName::new(options.topic.as_str());
     let metadata = consumer.cluster().topic(&topic).await?;
     let place = |partition| TopicPartition { topic: topic.clone(), partition };
@@ -46,7 +51,7 @@ pub async fn describe(options: &Options, consumer: &SimpleConsumer, root: &Root)
             partition_by: options.partition_by.unwrap_or(layout.partition_by),
             text: fixed.filter(|fixed| *fixed != layout.text.unwrap_or_default()).or(layout.text),
         };
-        manifest.is_of(&subject).map_err(|why| refused(place, why))?;
+        manifest.is_of(&subject).map_err(|error| LoadError::Partition(place.clone(), error))?;
         return Ok(subject);
     }
     subject.layout.text = match fixed {
@@ -62,7 +67,7 @@ async fn sample(
     consumer: &SimpleConsumer,
     places: &[TopicPartition],
     since: OffsetSpec,
-) -> Result<TextColumns, Failure> {
+) -> Result<TextColumns, LoadError> {
     let (mut text, mut sampled) = (TextColumns::ALL, 0);
     let since = if since == OffsetSpec::Latest { OffsetSpec::Earliest } else { since };
     for place in places {
@@ -81,14 +86,13 @@ async fn sample(
 }
 
 /// Stores `proposed`, unless another run has stored its choice first. Returns what is stored.
-async fn agree(root: &Root, topic: &TopicName, proposed: TextColumns) -> Result<TextColumns, Failure> {
+async fn agree(root: &Root, topic: &TopicName, proposed: TextColumns) -> Result<TextColumns, LoadError> {
     let (folder, deadline) = (format!("{topic}/{SCHEMA_FOLDER}"), Instant::now() + SCHEMA_WAIT.0);
     while Instant::now() < deadline {
         if let Some(mut store) = root.claim(&folder)? {
             if let Some(bytes) = store.manifest().await? {
-                return serde_json::from_slice(&bytes).map_err(|error| {
-                    Failure::Dataset(format!("{folder} can't be read ({error}); remove it"))
-                });
+                return serde_json::from_slice(&bytes)
+                    .map_err(|source| LoadError::SchemaUnreadable { dir: folder, source });
             }
             if store.swap(&serde_json::to_vec(&proposed).expect("booleans are JSON")).await? {
                 return Ok(proposed);
@@ -96,5 +100,5 @@ async fn agree(root: &Root, topic: &TopicName, proposed: TextColumns) -> Result<
         }
         sleep(SCHEMA_WAIT.1).await;
     }
-    Err(Failure::Dataset(format!("another run keeps {folder} locked")))
+    Err(LoadError::SchemaLocked { dir: folder })
 }

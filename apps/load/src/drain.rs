@@ -4,51 +4,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use loggos_client::{ClientError, ConsumerError, OffsetSpec, SimpleConsumer};
+use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::error::LoadError;
 use crate::file_limits::{Extent, Limits, weight};
 use crate::format::Format;
-use crate::manifest::{Manifest, Span, Subject, another_topic};
+use crate::manifest::{Manifest, PartitionError, Span, Subject};
 use crate::staging::Staging;
 use crate::store::{Root, Store, folder_of};
-use crate::store_types::{StoreError, blocking};
+use crate::store_types::blocking;
 
 /// Bytes of one fetch.
 pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
 /// Between looks for records that weren't there: the first, and the longest.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-
-/// Why a partition wasn't loaded to its end.
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    /// An error of the brokers.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// An error of the consumer group.
-    #[error("taking part in the group: {0}")]
-    Group(#[from] ConsumerError),
-    /// The store's error.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// A file that can't be written.
-    #[error("writing a file: {0}")]
-    File(#[from] io::Error),
-    /// Something about the files of all partitions, as a sentence.
-    #[error("{0}")]
-    Dataset(String),
-    /// The partition's place holds something else.
-    #[error("{place} {why}")]
-    Refused {
-        /// The partition.
-        place: TopicPartition,
-        /// A sentence's end.
-        why: String,
-    },
-}
 
 /// The result of loading a partition.
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,7 +73,7 @@ struct Drain<'a> {
 struct Lost;
 
 /// The inner result says whether the partition is still ours.
-type Held<T = ()> = Result<Result<T, Lost>, Failure>;
+type Held<T = ()> = Result<Result<T, Lost>, LoadError>;
 
 /// The names of the visible files of each span.
 type Files = BTreeMap<Span, Vec<String>>;
@@ -122,7 +95,7 @@ macro_rules! held {
 
 impl Job {
     /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that found something.
-    async fn check_topic(&self, place: &TopicPartition) -> Result<(), Failure> {
+    async fn check_topic(&self, place: &TopicPartition) -> Result<(), LoadError> {
         let cluster = self.consumer.cluster();
         let deadline = Instant::now() + cluster.config().request_timeout;
         let metadata = loop {
@@ -133,7 +106,10 @@ impl Job {
         };
         let id = metadata.topics.get(&place.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
         if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
-            return Err(refused(place, another_topic(&self.subject.topic)));
+            return Err(LoadError::Partition(
+                place.clone(),
+                PartitionError::OtherTopic(self.subject.topic.clone()),
+            ));
         }
         Ok(())
     }
@@ -154,14 +130,14 @@ impl Job {
     }
 
     /// Whether everything before `goal` is committed, whoever did it.
-    pub async fn is_loaded(&self, place: &TopicPartition, goal: Offset) -> Result<bool, Failure> {
+    pub async fn is_loaded(&self, place: &TopicPartition, goal: Offset) -> Result<bool, LoadError> {
         let found = self.root.peek(&folder_of(place)).await?;
         let manifest = found.map(|bytes| parse(place, &bytes)).transpose()?;
         Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
     }
 
     /// Shows a progress bar over the offsets that are left before `goals`, if there is a terminal.
-    pub async fn show_progress(&mut self, goals: &BTreeMap<TopicPartition, Offset>) -> Result<(), Failure> {
+    pub async fn show_progress(&mut self, goals: &BTreeMap<TopicPartition, Offset>) -> Result<(), LoadError> {
         let bar = loggos_runtime::progress::records(0);
         if bar.is_hidden() {
             return Ok(());
@@ -184,7 +160,7 @@ impl Job {
         place: &TopicPartition,
         goal: Offset,
         mut stop: watch::Receiver<bool>,
-    ) -> Result<Loaded, Failure> {
+    ) -> Result<Loaded, LoadError> {
         let taken = Loaded { taken: true, ..Loaded::default() };
         let Some(mut store) = self.root.claim(&folder_of(place))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(place, &mut store).await? else { return Ok(taken) };
@@ -204,7 +180,7 @@ impl Job {
         &self,
         place: &TopicPartition,
         store: &mut Store,
-    ) -> Result<Option<(Manifest, Files)>, Failure> {
+    ) -> Result<Option<(Manifest, Files)>, LoadError> {
         let subject = Subject { partition: place.partition.raw(), ..self.subject.clone() };
         let known = store.manifest().await?.map(|bytes| parse(place, &bytes)).transpose()?;
         let names = store.names().await?;
@@ -216,12 +192,11 @@ impl Job {
         }
         let manifest = match known {
             Some(known) => {
-                known.is_of(&subject).map_err(|why| refused(place, why))?;
+                known.is_of(&subject).map_err(|error| LoadError::Partition(place.clone(), error))?;
                 known.claimed(&self.run).with_initial_partitions(subject.initial_partitions)
             }
             None if !names.is_empty() => {
-                let why = "has files and no manifest: load into another directory".to_owned();
-                return Err(refused(place, why));
+                return Err(LoadError::Partition(place.clone(), PartitionError::NoManifest));
             }
             None => {
                 Manifest::begun(subject, &self.run, self.consumer.offset(place, self.start_of(place)).await?)
@@ -236,13 +211,9 @@ fn distance(from: Offset, to: Offset) -> u64 {
 }
 
 /// Reads a partition's manifest.
-pub fn parse(place: &TopicPartition, bytes: &[u8]) -> Result<Manifest, Failure> {
-    Manifest::parse(bytes).map_err(|why| refused(place, format!("has a manifest that can't be read: {why}")))
-}
-
-/// A failure of one partition; `why` ends a sentence.
-pub fn refused(place: &TopicPartition, why: String) -> Failure {
-    Failure::Refused { place: place.clone(), why }
+pub fn parse(place: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
+    Manifest::parse(bytes)
+        .map_err(|error| LoadError::Partition(place.clone(), PartitionError::InvalidManifest(error)))
 }
 
 impl Drain<'_> {
@@ -295,7 +266,7 @@ impl Drain<'_> {
     }
 
     /// Records from `position` on, and what to ask for next. Records that retention has deleted are skipped.
-    async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), Failure> {
+    async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), LoadError> {
         let outcome = self.job.consumer.fetch(self.place, position, FETCH_BYTES, Duration::ZERO).await;
         if outcome.as_ref().map_or_else(
             |error| !error.retriable() || error.code().is_some(),
@@ -310,9 +281,7 @@ impl Drain<'_> {
                 Ok((Vec::new(), log_start))
             }
             Err(ClientError::OffsetOutOfRange { offset, end, .. }) => {
-                let why =
-                    format!("is loaded up to {offset}, and the topic ends at {end}: it isn't the same topic");
-                Err(refused(self.place, why))
+                Err(LoadError::Partition(self.place.clone(), PartitionError::BeyondEnd { offset, end }))
             }
             Err(error) => Err(error.into()),
         }

@@ -11,14 +11,15 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::drain::{Failure, Job, Loaded};
+use crate::drain::{Job, Loaded};
+use crate::error::LoadError;
 
 /// How often to check whether the others have finished, and whether another run's partitions are free.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time-out of leaving the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Ended = (TopicPartition, Result<Loaded, Failure>);
+type Ended = (TopicPartition, Result<Loaded, LoadError>);
 
 /// This run's state as a group member.
 struct GroupRun<'a> {
@@ -40,7 +41,7 @@ pub async fn load(
     goals: BTreeMap<TopicPartition, Offset>,
     parallel: usize,
     mut stopped: watch::Receiver<bool>,
-) -> Result<Vec<Loaded>, Failure> {
+) -> Result<Vec<Loaded>, LoadError> {
     let source = job.consumer.cluster();
     let member =
         Membership::new(Cluster::with_security(source.config().clone(), source.security().clone()), group);
@@ -112,7 +113,7 @@ impl GroupRun<'_> {
         }
     }
 
-    fn end(&mut self, (place, outcome): Ended) -> Result<(), Failure> {
+    fn end(&mut self, (place, outcome): Ended) -> Result<(), LoadError> {
         let stopped = self.stops.remove(&place).is_some_and(|stop| *stop.borrow());
         let loaded = outcome?;
         if !loaded.taken && !stopped {
@@ -122,7 +123,7 @@ impl GroupRun<'_> {
         Ok(())
     }
 
-    async fn is_all_loaded(&self) -> Result<bool, Failure> {
+    async fn is_all_loaded(&self) -> Result<bool, LoadError> {
         for (place, goal) in &self.goals {
             if !self.complete.contains(place) && !self.job.is_loaded(place, *goal).await? {
                 return Ok(false);

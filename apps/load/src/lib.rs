@@ -19,6 +19,7 @@ mod dataset;
 mod drain;
 #[cfg(any(test, feature = "cloud"))]
 mod environment;
+mod error;
 mod file_limits;
 mod format;
 mod group;
@@ -47,7 +48,8 @@ use loggos_runtime::{exit, signals, telemetry};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use self::drain::{Failure, Job, Loaded};
+use self::drain::{Job, Loaded};
+use self::error::LoadError;
 use self::file_limits::Limits;
 use self::format::Format;
 use self::layout::{ColumnType, Period};
@@ -96,11 +98,11 @@ pub struct Options {
 
     /// Where a partition without files begins: beginning, end, an offset, @milliseconds or a time such as
     /// 2026-01-31T12:00:00Z
-    #[arg(long, value_name = "PLACE", default_value = "beginning", value_parser = instant::place)]
+    #[arg(long, value_name = "PLACE", default_value = "beginning", value_parser = instant::position)]
     since: OffsetSpec,
 
     /// First take back the files that hold records from there on, and load them again
-    #[arg(long, value_name = "PLACE", value_parser = instant::place)]
+    #[arg(long, value_name = "PLACE", value_parser = instant::position)]
     rewind: Option<OffsetSpec>,
 
     /// Be one of several runs that divide the partitions: a member of this consumer group
@@ -124,19 +126,21 @@ pub struct Options {
     client_config: Option<PathBuf>,
 }
 
-/// Runs a load to its end; the error is a sentence.
-pub fn run(options: &Options) -> Result<ExitCode, String> {
+/// Runs a load to its end.
+pub fn run(options: &Options) -> ExitCode {
+    start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
+}
+
+fn start(options: &Options) -> Result<ExitCode, LoadError> {
     telemetry::start_for_tool();
     if !TopicName::is_valid(&options.topic) {
-        return Err(format!("'{}' is not a topic's name", options.topic));
+        return Err(LoadError::InvalidTopic(options.topic.clone()));
     }
     let root = Root::parse(&options.to)?;
     let source =
         Target::new(&client_config::read(options.client_config.as_deref())?, options.bootstrap.as_deref());
     let work = async {
-        let done = load(options, source, root)
-            .await
-            .map_err(|failure| exit::Failure::Failed(failure.to_string()))?;
+        let done = load(options, source, root).await.map_err(exit::Failure::failed)?;
         let taken = done.iter().filter(|one| one.taken).count();
         let records: u64 = done.iter().map(|one| one.records).sum();
         let files: u64 = done.iter().map(|one| one.files).sum();
@@ -150,7 +154,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
-async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loaded>, Failure> {
+async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loaded>, LoadError> {
     let config = ConsumerConfig {
         cluster: source.cluster,
         isolation: Isolation::ReadCommitted,
@@ -199,7 +203,7 @@ async fn alone(
     goals: BTreeMap<TopicPartition, Offset>,
     options: &Options,
     mut stopped: watch::Receiver<bool>,
-) -> Result<Vec<Loaded>, Failure> {
+) -> Result<Vec<Loaded>, LoadError> {
     let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { options.parallel as usize };
     let mut begun: BTreeSet<TopicPartition> = goals.keys().cloned().collect();
     let mut goals: Vec<_> = goals.into_iter().collect();

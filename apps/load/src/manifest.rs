@@ -16,6 +16,39 @@ const PLAIN_VERSION: u32 = 1;
 /// The version with any other layout, so that a program that knows no layouts refuses to add files.
 const VERSION: u32 = 2;
 
+/// Why a manifest is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{first} to {next} are no offsets of a file")]
+    InvalidSpan { first: i64, next: i64 },
+    #[error("it has version {0}, and this program knows {known}", known = VERSION)]
+    Version(u32),
+    #[error("its offsets contradict one another")]
+    Inconsistent,
+}
+
+/// Why a partition can't be loaded into its directory. Each message follows the partition's name.
+#[derive(Debug, thiserror::Error)]
+pub enum PartitionError {
+    #[error("has a manifest that can't be read: {0}")]
+    InvalidManifest(#[source] ManifestError),
+    #[error("has files and no manifest: load into another directory")]
+    NoManifest,
+    #[error("holds {found} files: load {requested} elsewhere")]
+    OtherFormat { found: String, requested: String },
+    #[error(
+        "was loaded from another topic (or one that has been deleted and made again): load with another --to, or \
+         move the folder {0} away to begin again"
+    )]
+    OtherTopic(String),
+    #[error("was loaded with another {flag}: leave the flag out, or load into another directory")]
+    OtherLayout { flag: &'static str },
+    #[error("is loaded up to {offset}, and the topic ends at {end}: it isn't the same topic")]
+    BeyondEnd { offset: Offset, end: Offset },
+}
+
 /// The offsets that one file covers, and the turn in which it was declared: no name is given twice, so that a run that
 /// is late in removing a file can't remove another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,11 +69,11 @@ impl From<Span> for (i64, i64, u64) {
 }
 
 impl TryFrom<(i64, i64, u64)> for Span {
-    type Error = String;
+    type Error = ManifestError;
 
-    fn try_from((first, next, turn): (i64, i64, u64)) -> Result<Self, String> {
+    fn try_from((first, next, turn): (i64, i64, u64)) -> Result<Self, ManifestError> {
         if first < 0 || first >= next {
-            return Err(format!("{first} to {next} are no offsets of a file"));
+            return Err(ManifestError::InvalidSpan { first, next });
         }
         Ok(Self { first: Offset::new(first), next: Offset::new(next), turn })
     }
@@ -133,14 +166,14 @@ impl Manifest {
     }
 
     /// Reads one; the error says what is wrong with it.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
+        let manifest: Self = serde_json::from_slice(bytes)?;
         if !(PLAIN_VERSION..=VERSION).contains(&manifest.version) {
-            return Err(format!("it has version {}, and this program knows {VERSION}", manifest.version));
+            return Err(ManifestError::Version(manifest.version));
         }
         let behind = manifest.pending.is_some_and(|pending| pending.first.raw() < manifest.next);
         if manifest.next < 0 || behind {
-            return Err("its offsets contradict one another".to_owned());
+            return Err(ManifestError::Inconsistent);
         }
         Ok(manifest)
     }
@@ -153,22 +186,23 @@ impl Manifest {
     }
 
     /// Whether it speaks of these records; the error is a sentence.
-    pub fn is_of(&self, subject: &Subject) -> Result<(), String> {
+    pub fn is_of(&self, subject: &Subject) -> Result<(), PartitionError> {
         let ours = &self.subject;
         if ours.format != subject.format {
-            return Err(format!("holds {} files: load {} elsewhere", ours.format, subject.format));
+            return Err(PartitionError::OtherFormat {
+                found: ours.format.clone(),
+                requested: subject.format.clone(),
+            });
         }
         let another =
             !ours.topic_id.is_empty() && !subject.topic_id.is_empty() && ours.topic_id != subject.topic_id;
         if another || ours.topic != subject.topic || ours.partition != subject.partition {
-            return Err(another_topic(&subject.topic));
+            return Err(PartitionError::OtherTopic(subject.topic.clone()));
         }
         if ours.layout != subject.layout {
             let flag =
                 if ours.layout.text == subject.layout.text { "--partition-by" } else { "--column-type" };
-            return Err(format!(
-                "was loaded with another {flag}: leave the flag out, or load into another directory"
-            ));
+            return Err(PartitionError::OtherLayout { flag });
         }
         Ok(())
     }
@@ -261,14 +295,6 @@ impl Manifest {
         let visible = files.iter().chain(&self.pending);
         visible.filter(|span| span.next > offset).map(|span| span.first).min()
     }
-}
-
-/// Why a folder takes no records of a topic that was created again, and the choices; the end of a sentence.
-pub fn another_topic(topic: &str) -> String {
-    format!(
-        "was loaded from another topic (or one that has been deleted and made again): load with another --to, or move \
-         the folder {topic} away to begin again"
-    )
 }
 
 #[cfg(test)]

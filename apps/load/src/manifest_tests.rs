@@ -40,7 +40,7 @@ fn names_that_are_not_ours_say_nothing() {
 fn a_manifest_is_read_back_and_a_broken_one_is_refused() {
     let manifest =
         Manifest::begun(subject(), "a", Offset::new(3)).declared("a", (Offset::new(5), Offset::new(9)), 4);
-    assert_eq!(Manifest::parse(&manifest.to_bytes()), Ok(manifest.clone()));
+    assert_eq!(Manifest::parse(&manifest.to_bytes()).expect("valid"), manifest);
     let text = String::from_utf8(manifest.to_bytes()).expect("JSON");
     for broken in [
         text.replace("\"version\":1", "\"version\":3"),
@@ -56,8 +56,8 @@ fn a_manifest_is_read_back_and_a_broken_one_is_refused() {
 #[test]
 fn another_topic_of_the_same_name_is_refused() {
     let manifest = Manifest::begun(subject(), "a", Offset::ZERO);
-    assert_eq!(manifest.is_of(&subject()), Ok(()));
-    assert_eq!(manifest.is_of(&Subject { topic_id: String::new(), ..subject() }), Ok(()));
+    assert!(manifest.is_of(&subject()).is_ok());
+    assert!(manifest.is_of(&Subject { topic_id: String::new(), ..subject() }).is_ok());
     assert!(manifest.is_of(&Subject { topic_id: "other".to_owned(), ..subject() }).is_err());
     assert!(manifest.is_of(&Subject { format: "raw".to_owned(), ..subject() }).is_err());
 }

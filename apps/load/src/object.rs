@@ -28,13 +28,14 @@ pub struct Bucket {
 impl Bucket {
     /// Opens a URL such as s3://bucket/prefix, with what the environment says (AWS_…, GOOGLE_…, AZURE_…); the error is
     /// a sentence.
-    pub fn open(url: &str) -> Result<Self, String> {
+    pub fn open(url: &str) -> Result<Self, StoreError> {
         // The one provider that is built in; a second call finds it there.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let failed = |error: &dyn std::fmt::Display| format!("--to {url}: {error}");
-        let parsed = url::Url::parse(url).map_err(|error| failed(&error))?;
+
+        let parsed = url::Url::parse(url).map_err(|error| StoreError::InvalidUrl(url.to_owned(), error))?;
         let environment = store_options(std::env::vars_os());
-        let (store, prefix) = parse_url_opts(&parsed, environment).map_err(|error| failed(&error))?;
+        let (store, prefix) = parse_url_opts(&parsed, environment)
+            .map_err(|error| StoreError::InvalidStore(url.to_owned(), error))?;
         Ok(Self { store: Arc::from(store), prefix })
     }
 

@@ -30,7 +30,7 @@ pub enum Root {
 
 impl Root {
     /// Reads a directory's path or a URL; the error is a sentence.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, StoreError> {
         if let Some(path) = text.strip_prefix("file://") {
             return Ok(Self::Local(PathBuf::from(path)));
         }
@@ -40,9 +40,7 @@ impl Root {
         #[cfg(feature = "cloud")]
         return object::Bucket::open(text).map(Self::Object);
         #[cfg(not(feature = "cloud"))]
-        Err(format!(
-            "--to {text}: this program was built without object stores (cargo build --features cloud)"
-        ))
+        Err(StoreError::CloudUnsupported(text.to_owned()))
     }
 
     /// A folder's manifest, whoever it belongs to.

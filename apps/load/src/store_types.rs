@@ -21,6 +21,18 @@ pub fn is_time_folder(name: &str) -> bool {
 /// An error of a store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
+    /// `--to` is a URL, which needs the feature `cloud`.
+    #[cfg(not(feature = "cloud"))]
+    #[error("--to {0}: this program was built without object stores (cargo build --features cloud)")]
+    CloudUnsupported(String),
+    /// `--to` is not a URL.
+    #[cfg(feature = "cloud")]
+    #[error("--to {0}: {1}")]
+    InvalidUrl(String, #[source] url::ParseError),
+    /// The URL and the environment don't describe a store.
+    #[cfg(feature = "cloud")]
+    #[error("--to {0}: {1}")]
+    InvalidStore(String, #[source] ::object_store::Error),
     /// Files here.
     #[error("{what}: {source}")]
     Disk {

@@ -18,9 +18,9 @@ use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::error::Ended;
+use crate::error::{SessionError, SourceError, TopicDeleted};
 use crate::plan::{GAP_HEADER, GAP_LIMIT, Step, step, strides};
-use crate::recreated::{TopicIds, choices, is_gone};
+use crate::recreated::{TopicIds, is_gone};
 use crate::status::Status;
 
 /// Records on their way to the target.
@@ -135,7 +135,7 @@ impl Copier {
     }
 
     /// Begins with partitions, each where its target ends.
-    pub async fn begin(&mut self, fresh: Vec<Fresh>) -> Result<(), Ended> {
+    pub async fn begin(&mut self, fresh: Vec<Fresh>) -> Result<(), SessionError> {
         let mut ends = self.ends(&fresh).await?;
         while fresh.iter().any(|one| !one.rules.given_offsets) {
             sleep(STILL).await;
@@ -157,15 +157,17 @@ impl Copier {
     }
 
     /// Makes sure that what the target holds is the source's, and goes on behind it.
-    async fn begin_with(&mut self, fresh: Fresh, mut end: Offset) -> Result<(), Ended> {
+    async fn begin_with(&mut self, fresh: Fresh, mut end: Offset) -> Result<(), SessionError> {
         let Fresh { place, target, ids, rules } = fresh;
         let first = self.from.offset(&place, OffsetSpec::Earliest).await?;
         let goal = self.from.offset(&place, OffsetSpec::Latest).await?;
         if end > goal {
-            return Err(Ended::Never(format!(
-                "{target} has records up to {end}, and {place} only up to {goal}: it is no mirror of it; {}",
-                choices(&target.topic)
-            )));
+            return Err(SessionError::Fatal(SourceError::TargetAhead {
+                partition: place,
+                target,
+                end,
+                goal,
+            }));
         }
         if end > first && end > Offset::ZERO {
             self.compare(&place, &target, end.plus(-1)).await?;
@@ -189,7 +191,7 @@ impl Copier {
         place: &TopicPartition,
         target: &TopicPartition,
         at: Offset,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionError> {
         let one = |consumer: SimpleConsumer, place: TopicPartition| async move {
             match consumer.fetch(&place, at, ONE_RECORD, POLL).await {
                 Err(ClientError::OffsetOutOfRange { log_start, .. }) if at < log_start => Ok(None),
@@ -209,21 +211,21 @@ impl Copier {
             _ => false,
         };
         if differ {
-            return Err(Ended::Never(format!(
-                "{target} holds another record at {at} than {place}: it is no mirror of it, or has another writer; {}",
-                choices(&target.topic)
-            )));
+            let diverged = SourceError::Diverged { partition: place.clone(), target: target.clone(), at };
+            return Err(SessionError::Fatal(diverged));
         }
         Ok(())
     }
 
     /// Has an empty partition begin where the source begins: offsets before it are filled, and deleted at once.
-    async fn skip(&self, target: &TopicPartition, rules: TargetRules, first: Offset) -> Result<(), Ended> {
+    async fn skip(
+        &self,
+        target: &TopicPartition,
+        rules: TargetRules,
+        first: Offset,
+    ) -> Result<(), SessionError> {
         if first.raw() > GAP_LIMIT && !rules.takes_gaps {
-            return Err(Ended::Never(format!(
-                "the source of {target} begins at {first}: offsets can be kept where no more than {GAP_LIMIT} are \
-                 missing"
-            )));
+            return Err(SessionError::Fatal(SourceError::StartTooHigh { target: target.clone(), first }));
         }
         let mut last = None;
         for gap in strides(Offset::ZERO, first.plus(-1), rules.longest_gap()) {
@@ -256,7 +258,7 @@ impl Copier {
     }
 
     /// Reads what has come, and sends it.
-    pub async fn copy(&mut self) -> Result<(), Ended> {
+    pub async fn copy(&mut self) -> Result<(), SessionError> {
         match self.reader.poll(POLL).await {
             Ok(found) => {
                 self.check_sources(found.iter().map(|(place, _)| place).collect()).await?;
@@ -277,7 +279,7 @@ impl Copier {
 
     /// Ends the session if one of these source topics is gone. Fetches go by name, so this stands between each fetch
     /// and its write: records of a new topic must not follow those of the old one.
-    pub async fn check_sources(&self, places: Vec<&TopicPartition>) -> Result<(), Ended> {
+    pub async fn check_sources(&self, places: Vec<&TopicPartition>) -> Result<(), SessionError> {
         let ids = places
             .into_iter()
             .filter_map(|place| Some((place.topic.clone(), &self.partitions.get(place)?.ids)));
@@ -287,12 +289,12 @@ impl Copier {
         }
         let now = self.from.cluster().refresh_now(&ids.keys().cloned().collect::<Vec<_>>()).await?;
         match ids.iter().find(|(topic, ids)| is_gone(ids.source.as_deref(), now.topics.get(*topic))) {
-            Some((topic, _)) => Err(Ended::Changed(format!("topic {topic} was deleted in the source"))),
+            Some((topic, _)) => Err(SessionError::Deleted(TopicDeleted::InSource(topic.clone()))),
             None => Ok(()),
         }
     }
 
-    async fn write(&mut self, place: &TopicPartition, records: Vec<Record>) -> Result<(), Ended> {
+    async fn write(&mut self, place: &TopicPartition, records: Vec<Record>) -> Result<(), SessionError> {
         for record in records {
             let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
             match step(copy.end, record.offset) {
@@ -300,10 +302,11 @@ impl Copier {
                 Step::Behind => continue,
                 Step::TooFar(_) if copy.rules.takes_gaps => {}
                 Step::TooFar(gap) => {
-                    return Err(Ended::Never(format!(
-                        "{place} has no record at {gap} offsets from {} on: no more than {GAP_LIMIT} can be filled",
-                        copy.end
-                    )));
+                    return Err(SessionError::Fatal(SourceError::GapTooLong {
+                        partition: place.clone(),
+                        gap,
+                        from: copy.end,
+                    }));
                 }
             }
             let (target, rules) = (copy.target.clone(), copy.rules);
@@ -330,7 +333,7 @@ impl Copier {
         (target, rules): (&TopicPartition, TargetRules),
         message: Message,
         gap: Range<Offset>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionError> {
         if self.sent.len() >= IN_FLIGHT {
             let sent = self.sent.pop_front().expect("it is full");
             let outcome = sent.delivery.await;
@@ -342,7 +345,7 @@ impl Copier {
         Ok(())
     }
 
-    fn collect(&mut self) -> Result<(), Ended> {
+    fn collect(&mut self) -> Result<(), SessionError> {
         while let Some(front) = self.sent.front_mut() {
             let Some(outcome) = front.delivery.try_outcome() else { break };
             let sent = self.sent.pop_front().expect("it was in front");
@@ -356,7 +359,7 @@ impl Copier {
         place: &TopicPartition,
         offset: Offset,
         outcome: Result<RecordMeta, ClientError>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionError> {
         let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
         let written = outcome.map_err(refused)?;
         if written.offset != offset {
@@ -369,7 +372,7 @@ impl Copier {
     }
 
     /// Waits for what is on its way: nothing of it may be written after somebody has looked where the target ends.
-    pub async fn settle(&mut self) -> Result<(), Ended> {
+    pub async fn settle(&mut self) -> Result<(), SessionError> {
         let deadline = Instant::now() + SETTLE;
         let mut outcome = Ok(());
         while let Some(sent) = self.sent.pop_front() {
@@ -383,7 +386,7 @@ impl Copier {
     }
 
     /// Lets partitions go that are no longer this mirror's: what was sent of them stands when this returns.
-    pub async fn let_go(&mut self, kept: &BTreeSet<TopicPartition>) -> Result<(), Ended> {
+    pub async fn let_go(&mut self, kept: &BTreeSet<TopicPartition>) -> Result<(), SessionError> {
         let gone: Vec<TopicPartition> = self
             .partitions
             .iter()
@@ -431,7 +434,7 @@ impl Copier {
 }
 
 /// Adds the usual cause to a refusal. The session ends, and the next one looks again where the target ends.
-fn refused(mut error: ClientError) -> Ended {
+fn refused(mut error: ClientError) -> SessionError {
     if let ClientError::Refused { code, message: message @ None, .. } = &mut error {
         let hint = match *code {
             ErrorCode::INVALID_RECORD => Some("another mirror may have written there first"),
@@ -448,11 +451,8 @@ fn report_loss(place: &TopicPartition, from: Offset, to: Offset) {
     tracing::error!(%place, %from, %to, "the source deleted records before they were mirrored; the copy has a gap");
 }
 
-fn another_writer(target: &TopicPartition, expected: Offset, found: Offset) -> Ended {
-    Ended::Never(format!(
-        "a record for offset {expected} of {target} was written at {found}: somebody else writes there, and from \
-         {expected} on it is no mirror any more; delete the topic and let the mirror make it again"
-    ))
+fn another_writer(target: &TopicPartition, expected: Offset, found: Offset) -> SessionError {
+    SessionError::Fatal(SourceError::OtherWriter { target: target.clone(), expected, found })
 }
 
 /// A record that stands for none, at the time of the one that follows.

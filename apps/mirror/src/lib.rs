@@ -35,6 +35,7 @@ use serde::{Deserialize, Deserializer, de};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::error::MirrorError;
 pub use self::plan::ORIGINS_GROUP;
 use self::plan::{Selection, whole};
 use self::recreated::OnRecreated;
@@ -147,10 +148,10 @@ struct FromFile {
 
 impl FromFile {
     /// The source's cluster, which has no default address.
-    fn cluster(&self) -> Result<Target, String> {
+    fn cluster(&self) -> Result<Target, MirrorError> {
         let file = client_config::read(self.from_config.as_deref())?;
         if self.from.is_none() && file.bootstrap().is_none() {
-            return Err("--from-config has no bootstrap.servers: name the source with --from".to_owned());
+            return Err(MirrorError::NoSourceAddress);
         }
         Ok(Target::new(&file, self.from.as_deref()))
     }
@@ -177,7 +178,7 @@ fn everything() -> String {
 
 impl Options {
     /// The sources and the target; the error is a sentence.
-    fn settle(&self) -> Result<(Vec<FromFile>, Target), String> {
+    fn settle(&self) -> Result<(Vec<FromFile>, Target), MirrorError> {
         let (mut to, mut to_config) = (self.to.clone(), self.to_config.clone());
         let mut sources = Vec::new();
         if let Some(path) = &self.config {
@@ -203,29 +204,31 @@ impl Options {
             if let Some((_, other)) =
                 others.into_iter().find(|(_, other)| other.prefix.starts_with(&one.prefix))
             {
-                return Err(format!(
-                    "the topics of '{}' and '{}' could get the same names: give each source a prefix of its own",
-                    one.name, other.name
-                ));
+                return Err(MirrorError::OverlappingPrefixes(one.name.clone(), other.name.clone()));
             }
         }
         if sources.is_empty() {
-            return Err("nothing to mirror: name a source with --from, or [[source]] in --config".to_owned());
+            return Err(MirrorError::NoSource);
         }
         Ok((sources, Target::new(&client_config::read(to_config.as_deref())?, to.as_deref())))
     }
 }
 
-/// Runs the mirror to its end; the error is a sentence.
-pub fn run(options: &Options) -> Result<ExitCode, String> {
+/// Runs the mirror to its end.
+pub fn run(options: &Options) -> ExitCode {
+    start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
+}
+
+fn start(options: &Options) -> Result<ExitCode, MirrorError> {
     telemetry::start_for_server(&options.log)?;
     let (sources, to) = options.settle()?;
-    let sources = sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, String>>()?;
-    let work = async { mirror(options, sources, to).await.map_err(exit::Failure::Failed) };
+    let sources =
+        sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, MirrorError>>()?;
+    let work = async { mirror(options, sources, to).await.map_err(exit::Failure::failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
-async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target) -> Result<(), String> {
+async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target) -> Result<(), MirrorError> {
     let status = Arc::new(Status::default());
     let (stop, stopped) = watch::channel(false);
     if let Some(address) = options.http_listen {
@@ -234,8 +237,7 @@ async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target)
     }
     let producer = ProducerConfig {
         cluster: ClusterConfig { auto_create_topics: false, ..to.cluster },
-        compression: Compression::from_name(&options.compression)
-            .ok_or_else(|| "--compression must be none, gzip, snappy, lz4 or zstd".to_owned())?,
+        compression: Compression::from_name(&options.compression).ok_or(MirrorError::Compression)?,
         linger: Duration::from_millis(5),
         batch_bytes: 256 * 1024,
         max_request_bytes: RECORD_LIMIT,
@@ -272,9 +274,12 @@ async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target)
     // One source that can't go on doesn't stop the others.
     let mut first = Ok(());
     while let Some(ended) = running.join_next().await {
-        let outcome = ended.map_err(|error| error.to_string()).and_then(|outcome| outcome);
-        if let Err(sentence) = &outcome {
-            tracing::error!(sentence, "mirroring of a source has failed for good; the others continue");
+        let outcome = ended.map_err(MirrorError::Task).and_then(|outcome| outcome);
+        if let Err(error) = &outcome {
+            tracing::error!(
+                sentence = error.to_string(),
+                "mirroring of a source has failed for good; the others continue"
+            );
         }
         first = first.and(outcome);
     }

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use loggos_protocol::ids::{Offset, TopicName};
+use loggos_runtime::terminal::regex_error;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,15 @@ pub const GIVEN: (&str, &str) = ("loggos.append.offsets", "given");
 /// The group under which a cluster keeps where its mirrored topics have come from.
 pub const ORIGINS_GROUP: &str = "__loggos_mirror";
 
-/// Which topics, and what they are called there.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectionError {
+    #[error("prefix: '{0}' can't begin a topic's name")]
+    Prefix(String),
+    #[error("{option}: {}", regex_error(.source))]
+    Regex { option: &'static str, source: regex::Error },
+}
+
+/// The topics to mirror, and their names in the target.
 #[derive(Clone, Debug)]
 pub struct Selection {
     topics: Regex,
@@ -28,9 +37,9 @@ pub struct Selection {
 
 impl Selection {
     /// Patterns match whole names; the error is a sentence.
-    pub fn new(topics: &str, exclude: Option<&str>, prefix: &str) -> Result<Self, String> {
+    pub fn new(topics: &str, exclude: Option<&str>, prefix: &str) -> Result<Self, SelectionError> {
         if !prefix.is_empty() && !TopicName::is_valid(prefix) {
-            return Err(format!("prefix: '{prefix}' can't begin a topic's name"));
+            return Err(SelectionError::Prefix(prefix.to_owned()));
         }
         let exclude = exclude.map(|pattern| whole("exclude", &alternatives(pattern))).transpose()?;
         Ok(Self { topics: whole("topics", &alternatives(topics))?, exclude, prefix: prefix.to_owned() })
@@ -58,9 +67,8 @@ fn alternatives(pattern: &str) -> String {
 }
 
 /// A pattern that matches names as a whole; the error is a sentence.
-pub fn whole(option: &str, pattern: &str) -> Result<Regex, String> {
-    Regex::new(&format!("^(?:{pattern})$"))
-        .map_err(|error| format!("{option}: {}", loggos_runtime::terminal::regex_error(&error)))
+pub fn whole(option: &'static str, pattern: &str) -> Result<Regex, SelectionError> {
+    Regex::new(&format!("^(?:{pattern})$")).map_err(|source| SelectionError::Regex { option, source })
 }
 
 /// The step needed before the record at `next` of the source can be written at the target's `end`.
@@ -166,7 +174,7 @@ mod tests {
         #[test]
         fn every_partition_is_exactly_one_mirror_s(name in "[a-z]{1,8}", partition in 0i32..100, of in 1u32..8) {
             let topic = TopicName::from(name.as_str());
-            let shares = (1..=of).map(|mine| Share { mine, of });
+            let shares = (1..=of).map(|index| Share { index, count: of });
             prop_assert_eq!(shares.filter(|share| share.has(&topic, PartitionId::new(partition))).count(), 1);
         }
     }

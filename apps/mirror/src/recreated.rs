@@ -1,6 +1,8 @@
 //! Source topics that were deleted and created again: how they are recognised, and what the user can do.
 //! Called by `source` and `copier`. Pure.
 
+use std::fmt;
+
 use clap::ValueEnum;
 use loggos_client::cluster::TopicMetadata;
 use loggos_protocol::ids::{TopicId, TopicName};
@@ -52,6 +54,28 @@ fn differs(id: Option<&str>, now: &TopicMetadata) -> bool {
 fn id_of(topic: &TopicMetadata) -> Option<String> {
     (topic.id != TopicId::NONE).then(|| topic.id.to_string())
 }
+
+/// A source topic whose copy in the target came from another topic of that name.
+#[derive(Clone, Debug)]
+pub struct Recreated {
+    pub topic: TopicName,
+    pub target: TopicName,
+    /// Whether that other topic was in the same source cluster.
+    pub same_cluster: bool,
+}
+
+impl fmt::Display for Recreated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (what, automatic) = if self.same_cluster {
+            ("was deleted and created again in the source", " (--on-recreated replace deletes it for you)")
+        } else {
+            ("was mirrored from a different cluster before", "")
+        };
+        write!(f, "topic {} {what}, and is not mirrored: {}{automatic}", self.topic, choices(&self.target))
+    }
+}
+
+impl std::error::Error for Recreated {}
 
 /// The user's options for a topic in the target that isn't a copy of the source's.
 pub fn choices(target: &TopicName) -> String {

@@ -14,15 +14,15 @@ use loggos_client::{
 };
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
+use loggos_runtime::share::Share;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use loggos_runtime::share::Share;
 
 use crate::copier::{Copier, Fresh, PartitionCopy, TargetRules};
-use crate::error::Ended;
+use crate::error::{MirrorError, SessionError, SourceError, TopicDeleted};
 use crate::groups::Groups;
 use crate::plan::{GIVEN, ORIGINS_GROUP, Origin, Selection};
-use crate::recreated::{OnRecreated, TopicIds, choices, is_gone};
+use crate::recreated::{OnRecreated, Recreated, TopicIds, is_gone};
 use crate::status::Status;
 
 /// How often topics, groups and origins are looked at.
@@ -70,14 +70,14 @@ struct Session<'a> {
     /// With `once`: up to where others have to copy what isn't ours.
     goals: BTreeMap<TopicPartition, Offset>,
     /// Partitions of topics that were created again, with their end and the explanation. Outlives the session.
-    paused: &'a mut BTreeMap<TopicPartition, (Offset, String)>,
+    paused: &'a mut BTreeMap<TopicPartition, (Offset, Recreated)>,
     /// Whether the session has worked for a whole `REFRESH`.
     healthy: bool,
 }
 
 impl Source {
     /// Mirrors until it's told to stop, or with `once` to the end; the error is a sentence.
-    pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), String> {
+    pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), MirrorError> {
         let target = || Cluster::with_security(self.to.cluster.clone(), self.to_security.clone());
         let join = |group: &String| Membership::new(target(), group.as_str());
         let member = self.member_group.as_ref().map(join);
@@ -86,14 +86,14 @@ impl Source {
             // If this fails, the group notices by the session timeout.
             let _ = timeout(LEAVE_TIMEOUT, member.leave()).await;
         }
-        outcome
+        outcome.map_err(|source| MirrorError::Source { name: self.name.clone(), source: source.into() })
     }
 
     async fn sessions(
         &self,
         member: Option<&Membership>,
         stop: &watch::Receiver<bool>,
-    ) -> Result<(), String> {
+    ) -> Result<(), SourceError> {
         let mut paused = BTreeMap::new();
         // Since when attempts have failed, and the error that was logged last.
         let mut failing: Option<(Instant, String)> = None;
@@ -111,14 +111,14 @@ impl Source {
             match outcome.and(settled) {
                 Ok(()) => {
                     let left_out = paused.values().next().filter(|_| self.once);
-                    return left_out.map_or(Ok(()), |(_, why)| Err(format!("{}: {why}", self.name)));
+                    return left_out.map_or(Ok(()), |(_, why)| Err(SourceError::Recreated(why.clone())));
                 }
-                Err(Ended::Changed(what)) => tracing::warn!(source = self.name, "{what}"),
-                Err(Ended::Never(sentence)) => return Err(format!("{}: {sentence}", self.name)),
-                Err(Ended::Later(error)) => {
+                Err(SessionError::Deleted(what)) => tracing::warn!(source = self.name, "{what}"),
+                Err(SessionError::Fatal(error)) => return Err(error),
+                Err(SessionError::Retriable(error)) => {
                     let (since, logged) = failing.get_or_insert_with(|| (Instant::now(), String::new()));
                     if self.once && (error.is_login_failure() || since.elapsed() >= ONCE_TIMEOUT) {
-                        return Err(format!("{}: {error}", self.name));
+                        return Err(SourceError::Client(error));
                     }
                     if std::mem::replace(logged, error.to_string()) != *logged {
                         tracing::warn!(source = self.name, %error, "mirroring failed and is retried every second");
@@ -132,7 +132,7 @@ impl Source {
 }
 
 impl Session<'_> {
-    async fn run(&mut self, mut stop: watch::Receiver<bool>) -> Result<(), Ended> {
+    async fn run(&mut self, mut stop: watch::Receiver<bool>) -> Result<(), SessionError> {
         let mut assigned = self.member.map(Membership::watch);
         self.discover().await?;
         if !self
@@ -156,8 +156,10 @@ impl Session<'_> {
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             }
             let copied = self.copier.progress().map(|(place, mirrored, end)| (place, mirrored, end, None));
-            let paused =
-                self.paused.iter().map(|(place, (end, why))| (place, Offset::ZERO, *end, Some(why.as_str())));
+            let paused = self
+                .paused
+                .iter()
+                .map(|(place, (end, why))| (place, Offset::ZERO, *end, Some(why.to_string())));
             self.source.status.show(&self.source.name, copied.chain(paused));
             let moved = assigned.as_mut().is_some_and(|assigned| assigned.has_changed().unwrap_or(true));
             if let Some(assigned) = assigned.as_mut().filter(|_| moved) {
@@ -191,7 +193,7 @@ impl Session<'_> {
     }
 
     /// Finds topics and partitions that are not mirrored yet, and begins with those that are this mirror's.
-    async fn discover(&mut self) -> Result<(), Ended> {
+    async fn discover(&mut self) -> Result<(), SessionError> {
         let source = self.source;
         let from = Admin::new(source.from.cluster().clone());
         let to = Admin::new(self.copier.producer.cluster().clone());
@@ -269,23 +271,16 @@ impl Session<'_> {
         metadata: &TopicMetadata,
         target: &TopicName,
         origin: &Origin,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionError> {
         let source = self.source;
         let same_cluster = origin.clusters.last() == source.from.cluster().known().cluster_id.as_ref();
-        let (what, automatic) = if same_cluster {
-            ("was deleted and created again in the source", " (--on-recreated replace deletes it for you)")
-        } else {
-            ("was mirrored from a different cluster before", "")
-        };
-        let why = format!("topic {topic} {what}, and is not mirrored: {}{automatic}", choices(target));
+        let why = Recreated { topic: topic.clone(), target: target.clone(), same_cluster };
         match source.on_recreated {
-            OnRecreated::Stop => return Err(Ended::Never(why)),
+            OnRecreated::Stop => return Err(SessionError::Fatal(SourceError::Recreated(why))),
             // A mistyped --from must not delete the copies of another source.
             OnRecreated::Replace if same_cluster => {
                 Admin::new(self.copier.producer.cluster().clone()).delete_topic(target).await?;
-                return Err(Ended::Changed(format!(
-                    "topic {topic} {what}; its old copy is deleted and made anew"
-                )));
+                return Err(SessionError::Deleted(TopicDeleted::Replaced(topic.clone())));
             }
             OnRecreated::Pause | OnRecreated::Replace => {}
         }
@@ -301,15 +296,12 @@ impl Session<'_> {
     }
 
     /// Ends the session if a topic that it copies was deleted on either side.
-    async fn check_topics(&self) -> Result<(), Ended> {
+    async fn check_topics(&self) -> Result<(), SessionError> {
         self.copier.check_sources(self.copier.iter().map(|(place, _)| place).collect()).await?;
         let there = self.copier.producer.cluster().refresh_all().await?;
         for (_, PartitionCopy { target, ids, .. }) in self.copier.iter() {
             if is_gone(ids.target.as_deref(), there.topics.get(&target.topic)) {
-                return Err(Ended::Changed(format!(
-                    "topic {} was deleted in the target and is made anew",
-                    target.topic
-                )));
+                return Err(SessionError::Deleted(TopicDeleted::InTarget(target.topic.clone())));
             }
         }
         Ok(())
@@ -325,7 +317,7 @@ impl Session<'_> {
     }
 
     /// Says in the target where its topics have come from.
-    async fn store_origins(&self) -> Result<(), Ended> {
+    async fn store_origins(&self) -> Result<(), SessionError> {
         let source = self.source;
         let theirs = Admin::new(source.from.cluster().clone()).describe_cluster().await?.cluster_id;
         let to = Groups::of(self.copier.producer.cluster().clone());
@@ -343,7 +335,7 @@ impl Session<'_> {
     }
 
     /// Carries the offsets of groups, and renews the origins.
-    async fn carry(&self) -> Result<(), Ended> {
+    async fn carry(&self) -> Result<(), SessionError> {
         self.check_topics().await?;
         self.store_origins().await?;
         let (source, to) = (self.source, Groups::of(self.copier.producer.cluster().clone()));
@@ -384,7 +376,7 @@ async fn create(
     topic: &TopicName,
     target: &TopicName,
     partitions: usize,
-) -> Result<(), Ended> {
+) -> Result<(), SessionError> {
     let configs = from.describe_configs(&ConfigOwner::Topic(topic.clone())).await?;
     let is_mirrored = |name: &str| loggos_config::topic_key(name).is_some_and(|key| key.is_mirrored);
     let own = configs.into_iter().filter(|config| config.is_own && is_mirrored(&config.name));

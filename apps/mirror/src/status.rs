@@ -46,17 +46,12 @@ impl Status {
     pub fn show<'a>(
         &self,
         source: &str,
-        partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset, Option<&'a str>)>,
+        partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset, Option<String>)>,
     ) {
         let mut shown = BTreeMap::new();
         for (place, mirrored, end, paused) in partitions {
             let lag = (end.raw() - mirrored.raw()).max(0);
-            let progress = Progress {
-                mirrored_to: mirrored.raw(),
-                source_end: end.raw(),
-                lag,
-                paused: paused.map(str::to_owned),
-            };
+            let progress = Progress { mirrored_to: mirrored.raw(), source_end: end.raw(), lag, paused };
             lag_of(source, &place.to_string(), lag);
             shown.insert(place.to_string(), progress);
         }

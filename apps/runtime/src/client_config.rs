@@ -1,11 +1,11 @@
-//! `--client-config` and its kin: where a cluster is and how to log in, for the tools, the agent, the mirror and the load.
+//! `--client-config`: a cluster's addresses, TLS settings and login.
 
 use std::path::Path;
 
 use loggos_client::{ClusterConfig, Security};
-use loggos_trust::client::ClientConfigFile;
+use loggos_trust::client::{ClientConfigFile, ConfigError};
 
-/// Where brokers are looked for if nothing names them.
+/// The default bootstrap address.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
 /// A cluster, and how to connect to it.
@@ -18,7 +18,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// As a file says, except that `bootstrap` wins over its addresses.
+    /// The settings of `file`; `bootstrap` overrides its addresses.
     pub fn new(file: &ClientConfigFile, bootstrap: Option<&str>) -> Self {
         let mut cluster =
             ClusterConfig::new(bootstrap.or(file.bootstrap().as_deref()).unwrap_or(DEFAULT_BOOTSTRAP));
@@ -29,8 +29,12 @@ impl Target {
     }
 }
 
-/// Reads the file, if one is named; the error is a sentence.
-pub fn read(path: Option<&Path>) -> Result<ClientConfigFile, String> {
-    let file = path.map(ClientConfigFile::read).transpose();
-    file.map(Option::unwrap_or_default).map_err(|error| format!("client config {error}"))
+/// A client config file that can't be used.
+#[derive(Debug, thiserror::Error)]
+#[error("client config {0}")]
+pub struct ClientConfigError(#[from] ConfigError);
+
+/// Reads the file, if one is named.
+pub fn read(path: Option<&Path>) -> Result<ClientConfigFile, ClientConfigError> {
+    Ok(path.map(ClientConfigFile::read).transpose()?.unwrap_or_default())
 }

@@ -1,22 +1,32 @@
 //! A server's data directory, as far as both servers and tools use it.
 
-use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use loggos_storage::disk::{Disk, FsDisk};
 
 /// The file in which a running server records its addresses.
 pub const ADDRESSES_FILE: &str = "addresses.json";
 
-/// Makes the data directory and locks it against a second process.
-pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, String> {
-    let disk = FsDisk;
-    disk.create_dir_all(dir).map_err(|error| format!("--data-dir: can't make {}: {error}", dir.display()))?;
-    disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => format!(
-            "--data-dir: {} is in use by another process; stop it, or name another directory",
-            dir.display()
-        ),
-        _ => format!("--data-dir: {} is not writable: {error}", dir.display()),
+/// Why a data directory can't be claimed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimError {
+    /// It can't be created.
+    #[error("--data-dir: can't make {}: {}", .0.display(), .1)]
+    Create(PathBuf, #[source] io::Error),
+    /// Another process holds its lock.
+    #[error("--data-dir: {} is in use by another process; stop it, or name another directory", .0.display())]
+    InUse(PathBuf),
+    /// Its lock file can't be written.
+    #[error("--data-dir: {} is not writable: {}", .0.display(), .1)]
+    NotWritable(PathBuf, #[source] io::Error),
+}
+
+/// Creates the data directory and locks it against a second process.
+pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError> {
+    FsDisk.create_dir_all(dir).map_err(|error| ClaimError::Create(dir.to_owned(), error))?;
+    FsDisk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => ClaimError::InUse(dir.to_owned()),
+        _ => ClaimError::NotWritable(dir.to_owned(), error),
     })
 }

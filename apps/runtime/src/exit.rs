@@ -1,5 +1,6 @@
 //! Runs a command on its runtime, and turns the outcome into a message and an exit code.
 
+use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ use tokio::runtime::Builder;
 
 use crate::telemetry::{complain, complain_with_list};
 
-/// Why a command didn't do what it was asked to.
+/// Why a command failed.
 #[derive(Debug)]
 pub enum Failure {
     /// Invalid usage: exit code 2.
@@ -46,19 +47,29 @@ impl From<io::Error> for Failure {
 }
 
 impl Failure {
+    /// Reports `error` with exit code 2.
+    pub fn usage(error: impl Display) -> Self {
+        Self::Refused(error.to_string())
+    }
+
+    /// Reports `error` with exit code 1.
+    pub fn failed(error: impl Display) -> Self {
+        Self::Failed(error.to_string())
+    }
+
     /// Prints the message, if there is one, and returns the exit code.
     pub fn report(self) -> ExitCode {
-        let (sentence, code) = match self {
+        let (message, code) = match self {
             Self::Unread => return ExitCode::SUCCESS,
             Self::Reported(code) => return ExitCode::from(code),
-            Self::Listed(sentence, items) => {
-                complain_with_list(&sentence, &items);
+            Self::Listed(message, items) => {
+                complain_with_list(&message, &items);
                 return ExitCode::FAILURE;
             }
-            Self::Failed(sentence) => (sentence, 1),
-            Self::Refused(sentence) => (sentence, 2),
+            Self::Failed(message) => (message, 1),
+            Self::Refused(message) => (message, 2),
         };
-        complain(&sentence);
+        complain(&message);
         ExitCode::from(code)
     }
 }

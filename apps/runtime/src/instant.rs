@@ -1,4 +1,4 @@
-//! Points in time as people type them, and places in a topic by such a point (P). Called by `consume`.
+//! Parsers of the times, offsets and durations that users type. Pure.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use loggos_protocol::ids::{Offset, Timestamp};
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// `beginning`, `end`, an offset, `@` and milliseconds since 1970, or RFC 3339.
-pub fn place(text: &str) -> Result<OffsetSpec, String> {
+pub fn position(text: &str) -> Result<OffsetSpec, String> {
     const EXPECTED: &str = "it must be beginning, end, an offset, @1700000000000 (milliseconds since 1970) or 2024-01-31T12:00:00Z";
-    let refused = || EXPECTED.to_owned();
+    let invalid = || EXPECTED.to_owned();
     match text {
         "beginning" => Ok(OffsetSpec::Earliest),
         "end" => Ok(OffsetSpec::Latest),
         _ => match text.strip_prefix('@') {
             Some(millis) => {
                 let millis = millis.parse::<u64>().ok().and_then(|millis| i64::try_from(millis).ok());
-                millis.map(|millis| OffsetSpec::At(Timestamp::new(millis))).ok_or_else(refused)
+                millis.map(|millis| OffsetSpec::At(Timestamp::new(millis))).ok_or_else(invalid)
             }
             None if text.bytes().all(|byte| byte.is_ascii_digit()) => {
-                text.parse().map(|offset| OffsetSpec::Exactly(Offset::new(offset))).map_err(|_| refused())
+                text.parse().map(|offset| OffsetSpec::Exactly(Offset::new(offset))).map_err(|_| invalid())
             }
-            None => rfc3339(text).filter(|at| at.raw() >= 0).map(OffsetSpec::At).ok_or_else(refused),
+            None => rfc3339(text).filter(|at| at.raw() >= 0).map(OffsetSpec::At).ok_or_else(invalid),
         },
     }
 }
@@ -86,17 +86,17 @@ const fn days_in(year: i64, month: i64) -> i64 {
 
 /// Parses `90s`, `15m`, `6h` or `2d`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let refused = || "it must be a number and s, m, h or d, for instance 90s or 2d".to_owned();
-    let unit = text.chars().last().ok_or_else(refused)?;
+    let invalid = || "it must be a number and s, m, h or d, for instance 90s or 2d".to_owned();
+    let unit = text.chars().last().ok_or_else(invalid)?;
     let seconds = match unit {
         's' => 1,
         'm' => 60,
         'h' => 3_600,
         'd' => 86_400,
-        _ => return Err(refused()),
+        _ => return Err(invalid()),
     };
-    let count: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| refused())?;
-    count.checked_mul(seconds).map(Duration::from_secs).ok_or_else(refused)
+    let count: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| invalid())?;
+    count.checked_mul(seconds).map(Duration::from_secs).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -104,15 +104,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_typed() {
+    fn positions_are_read_as_typed() {
         let at = |millis| Ok(OffsetSpec::At(Timestamp::new(millis)));
-        assert_eq!(place("beginning"), Ok(OffsetSpec::Earliest));
-        assert_eq!(place("end"), Ok(OffsetSpec::Latest));
-        assert_eq!(place("42"), Ok(OffsetSpec::Exactly(Offset::new(42))));
-        assert_eq!(place("@1700000000000"), at(1_700_000_000_000));
-        assert_eq!(place("2023-11-14T22:13:20Z"), at(1_700_000_000_000));
-        assert_eq!(place("2023-11-14T23:13:20.5+01:00"), at(1_700_000_000_500));
-        assert_eq!(place("2024-02-29 00:00:00-00:30"), at(1_709_166_600_000));
+        assert_eq!(position("beginning"), Ok(OffsetSpec::Earliest));
+        assert_eq!(position("end"), Ok(OffsetSpec::Latest));
+        assert_eq!(position("42"), Ok(OffsetSpec::Exactly(Offset::new(42))));
+        assert_eq!(position("@1700000000000"), at(1_700_000_000_000));
+        assert_eq!(position("2023-11-14T22:13:20Z"), at(1_700_000_000_000));
+        assert_eq!(position("2023-11-14T23:13:20.5+01:00"), at(1_700_000_000_500));
+        assert_eq!(position("2024-02-29 00:00:00-00:30"), at(1_709_166_600_000));
         for bad in [
             "",
             "start",
@@ -123,7 +123,7 @@ mod tests {
             "2023-11-14T22:13:20",
             "99999999999999999999",
         ] {
-            assert!(place(bad).is_err(), "{bad}");
+            assert!(position(bad).is_err(), "{bad}");
         }
     }
 }

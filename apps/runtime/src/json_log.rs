@@ -1,5 +1,4 @@
 //! The log as one JSON object per line: `time`, `level`, `target`, `message`, and the event's own fields beside them.
-//! Called by `telemetry`.
 
 use std::fmt::{self, Debug};
 
@@ -12,8 +11,8 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Names that the line has for itself.
-const OWN: [&str; 3] = ["time", "level", "target"];
+/// The reserved field names.
+const RESERVED: [&str; 3] = ["time", "level", "target"];
 
 /// Formats events as JSON.
 pub struct JsonLines;
@@ -33,14 +32,14 @@ where
     }
 }
 
-/// The line: what everybody looks for first comes first.
+/// The line: the standard fields come first.
 fn line(time: &str, level: &str, target: &str, mut fields: Map<String, Value>) -> String {
     let message = fields.remove("message").unwrap_or_default();
     let own =
         [("time", time.into()), ("level", level.into()), ("target", target.into()), ("message", message)];
     let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
     let theirs = fields.into_iter().map(|(name, value)| {
-        let name = if OWN.contains(&name.as_str()) { format!("{name}_") } else { name };
+        let name = if RESERVED.contains(&name.as_str()) { format!("{name}_") } else { name };
         (name, value)
     });
     let pairs = own.chain(theirs).map(|(name, value)| format!("{}:{value}", Value::String(name)));

@@ -15,3 +15,4 @@ pub mod telemetry;
 pub mod terminal;
 
 mod json_log;
+mod log_targets;

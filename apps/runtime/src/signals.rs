@@ -1,4 +1,4 @@
-//! The signals that end a process. Called by the roles, and by tools that must finish in order.
+//! The signals that end a process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,9 +18,6 @@ pub struct Shutdown {
 
 impl Shutdown {
     /// Installs the handlers; the caller takes over the shutdown.
-    ///
-    /// # Errors
-    /// The system's.
     pub fn handle() -> std::io::Result<Self> {
         let shutdown = Self::listen()?;
         IS_WAITED_FOR.store(true, Ordering::Release);
@@ -62,13 +59,13 @@ pub fn on_hangup(reload: impl Fn() + Send + 'static) -> std::io::Result<tokio::t
     }))
 }
 
-/// A container's first process hears no signal that it has no handler for. This handler exits, until a role
+/// A container's first process receives no signal that it has no handler for. This handler exits, until a role
 /// installs its own.
 pub fn handle_as_pid_1() {
     if std::process::id() != 1 {
         return;
     }
-    let obey = || {
+    let exit_on_signal = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         runtime.block_on(async {
             let name = Shutdown::listen()?.signal().await;
@@ -78,6 +75,6 @@ pub fn handle_as_pid_1() {
             Ok::<_, std::io::Error>(())
         })
     };
-    // Without it everything else works.
-    let _ = std::thread::Builder::new().name("signals".to_owned()).spawn(obey);
+    // Everything else works without this thread.
+    let _ = std::thread::Builder::new().name("signals".to_owned()).spawn(exit_on_signal);
 }

@@ -5,66 +5,87 @@ use std::io::IsTerminal;
 use loggos_protocol::printable;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::json_log::JsonLines;
+use crate::log_targets;
 
 /// The default log filter of long-running roles.
 pub const DEFAULT_FILTER: &str = "info";
-/// A tool's log filter unless `LOGGOS_LOG` says otherwise: its own output is what the user asked for. A consumer of
-/// a group warns when there are more consumers than partitions, or when others don't let theirs go.
+/// A tool's default log filter, which keeps its output free of log lines. A group consumer warns when there are
+/// more consumers than partitions, or when others don't release theirs.
 const TOOL_FILTER: &str = "error,loggos_client::consumer=warn";
-/// Words that a filter begins with; crates of ours may stand alone too.
+/// The directives without a target. A target of ours may also stand without a level.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// The word for a JSON object per line, among those of the filter.
+/// The word in `--log` that selects one JSON object per line.
 pub const JSON: &str = "json";
-/// The word for lines that people read.
+/// The word in `--log` that selects plain text.
 pub const TEXT: &str = "text";
 
-/// The parsed `--log`: the filter, and whether lines are JSON.
-#[derive(Debug, PartialEq, Eq)]
-struct Wanted {
-    filter: String,
+/// An invalid `--log`.
+#[derive(Debug, thiserror::Error)]
+pub enum LogFilterError {
+    /// A word is neither a level, a format nor a directive.
+    #[error(
+        "--log: '{0}' is no level (error, warn, info, debug, trace) and no filter, as in \
+         warn,loggos_broker=debug; 'json' has a JSON object per line"
+    )]
+    UnknownWord(String),
+    /// The directives don't parse.
+    #[error("--log: '{0}' is not a log filter ({1}); try info, or warn,loggos_broker=debug")]
+    Syntax(String, #[source] ParseError),
+}
+
+/// The parsed `--log`: the filter's directives, and whether lines are JSON.
+#[derive(Debug)]
+struct LogOptions<'a> {
+    directives: Vec<&'a str>,
     json: bool,
 }
 
-/// Reads `json`, a level, or a filter as `tracing_subscriber::EnvFilter` has it, in any mixture.
-fn wanted(text: &str) -> Result<Wanted, String> {
-    let (mut json, mut directives) = (false, Vec::new());
-    for word in text.split(',').map(str::trim).filter(|word| !word.is_empty()) {
-        let lower = word.to_ascii_lowercase();
-        if lower == JSON || lower == TEXT {
-            json = lower == JSON;
-        } else if word.contains(['=', '[']) || word.starts_with("loggos") || LEVELS.contains(&lower.as_str())
-        {
-            directives.push(word);
-        } else {
-            return Err(format!(
-                "--log: '{word}' is no level (error, warn, info, debug, trace) and no filter, as in \
-                 warn,loggos_broker=debug; 'json' has a JSON object per line"
-            ));
+impl<'a> LogOptions<'a> {
+    /// Parses any mixture of `json`, levels and the directives of `tracing_subscriber::EnvFilter`.
+    fn parse(text: &'a str) -> Result<Self, LogFilterError> {
+        let (mut json, mut directives) = (false, Vec::new());
+        for word in text.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+            let lower = word.to_ascii_lowercase();
+            if lower == JSON || lower == TEXT {
+                json = lower == JSON;
+            } else if word.contains(['=', '['])
+                || word.starts_with("loggos")
+                || LEVELS.contains(&lower.as_str())
+            {
+                directives.push(word);
+            } else {
+                return Err(LogFilterError::UnknownWord(word.to_owned()));
+            }
         }
+        if directives.is_empty() {
+            directives.push(DEFAULT_FILTER);
+        }
+        Ok(Self { directives, json })
     }
-    let filter = if directives.is_empty() { DEFAULT_FILTER.to_owned() } else { directives.join(",") };
-    Ok(Wanted { filter, json })
+
+    fn filter(&self) -> Result<EnvFilter, LogFilterError> {
+        EnvFilter::try_new(log_targets::filter(&self.directives))
+            .map_err(|error| LogFilterError::Syntax(self.directives.join(","), error))
+    }
 }
 
-/// Starts logging for a server: lines as `text` wants them, in colours where a terminal shows them.
-pub fn start_for_server(text: &str) -> Result<(), String> {
-    let Wanted { filter, json } = wanted(text)?;
-    let filter = EnvFilter::try_new(&filter).map_err(|error| {
-        format!("--log: '{filter}' is not a log filter ({error}); try info, or warn,loggos_broker=debug")
-    })?;
-    start(filter, json);
+/// Starts logging for a long-running command, as `--log` specifies.
+pub fn start_for_server(text: &str) -> Result<(), LogFilterError> {
+    let options = LogOptions::parse(text)?;
+    start(options.filter()?, options.json);
     Ok(())
 }
 
 /// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another program.
 pub fn start_for_tool() {
-    let given = std::env::var("LOGGOS_LOG").ok().filter(|text| !text.is_empty());
-    let given = given.and_then(|text| wanted(&text).ok());
-    let filter = given.as_ref().and_then(|wanted| EnvFilter::try_new(&wanted.filter).ok());
-    start(filter.unwrap_or_else(|| EnvFilter::new(TOOL_FILTER)), given.is_some_and(|wanted| wanted.json));
+    let text = std::env::var("LOGGOS_LOG").ok().filter(|text| !text.is_empty());
+    let given = text.as_deref().and_then(|text| LogOptions::parse(text).ok());
+    let filter = given.as_ref().and_then(|options| options.filter().ok());
+    start(filter.unwrap_or_else(|| EnvFilter::new(TOOL_FILTER)), given.is_some_and(|options| options.json));
 }
 
 fn start(filter: EnvFilter, json: bool) {
@@ -92,15 +113,15 @@ impl<'a> FormatFields<'a> for EscapedFields {
     }
 }
 
-/// One sentence on stderr for a person, outside the log.
-pub fn complain(sentence: &str) {
-    complain_with_list(sentence, &[]);
+/// Prints a message for the user on stderr, outside the log.
+pub fn complain(message: &str) {
+    complain_with_list(message, &[]);
 }
 
 /// The same, with a line below it for each item. Control characters are shown as text.
 #[expect(clippy::print_stderr, reason = "the one place where the binary speaks to its user about errors")]
-pub fn complain_with_list(sentence: &str, items: &[String]) {
-    eprintln!("loggos: {}", printable::escape(sentence));
+pub fn complain_with_list(message: &str, items: &[String]) {
+    eprintln!("loggos: {}", printable::escape(message));
     items.iter().for_each(|item| eprintln!("  {}", printable::escape(item)));
 }
 
@@ -109,8 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_that_means_nothing_is_no_filter() {
-        let read = |text| wanted(text).map(|wanted| (wanted.filter, wanted.json));
+    fn an_unknown_word_is_rejected() {
+        let read = |text| {
+            LogOptions::parse(text)
+                .map(|options| (options.directives.join(","), options.json))
+                .map_err(|error| error.to_string())
+        };
         assert_eq!(read("info"), Ok(("info".to_owned(), false)));
         assert_eq!(read("json"), Ok(("info".to_owned(), true)));
         assert_eq!(read("JSON, debug"), Ok(("debug".to_owned(), true)));

@@ -7,7 +7,7 @@ use clap::Args;
 use loggos_client::{ClientError, ConsumerConfig, Isolation, OffsetSpec, Reader, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
-use loggos_runtime::instant::place;
+use loggos_runtime::instant::position;
 
 use crate::Failure;
 use crate::consume_group::{self, Member, Selection};
@@ -34,7 +34,7 @@ pub struct Options {
 
     /// Where to begin: beginning, end, an offset, @MILLISECONDS since 1970, or a time like 2024-01-31T12:00:00Z. As a
     /// member of a group: beginning or end, for partitions that the group has not read yet
-    #[arg(long, value_name = "PLACE", default_value = "end", value_parser = place)]
+    #[arg(long, value_name = "PLACE", default_value = "end", value_parser = position)]
     from: OffsetSpec,
 
     /// Go on with records as they come, which is the default

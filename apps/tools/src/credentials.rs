@@ -65,7 +65,7 @@ impl Credentials {
             }
             (None, None) => Ok(Access::guess().unwrap_or_default()),
             (None, path) => {
-                Ok(Access { file: client_config::read(path).map_err(Failure::Refused)?, ..Access::default() })
+                Ok(Access { file: client_config::read(path).map_err(Failure::usage)?, ..Access::default() })
             }
         }
     }

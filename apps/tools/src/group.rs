@@ -11,7 +11,7 @@ use loggos_inspect::model::group::{Group, Member};
 use loggos_inspect::{Inspector, Scope};
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_runtime::instant::{duration, place};
+use loggos_runtime::instant::{duration, position};
 use loggos_runtime::terminal;
 use serde_json::json;
 
@@ -98,7 +98,7 @@ fn group_name(text: &str) -> Result<GroupId, String> {
 }
 
 fn time(text: &str) -> Result<Timestamp, String> {
-    match place(text) {
+    match position(text) {
         Ok(OffsetSpec::At(at)) => Ok(at),
         _ => Err("it must be 2024-01-31T12:00:00Z or @1700000000000 (milliseconds since 1970)".to_owned()),
     }

@@ -38,7 +38,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     if !dir.is_dir() {
         return Err(refused(&RecoveryError::NoMember(data_dir)));
     }
-    let _lock = loggos_runtime::data_dir::claim(&data_dir).map_err(Failure::Refused)?;
+    let _lock = loggos_runtime::data_dir::claim(&data_dir).map_err(Failure::usage)?;
     refuse_other_user(&dir)?;
     let survivor = Survivor::open(&disk, &dir).map_err(|error| refused(&error))?;
     let mut text = describe(survivor.preview());

@@ -21,7 +21,9 @@ const WINDOW_BYTES: usize = 2 << 20;
 /// The order of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
+    /// Backwards in time.
     NewestFirst,
+    /// Forwards in time.
     OldestFirst,
 }
 

@@ -39,17 +39,28 @@ impl Encoded {
     }
 }
 
+/// Why text is not a valid key or value.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The text is not base64.
+    #[error("it is not base64 ({0})")]
+    Base64(#[from] base64::DecodeError),
+    /// A null has text.
+    #[error("it has content, but its encoding is null")]
+    NullWithContent,
+    /// The encoding is unknown.
+    #[error("its encoding must be text, base64 or null")]
+    UnknownEncoding,
+}
+
 /// The reverse of [`Encoded::new`].
-pub fn decode(text: &str, encoding: &str) -> Result<Option<Bytes>, String> {
+pub fn decode(text: &str, encoding: &str) -> Result<Option<Bytes>, DecodeError> {
     match encoding {
         "text" => Ok(Some(text.to_owned().into())),
-        "base64" => match BASE64.decode(text.replace(char::is_whitespace, "")) {
-            Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(format!("it is not base64 ({error})")),
-        },
+        "base64" => Ok(Some(BASE64.decode(text.replace(char::is_whitespace, ""))?.into())),
         "null" if text.is_empty() => Ok(None),
-        "null" => Err("it has content, but its encoding is null".to_owned()),
-        _ => Err("its encoding must be text, base64 or null".to_owned()),
+        "null" => Err(DecodeError::NullWithContent),
+        _ => Err(DecodeError::UnknownEncoding),
     }
 }
 
@@ -64,7 +75,7 @@ pub fn header_lines(headers: &[RecordHeader]) -> String {
 }
 
 /// The reverse of [`header_lines`].
-pub fn parse_header_lines(text: &str) -> Result<Vec<RecordHeader>, String> {
+pub fn parse_header_lines(text: &str) -> Result<Vec<RecordHeader>, DecodeError> {
     let header = |line: &str| {
         let (name, value) = match line.split_once(": ").or_else(|| line.split_once(':')) {
             None => (line, None),

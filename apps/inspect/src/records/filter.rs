@@ -19,6 +19,19 @@ const OPERATORS: [(&str, &[Ordering]); 7] = [
     (">", &[Greater]),
 ];
 
+/// An invalid search condition.
+#[derive(Debug, thiserror::Error)]
+pub enum FilterError {
+    /// The text exceeds the size limit of a pattern.
+    #[error("it is too long")]
+    TooLong,
+    /// The JSON condition doesn't parse.
+    #[error(
+        "it must be a path and at most one of = != < <= > >= with a value, as in $.order.items[0].id = 42"
+    )]
+    InvalidCondition,
+}
+
 /// Conditions that a record must all meet.
 #[derive(Debug, Default)]
 pub struct Filter {
@@ -59,12 +72,12 @@ impl Filter {
 }
 
 /// A pattern that finds `text` in either case.
-pub fn text_pattern(text: &str) -> Result<Regex, String> {
-    Regex::new(&format!("(?i){}", regex::escape(text))).map_err(|_| "it is too long".to_owned())
+pub fn text_pattern(text: &str) -> Result<Regex, FilterError> {
+    Regex::new(&format!("(?i){}", regex::escape(text))).map_err(|_| FilterError::TooLong)
 }
 
-fn has_header(record: &Record, wanted: &str) -> bool {
-    record.headers.iter().any(|header| match wanted.as_bytes().strip_prefix(&header.key[..]) {
+fn has_header(record: &Record, expected: &str) -> bool {
+    record.headers.iter().any(|header| match expected.as_bytes().strip_prefix(&header.key[..]) {
         Some([]) => true,
         Some([b':' | b'=', value @ ..]) => {
             header.value.as_deref().map(<[u8]>::trim_ascii) == Some(value.trim_ascii())
@@ -82,10 +95,8 @@ pub struct Condition {
 
 impl Condition {
     /// Parses a condition. The `$.` is optional, and `["a.b"]` names a member with a dot.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        Self::read(text.trim()).ok_or_else(|| {
-            "it must be a path and at most one of = != < <= > >= with a value, as in $.order.items[0].id = 42".to_owned()
-        })
+    pub fn parse(text: &str) -> Result<Self, FilterError> {
+        Self::read(text.trim()).ok_or(FilterError::InvalidCondition)
     }
 
     fn read(text: &str) -> Option<Self> {
@@ -118,12 +129,12 @@ impl Condition {
         let Some(found) = self.path.iter().try_fold(text, |text, name| child(text, name)) else {
             return false;
         };
-        let Some((accepted, wanted)) = &self.comparison else { return true };
+        let Some((accepted, expected)) = &self.comparison else { return true };
         let found = unquote(found);
-        match (Decimal::parse(&found), Decimal::parse(wanted)) {
-            (Some(found), Some(wanted)) => accepted.contains(&found.compare(&wanted)),
+        match (Decimal::parse(&found), Decimal::parse(expected)) {
+            (Some(found), Some(expected)) => accepted.contains(&found.compare(&expected)),
             (None, Some(_)) => *accepted == [Less, Greater],
-            _ => accepted.contains(&found.cmp(wanted)),
+            _ => accepted.contains(&found.cmp(expected)),
         }
     }
 }

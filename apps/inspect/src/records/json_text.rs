@@ -66,7 +66,7 @@ pub fn indent(mut text: &str) -> String {
 pub fn child<'a>(mut text: &'a str, name: &str) -> Option<&'a str> {
     let is_object = token(&mut text).filter(|first| matches!(*first, "{" | "["))? == "{";
     for index in 0_usize.. {
-        let is_wanted = if is_object {
+        let is_match = if is_object {
             let key = token(&mut text)?;
             token(&mut text).filter(|colon| *colon == ":")?;
             unquote(key) == name
@@ -74,7 +74,7 @@ pub fn child<'a>(mut text: &'a str, name: &str) -> Option<&'a str> {
             name.parse() == Ok(index)
         };
         let value = value(&mut text)?;
-        if is_wanted {
+        if is_match {
             return Some(value);
         }
         token(&mut text).filter(|comma| *comma == ",")?;

@@ -25,8 +25,11 @@ const BYTES_PER_SECOND_MAX: f64 = 100e6;
 /// What to search.
 #[derive(Debug)]
 pub struct Query {
+    /// The offsets to search in each partition.
     pub ranges: BTreeMap<TopicPartition, Range<Offset>>,
+    /// The order of the results.
     pub order: Order,
+    /// The conditions.
     pub filter: Filter,
 }
 
@@ -37,9 +40,11 @@ pub struct Progress {
     pub searched: i64,
     /// Offsets in all.
     pub total: i64,
+    /// Matches so far.
     pub found: usize,
     /// The time of the records that are being searched.
     pub reached: Option<Timestamp>,
+    /// The time since the start.
     pub elapsed_ms: i64,
 }
 
@@ -53,10 +58,10 @@ pub enum Step {
     Failed(ClientError),
 }
 
-/// A partition's place in the merge; the greatest is next.
+/// A partition's rank in the merge; the greatest is next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
-    /// Whether a partitioner would put the wanted key here.
+    /// Whether a partitioner would put the requested key here.
     is_likely: bool,
     rank: i64,
     index: usize,

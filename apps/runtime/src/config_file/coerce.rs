@@ -1,5 +1,5 @@
 //! A serde deserializer over the parsed file. It converts a value to the type that the option has wherever that
-//! is unambiguous, and gives each error the place of the value. Called by `mod`. Pure.
+//! is unambiguous, and gives each error the location of the value. Called by `mod`. Pure.
 
 use std::fmt::Display;
 
@@ -65,7 +65,7 @@ impl Node {
         self.error(format!("expected {what}, found {found}"))
     }
 
-    /// Gives an error this value's place, unless it has a more exact one.
+    /// Gives an error this value's location, unless it has a more exact one.
     pub fn locate<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
         outcome.map_err(|error| if error.place.is_some() { error } else { self.error(error.message) })
     }

@@ -5,22 +5,21 @@
 //! |---|---|
 //! | `parse` (P) | bytes into a tree of values that know their key and line |
 //! | `coerce` (P) | that tree into typed options: numbers in quotes, one value for a list, `_` for `-` |
-//!
-//! Called by `config`, the agent and the mirror.
 
 mod coerce;
 mod parse;
 
 use std::fmt;
+use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer, de};
 
 pub use self::coerce::match_keys;
 pub use self::parse::{Node, Value};
 
-/// An error in a file, with its place.
+/// An error in a file, with its location.
 #[derive(Debug)]
 pub struct Error {
     message: String,
@@ -40,12 +39,22 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Parses `file` and hands its root table to `interpret`; the error is a sentence.
-pub fn read<T>(file: &Path, interpret: impl FnOnce(&Node) -> Result<T, Error>) -> Result<T, String> {
-    let bytes =
-        std::fs::read(file).map_err(|error| format!("--config: can't read {}: {error}", file.display()))?;
+/// Why a config file can't be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The file can't be read.
+    #[error("--config: can't read {}: {}", .0.display(), .1)]
+    Io(PathBuf, #[source] io::Error),
+    /// Its content is invalid.
+    #[error("--config: {}: {}", .0.display(), .1)]
+    Invalid(PathBuf, #[source] Error),
+}
+
+/// Parses `file` and passes its root table to `interpret`.
+pub fn read<T>(file: &Path, interpret: impl FnOnce(&Node) -> Result<T, Error>) -> Result<T, ReadError> {
+    let bytes = std::fs::read(file).map_err(|error| ReadError::Io(file.to_owned(), error))?;
     let options = Node::parse(&bytes).and_then(|root| interpret(&root));
-    options.map_err(|error| format!("--config: {}: {error}", file.display()))
+    options.map_err(|error| ReadError::Invalid(file.to_owned(), error))
 }
 
 /// For `deserialize_with`: broker addresses, as a list or separated by commas.
@@ -89,8 +98,8 @@ mod tests {
         End,
     }
 
-    fn sample(bytes: &[u8]) -> Result<Sample, String> {
-        Node::parse(bytes).and_then(|root| Sample::deserialize(&root)).map_err(|error| error.to_string())
+    fn sample(bytes: &[u8]) -> Result<Sample, Error> {
+        Node::parse(bytes).and_then(|root| Sample::deserialize(&root))
     }
 
     #[test]
@@ -128,7 +137,7 @@ mod tests {
             ("name = “x”".as_bytes(), "straight quotes"),
         ];
         for (bytes, expected) in cases {
-            let said = sample(bytes).expect_err(expected);
+            let said = sample(bytes).expect_err(expected).to_string();
             assert!(said.contains(expected), "{said}");
         }
     }

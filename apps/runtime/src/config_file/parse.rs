@@ -10,7 +10,7 @@ use super::Error;
 /// How many characters of a line a syntax error quotes as its key.
 const QUOTED_CHARACTERS: usize = 60;
 
-/// A value and its place in the file.
+/// A value and its location in the file.
 #[derive(Debug)]
 pub struct Node {
     /// The dotted key as it was typed; empty for the root.

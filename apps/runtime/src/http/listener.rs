@@ -1,4 +1,4 @@
-//! Accepts the HTTP port's connections, plain or with TLS as their first byte says. Called by `routes`.
+//! Accepts the HTTP port's connections, plain or with TLS as their first byte says.
 
 use std::collections::VecDeque;
 use std::io;

@@ -7,12 +7,14 @@
 //! | `origin_check` | protection from cross-site requests |
 //! | `metrics` | the body of `/metrics` |
 
+mod error;
 mod guard;
 mod listener;
 pub mod metrics;
 mod origin_check;
 mod routes;
 
+pub use error::HttpError;
 pub use guard::{Guard, Peer};
 pub use origin_check::Names;
 pub use routes::{ConsoleRoutes, NotReady, Port, Readiness, bind, serve_console, serve_status};

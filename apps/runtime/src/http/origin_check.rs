@@ -1,6 +1,5 @@
 //! Checks `Host` and `Origin` on `/commands/*`, so that a foreign web page can't call it from a user's
 //! browser. Browsers send the host that they address and the page's origin; other clients are unaffected.
-//! Called by `routes`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,22 +16,37 @@ use serde_json::json;
 pub struct Names {
     /// Its own, as far as it knows them.
     pub own: Vec<String>,
-    /// Those that `--http-host` adds, such as a proxy's: pages of these may ask too.
+    /// Those that `--http-host` adds, such as a proxy's: pages from these origins are accepted too.
     pub given: Vec<String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("'{0}' is no name of this server; ask it by its address, or add --http-host NAME")]
+    UnknownHost(String),
+    #[error("pages of '{0}' may not ask this server")]
+    ForeignOrigin(String),
+    #[error("the headers Host and Origin can't be read")]
+    InvalidHeaders,
+}
+
+impl Rejection {
+    const fn status(&self) -> StatusCode {
+        match self {
+            Self::UnknownHost(_) => StatusCode::MISDIRECTED_REQUEST,
+            Self::ForeignOrigin(_) => StatusCode::FORBIDDEN,
+            Self::InvalidHeaders => StatusCode::BAD_REQUEST,
+        }
+    }
+}
+
 impl Names {
-    /// Whether a request that was sent to `host`, for a page of `origin`, is answered.
-    ///
-    /// # Errors
-    /// The status and a sentence.
-    fn check(&self, host: Option<&str>, origin: Option<&str>) -> Result<(), (StatusCode, String)> {
+    /// Accepts or rejects a request that was sent to `host` by a page of `origin`.
+    fn check(&self, host: Option<&str>, origin: Option<&str>) -> Result<(), Rejection> {
         if let Some(host) = host
             && !self.is_ours(host)
         {
-            let why =
-                format!("'{host}' is no name of this server; ask it by its address, or add --http-host NAME");
-            return Err((StatusCode::MISDIRECTED_REQUEST, why));
+            return Err(Rejection::UnknownHost(host.to_owned()));
         }
         let Some(origin) = origin else { return Ok(()) };
         let page = origin.split_once("://").map_or("", |(_, page)| page);
@@ -40,7 +54,7 @@ impl Names {
         if is_own || (!page.is_empty() && is_among(&self.given, name(page))) {
             return Ok(());
         }
-        Err((StatusCode::FORBIDDEN, format!("pages of '{origin}' may not ask this server")))
+        Err(Rejection::ForeignOrigin(origin.to_owned()))
     }
 
     fn is_ours(&self, host: &str) -> bool {
@@ -63,16 +77,16 @@ fn is_among(names: &[String], name: &str) -> bool {
     names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Refuses what `names` refuses, in the words of `/commands`.
+/// The middleware. Its errors have the JSON format of `/commands`.
 pub async fn guard(State(names): State<Arc<Names>>, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let checked = match (one(headers, header::HOST), one(headers, header::ORIGIN)) {
         (Ok(host), Ok(origin)) => names.check(host, origin),
-        _ => Err((StatusCode::BAD_REQUEST, "the headers Host and Origin can't be read".to_owned())),
+        _ => Err(Rejection::InvalidHeaders),
     };
     match checked {
         Ok(()) => next.run(request).await,
-        Err((status, why)) => (status, Json(json!({ "error": why }))).into_response(),
+        Err(error) => (error.status(), Json(json!({ "error": error.to_string() }))).into_response(),
     }
 }
 
@@ -91,9 +105,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tools_and_own_pages_are_answered_and_foreign_ones_are_not() {
+    fn tools_and_own_pages_are_served_and_foreign_ones_are_not() {
         let names = Names { own: vec!["node1".to_owned()], given: vec!["ops.example".to_owned()] };
-        let status = |host, origin| names.check(host, origin).map_err(|(status, _)| status.as_u16());
+        let status = |host, origin| names.check(host, origin).map_err(|error| error.status().as_u16());
         for host in [
             "127.0.0.1:9644",
             "localhost:9644",

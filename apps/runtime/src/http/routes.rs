@@ -20,12 +20,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tower_service::Service as _;
 
+use super::error::HttpError;
 use super::guard::{self, Guard, Peer};
 use super::listener::Listener;
 use super::metrics;
 use super::origin_check::{self, Names};
 
-/// Samples of histograms are put into their buckets so often, whether somebody asks for them or not.
+/// How often histogram samples are moved into their buckets, so that they stay bounded without scrapes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// The routes that `/` lists for every process.
 const PAGES: [(&str, &str); 3] = [
@@ -57,7 +58,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// From now on `/readyz` answers 503, and says why; no longer, if `why` is empty.
+    /// Makes `/readyz` respond with 503 and `why`. An empty `why` means ready.
     pub fn wait(&self, why: &'static str) {
         if std::mem::replace(&mut *self.why.lock(), why) == why {
             return;
@@ -115,7 +116,7 @@ struct Role {
     routes: Router,
     /// Those routes, as `/` lists them.
     pages: &'static [(&'static str, &'static str)],
-    /// Sentences about what is wrong though this process serves.
+    /// Messages about problems that do not affect readiness.
     troubles: fn() -> Vec<String>,
 }
 
@@ -145,9 +146,9 @@ struct Shared {
 }
 
 impl Shared {
-    fn new(data_dir: Option<PathBuf>) -> Result<Self, String> {
+    fn new(data_dir: Option<PathBuf>) -> Result<Self, HttpError> {
         Ok(Self {
-            metrics: metrics::install().map_err(|error| format!("can't record metrics: {error}"))?,
+            metrics: metrics::install()?,
             ready: Readiness::default(),
             guard: guard::unauthenticated(),
             role: Slot::default(),
@@ -175,8 +176,8 @@ impl Shared {
     }
 }
 
-/// The port of a role that takes its time to start: it answers from the beginning. It has a thread of its own, so that
-/// probes and metrics are answered while a disk blocks the network threads.
+/// A server's HTTP port, which responds while the server starts. It has its own thread, so that probes and
+/// metrics are served while a disk blocks the network threads.
 pub struct Port {
     address: SocketAddr,
     shared: Shared,
@@ -188,17 +189,14 @@ pub struct Port {
 
 impl Port {
     /// Starts serving the routes that need no role.
-    ///
-    /// # Errors
-    /// A sentence that names the option.
     pub fn open(
         listener: TcpListener,
         names: Names,
         data_dir: PathBuf,
         trust: Trust,
         guard: Arc<dyn Guard>,
-    ) -> Result<Self, String> {
-        let address = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
+    ) -> Result<Self, HttpError> {
+        let address = listener.local_addr().map_err(HttpError::Start)?;
         let shared = Shared { guard, trust, ..Shared::new(Some(data_dir))? };
         let ((stop, stopped), (end, ended)) = (oneshot::channel(), oneshot::channel());
         let theirs = shared.clone();
@@ -207,7 +205,7 @@ impl Port {
             let serve = move || {
                 let _end: oneshot::Sender<()> = end;
                 Builder::new_current_thread().enable_all().build()?.block_on(async {
-                    answer(TcpListener::from_std(listener)?, theirs, async { drop(stopped.await) }).await
+                    serve_until(TcpListener::from_std(listener)?, theirs, async { drop(stopped.await) }).await
                 })
             };
             std::thread::Builder::new().name("http".to_owned()).spawn(move || {
@@ -216,7 +214,7 @@ impl Port {
                 }
             })
         };
-        start().map_err(|error| format!("--http-listen: {error}"))?;
+        start().map_err(HttpError::Start)?;
         Ok(Self { address, shared, names: Arc::new(names), ended, stop })
     }
 
@@ -251,7 +249,7 @@ impl Port {
         self.shared.start(Role { routes: commands.unwrap_or_default().layer(guard), pages, troubles });
     }
 
-    /// Finishes the answers that are under way.
+    /// Finishes the responses in progress.
     pub async fn close(self) {
         drop(self.stop);
         let _ = self.ended.await;
@@ -259,7 +257,7 @@ impl Port {
 }
 
 /// Serves on `listener` until `stop` resolves.
-async fn answer(
+async fn serve_until(
     listener: TcpListener,
     shared: Shared,
     stop: impl Future<Output = ()> + Send + 'static,
@@ -287,40 +285,39 @@ async fn answer(
     }
 }
 
-/// Serves on `listener` until `stopped` says so, with what `status` gives at `/status`.
-///
-/// # Errors
-/// A sentence.
+/// Serves on `listener` until `stopped` is set, with the result of `status` at `/status`.
 pub fn serve_status(
     listener: TcpListener,
     status: impl Fn() -> serde_json::Value + Clone + Send + Sync + 'static,
     mut stopped: watch::Receiver<bool>,
-) -> Result<JoinHandle<std::io::Result<()>>, String> {
+) -> Result<JoinHandle<std::io::Result<()>>, HttpError> {
     let shared = Shared::new(None)?;
     let routes = Router::new().route("/status", get(move || async move { axum::Json(status()) }));
     shared.start(Role { routes, pages: &[("/status", "how far it is, as JSON")], troubles: Vec::new });
     let stop = async move {
-        // A sender that is gone is an end too.
+        // A dropped sender also means stop.
         let _ = stopped.wait_for(|stop| *stop).await;
     };
-    Ok(tokio::spawn(answer(listener, shared, stop)))
+    Ok(tokio::spawn(serve_until(listener, shared, stop)))
 }
 
-/// Serves a console that has no server beside it; the error is a sentence.
-pub async fn serve_console(listener: TcpListener, routes: ConsoleRoutes, names: Names) -> Result<(), String> {
+/// Serves a console that has no server beside it.
+pub async fn serve_console(
+    listener: TcpListener,
+    routes: ConsoleRoutes,
+    names: Names,
+) -> Result<(), HttpError> {
     let shared = Shared::new(None)?;
     shared.add_console(routes, Arc::new(names));
     shared.start(Role { routes: Router::new(), pages: &[], troubles: Vec::new });
-    answer(listener, shared, std::future::pending()).await.map_err(|error| error.to_string())
+    serve_until(listener, shared, std::future::pending()).await.map_err(HttpError::Serve)
 }
 
-/// Binds the HTTP port; the error is a sentence that names the option.
-pub async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
+/// Binds the HTTP port.
+pub async fn bind(address: SocketAddr) -> Result<TcpListener, HttpError> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AddrInUse => {
-            format!("--http-listen: {address} is in use by another process; choose another port, or 0 for a free one")
-        }
-        _ => format!("--http-listen: can't listen on {address}: {error}"),
+        std::io::ErrorKind::AddrInUse => HttpError::InUse(address),
+        _ => HttpError::Bind(address, error),
     })
 }
 
@@ -349,7 +346,7 @@ fn not_ready(why: &str) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
 }
 
-/// Sends browsers to the console, and lists the routes for everybody else.
+/// Sends browsers to the console, and lists the routes for other clients.
 async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     let vary = [(header::VARY, "Accept")];
     let mut pages = [&PAGES[..], shared.role.get().map_or(&[][..], |role| role.pages)].concat();
@@ -374,7 +371,7 @@ async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
 }
 
 async fn render_metrics(State(shared): State<Shared>) -> Response {
-    // It asks the file system for its free space, which a probe must not wait for.
+    // It queries the free disk space, which a probe must not wait for.
     let rendered = tokio::task::spawn_blocking(move || {
         let mut text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
         text.extend(shared.more_metrics.get().map(|render| render()));

@@ -1,0 +1,66 @@
+//! The errors that end the agent.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use loggos_runtime::client_config::ClientConfigError;
+use loggos_runtime::config_file::ReadError;
+use loggos_runtime::http::HttpError;
+use loggos_runtime::telemetry::LogFilterError;
+
+use crate::config::ConfigError;
+use crate::listener::ListenError;
+use crate::pattern::PatternError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    #[error(transparent)]
+    LogFilter(#[from] LogFilterError),
+    #[error(transparent)]
+    ConfigFile(#[from] ReadError),
+    #[error(transparent)]
+    ClientConfig(#[from] ClientConfigError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+    #[error("multiline: {0}")]
+    Multiline(#[source] regex::Error),
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("state-dir: can't make {}: {}", .0.display(), .1)]
+    CreateStateDir(PathBuf, #[source] io::Error),
+    #[error("state-dir: {}: {}", .0.display(), .1)]
+    StateFile(PathBuf, #[source] io::Error),
+    #[error("state-dir: another agent uses {}", .0.display())]
+    StateDirInUse(PathBuf),
+    #[error("positions in {}: {}", .0.display(), .1)]
+    OpenPositions(PathBuf, #[source] io::Error),
+    #[error("the spool in {}: {}", .0.display(), .1)]
+    OpenSpool(PathBuf, #[source] io::Error),
+    #[error("positions can't be kept: {0}")]
+    Positions(#[source] io::Error),
+    #[error("the spool can't be kept: {0}")]
+    Spool(#[source] io::Error),
+    #[error("can't start a thread: {0}")]
+    Thread(#[source] io::Error),
+    /// `--once` ended with faults: the reason of each, by subject.
+    #[error("the run ended with faults:{}", list(.0))]
+    Faults(BTreeMap<String, String>),
+    #[error("{bootstrap} takes no records")]
+    Undeliverable { bootstrap: String },
+    #[error("{path} was not read: {detail}{}", more_paths(*.others))]
+    Unread { path: Arc<str>, detail: Box<str>, others: u64 },
+}
+
+fn list(faults: &BTreeMap<String, String>) -> String {
+    faults.iter().flat_map(|(subject, reason)| ["\n  ", subject, ": ", reason]).collect()
+}
+
+fn more_paths(count: u64) -> String {
+    if count > 0 { format!("; {count} more paths were not read either") } else { String::new() }
+}
