@@ -1,5 +1,5 @@
-//! Watches whether brokers can be reached and topics exist, in the background, so that the sender never waits for
-//! the network. Reports why records are not delivered. Called by `sender`.
+//! Checks in the background whether brokers are reachable and topics exist, so that the sender never waits
+//! for the network. Reports why records are not delivered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(3);
 /// The pause after a lookup that failed.
 const LOOKUP_BACKOFF: Duration = Duration::from_millis(500);
-/// The subject of the fault when no broker answers.
+/// The subject of the fault when no broker responds.
 const BROKERS: &str = "brokers";
-/// The subject of the fault when brokers answer but acknowledge nothing.
+/// The subject of the fault when brokers respond but acknowledge nothing.
 const DELIVERY: &str = "delivery";
 
 /// The agent's view of the cluster.
@@ -54,7 +54,8 @@ impl Brokers {
         probe(&self.cluster, &self.status).await;
     }
 
-    /// Whether records for `topic` can be queued without waiting. If not, a lookup starts, which may create it.
+    /// Whether records for `topic` can be queued without waiting. If not, a lookup starts, which may create
+    /// it.
     pub fn is_ready(&mut self, topic: &TopicName) -> bool {
         if self.cluster.known().topics.get(topic).is_some_and(|known| known.error.is_none()) {
             return true;
@@ -72,8 +73,8 @@ impl Brokers {
         false
     }
 
-    /// Waits until a lookup ends; for ever if none runs.
-    pub async fn looked_up(&mut self) {
+    /// Waits until a lookup ends; forever if none runs.
+    pub async fn lookup_done(&mut self) {
         let Some(outcome) = self.lookup.join_next().await else { return std::future::pending().await };
         let missing = outcome.ok().flatten();
         if let Some((before, _)) = self.missing.take()
@@ -98,7 +99,7 @@ impl Brokers {
         self.missing = missing;
     }
 
-    /// Reports that records wait in vain, unless another fault explains it. Returns whether a cause is known.
+    /// Reports stalled delivery, unless another fault explains it. Returns whether a cause is known.
     pub fn report_stall(&self, cause: Option<String>) -> bool {
         let lookup_error = self.missing.as_ref().map(|(_, error)| error);
         if lookup_error.is_some_and(|error| error.code().is_some())
@@ -108,7 +109,7 @@ impl Brokers {
         }
         let cause = cause.or_else(|| lookup_error.map(ToString::to_string));
         let (bootstrap, why) =
-            (self.cluster.config().bootstrap.join(","), cause.as_deref().unwrap_or("no answer"));
+            (self.cluster.config().bootstrap.join(","), cause.as_deref().unwrap_or("no response"));
         let reason = format!("the brokers at {bootstrap} acknowledge nothing ({why}); records wait");
         self.status.faults.report(DELIVERY, reason);
         cause.is_some()
@@ -127,6 +128,6 @@ fn subject(topic: &TopicName) -> String {
 async fn probe(cluster: &Cluster, status: &Status) {
     match cluster.any().await {
         Ok(_) => status.faults.clear(BROKERS),
-        Err(error) => status.faults.report(BROKERS, format!("{error}; records wait until one answers")),
+        Err(error) => status.faults.report(BROKERS, format!("{error}; records wait until one responds")),
     }
 }

@@ -1,6 +1,6 @@
-//! The saved state of followed files: an append-only file of JSON lines, so that a commit costs what has changed and
-//! not what exists. The line with the highest version counts for each path and part; the file is compacted when it has
-//! doubled. Called by `position`.
+//! The saved state of followed files: an append-only file of JSON lines, so that a commit costs what has
+//! changed and not what exists. The line with the highest version counts for each path and part; the file is
+//! compacted when it has doubled.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,13 +31,14 @@ const PREFIX: usize = 9;
 pub enum State<C = Cursor, A = Archived> {
     /// The files beside a log that need no reading.
     Archive(Vec<A>),
-    /// How far a log was read; `None` if it is forgotten.
+    /// How far a log was read; `None` if it was removed.
     Cursor(Option<C>),
     /// The very first scan is complete.
     Scanned,
 }
 
-/// Archives sort first. After a torn write a cursor may then be older than its archive, which only repeats lines.
+/// Archives sort first. After a torn write a cursor may then be older than its archive, which only repeats
+/// lines.
 type Key = (u8, Arc<str>);
 
 impl<C, A> State<C, A> {
@@ -97,14 +98,14 @@ pub struct Checkpoints {
     live_bytes: u64,
 }
 
-/// The lines that count.
+/// The live lines: the newest of each path and part.
 #[derive(Default)]
 struct Index {
     /// Their numbers, sorted.
     lines: Vec<usize>,
     bytes: u64,
     version: u64,
-    damaged: usize,
+    corrupt: usize,
 }
 
 impl Checkpoints {
@@ -112,8 +113,8 @@ impl Checkpoints {
     pub fn open(dir: &Path) -> io::Result<(Self, Restored)> {
         let path = dir.join(FILE);
         let index = index(&path)?;
-        if index.damaged > 0 {
-            tracing::warn!(path = %path.display(), lines = index.damaged, "damaged checkpoints are ignored; some lines may be sent again");
+        if index.corrupt > 0 {
+            tracing::warn!(path = %path.display(), lines = index.corrupt, "corrupt checkpoints are ignored; some lines may be sent again");
         }
 
         let mut restored = Restored { version: index.version, ..Restored::default() };
@@ -137,7 +138,8 @@ impl Checkpoints {
         Ok((Self { dir, pending, unsynced: None, is_name_durable: false, live_bytes: index.bytes }, restored))
     }
 
-    /// Takes a checkpoint whose records have arrived. Those that went through the spool can arrive late or twice.
+    /// Adds a checkpoint whose records are delivered. Those that went through the spool can come late or
+    /// twice.
     pub fn add(&mut self, checkpoint: Checkpoint) {
         if self.pending.get(&checkpoint.key).is_some_and(|newer| newer.version >= checkpoint.version) {
             return;
@@ -184,18 +186,18 @@ impl Checkpoints {
     }
 
     fn compact(&mut self) -> io::Result<()> {
-        let (path, aside) = (self.dir.join(FILE), self.dir.join(format!("{FILE}.new")));
+        let (path, temporary) = (self.dir.join(FILE), self.dir.join(format!("{FILE}.new")));
         let index = index(&path)?;
         if fs::metadata(&path)?.len() > index.bytes + index.bytes / 2 {
             let mut file = BufWriter::new(
-                File::options().create(true).write(true).truncate(true).mode(MODE).open(&aside)?,
+                File::options().create(true).write(true).truncate(true).mode(MODE).open(&temporary)?,
             );
             for_each_line(&path, |number, line| {
                 index.lines.binary_search(&number).map_or(Ok(()), |_| file.write_all(line))
             })
             .and_then(|()| file.into_inner()?.sync_all())
-            .inspect_err(|_| _ = fs::remove_file(&aside))?;
-            fs::rename(&aside, &path)?;
+            .inspect_err(|_| _ = fs::remove_file(&temporary))?;
+            fs::rename(&temporary, &path)?;
             self.is_name_durable = false;
         }
         self.live_bytes = index.bytes;
@@ -203,8 +205,8 @@ impl Checkpoints {
     }
 }
 
-/// When the last checkpoint was written. The very first start creates the file, so that its time stands in if the agent is
-/// killed before any checkpoint.
+/// When the last checkpoint was written. The very first start creates the file, so that its time stands in if
+/// the agent is killed before any checkpoint.
 pub fn last_written(dir: &Path) -> io::Result<SystemTime> {
     if let Ok(file) = File::options().create_new(true).write(true).mode(MODE).open(dir.join(FILE)) {
         // The kernel's own timestamp lags by up to a tick, and would include files written just before.
@@ -225,7 +227,7 @@ fn index(path: &Path) -> io::Result<Index> {
                 .or_insert(entry);
             index.version = index.version.max(version);
         } else if line != b"\n" {
-            index.damaged += 1;
+            index.corrupt += 1;
         }
         Ok(())
     })?;
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_drops_forgotten_logs() {
+    fn compaction_drops_removed_logs() {
         let dir = tempfile::tempdir().unwrap();
         let (mut file, _) = Checkpoints::open(dir.path()).unwrap();
         file.add(checkpoint(1, "kept", true));

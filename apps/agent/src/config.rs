@@ -1,4 +1,4 @@
-//! The agent's options: one TOML file, each key once, with its default and unit. Called by `mod`.
+//! The agent's TOML file: each key with its default and unit.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use serde::{Deserialize, Deserializer, de};
 use crate::listener::{self, Format, ListenError};
 use crate::text::{self, Encoding, LongLines};
 
-/// The delivery time-out: in effect, the agent never gives a record up.
+/// The delivery timeout: in effect, the agent never gives up on a record.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// How long one attempt to hand a record to the producer may take before the agent looks after everything else.
+/// How long handing a record to the producer may block the send loop.
 const MAX_BLOCK: Duration = Duration::from_secs(1);
-/// Room in a request beside the record's text: headers, key, the batch's own.
-const RECORD_ROOM: usize = 64 * 1024;
+/// The space in a request beside the record's text: headers, key and batch header.
+const RECORD_OVERHEAD: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -46,14 +46,14 @@ pub enum ConfigError {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Brokers to begin with; when empty, those of the client config or 127.0.0.1:9092.
+    /// Bootstrap brokers; when empty, those of the client config or 127.0.0.1:9092.
     #[serde(deserialize_with = "config_file::addresses")]
     pub bootstrap: String,
     /// A properties file with addresses, TLS and login.
     pub client_config: Option<PathBuf>,
     /// The topic of every input that names none.
     pub topic: String,
-    /// Where positions and the spool are kept; made if absent.
+    /// Where positions and the spool are kept; created if absent.
     pub state_dir: PathBuf,
     /// Where /status, /metrics and /healthz are served; port 0 takes a free one.
     #[serde(deserialize_with = "config_file::listen_address")]
@@ -68,13 +68,13 @@ pub struct Config {
     pub linger_ms: u64,
     /// Size at which a batch is full.
     pub batch_bytes: usize,
-    /// Bytes of records that may be on their way without an acknowledgement.
+    /// The limit on unacknowledged bytes.
     pub window_bytes: usize,
-    /// The longest text of a record; what is longer goes in pieces.
+    /// The longest record value; longer text is split.
     pub max_record_bytes: usize,
-    /// Records a second at most; 0 is no limit.
+    /// The limit on records per second; 0 is no limit.
     pub rate_limit: u64,
-    /// How often files are looked at, in milliseconds.
+    /// How often files are polled, in milliseconds.
     pub poll_ms: u64,
     /// How often positions are saved, in milliseconds.
     pub commit_ms: u64,
@@ -130,11 +130,11 @@ impl Default for Config {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Spool {
-    /// Bytes at most.
+    /// The size limit.
     pub max_bytes: u64,
     /// The policy at that limit.
     pub when_full: WhenFull,
-    /// Brokers that take nothing for so long are away, in milliseconds.
+    /// Brokers that acknowledge nothing for this long count as unavailable, in milliseconds.
     pub after_ms: u64,
 }
 
@@ -148,9 +148,9 @@ impl Default for Spool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WhenFull {
-    /// Inputs wait: files are read no further, senders on sockets stall.
+    /// Inputs wait: files are read no further, and senders on sockets block.
     Block,
-    /// The oldest records make room, and are counted.
+    /// The oldest records are dropped and counted.
     DropOldest,
 }
 
@@ -158,7 +158,7 @@ pub enum WhenFull {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Key {
-    /// The file, or whatever else it came from: its records stay in order.
+    /// The file or other source, so that its records stay in order.
     Path,
     /// The machine.
     Host,
@@ -188,7 +188,7 @@ pub struct Files {
     /// How long a record of several lines waits for one more, in milliseconds.
     #[serde(default = "one_second")]
     pub multiline_wait_ms: u64,
-    /// Where a file begins that is there when the agent starts for the first time.
+    /// Where reading begins in files that exist at the agent's very first start.
     #[serde(default)]
     pub from: From,
     /// A new file that was last written longer ago is read from its end, in milliseconds; 0 is no limit.
@@ -222,7 +222,7 @@ pub enum From {
     /// At the first line.
     #[default]
     Beginning,
-    /// Behind the last.
+    /// After the last line.
     End,
 }
 
@@ -244,7 +244,7 @@ pub struct Listener {
     /// `tcp:ADDR:PORT`, `unix:PATH`, and for syslog `udp:ADDR:PORT` and `unixgram:PATH`.
     pub listen: String,
     /// The permissions of a socket file.
-    #[serde(default = "everybody", deserialize_with = "octal_mode")]
+    #[serde(default = "world_writable", deserialize_with = "octal_mode")]
     pub mode: u32,
     /// Where records go.
     pub topic: Option<String>,
@@ -287,7 +287,7 @@ const fn by_path() -> Key {
     Key::Path
 }
 
-const fn everybody() -> u32 {
+const fn world_writable() -> u32 {
     0o666
 }
 
@@ -317,7 +317,7 @@ const fn ten_seconds() -> u64 {
 }
 
 impl Config {
-    /// Reads a file; the error is a sentence.
+    /// Reads and checks a file.
     pub fn read(file: &Path) -> Result<Self, config_file::ReadError> {
         config_file::read(file, |root| {
             let config = Self::deserialize(root)?;
@@ -326,7 +326,7 @@ impl Config {
         })
     }
 
-    /// Refuses what can't be, before anything is opened.
+    /// Rejects an invalid configuration before anything is opened.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let no_input = self.files.is_empty()
             && self.stdin.is_none()
@@ -340,7 +340,7 @@ impl Config {
         self.check_values().map_err(|(_, error)| error)
     }
 
-    /// Checks each input's values; the error is a key such as `files.0.topic`, and a message.
+    /// Checks each input's values. The error comes with a key such as `files.0.topic`.
     fn check_inputs(&self) -> Result<(), (String, ConfigError)> {
         let mut topics = vec![
             ("topic".to_owned(), Some(&self.topic)),
@@ -380,7 +380,7 @@ impl Config {
         Ok(())
     }
 
-    /// Checks every value; the error is a key and a message.
+    /// Checks every value. The error comes with its key.
     fn check_values(&self) -> Result<(), (String, ConfigError)> {
         self.compression().map_err(|error| ("compression".to_owned(), error))?;
         self.check_inputs()?;
@@ -412,7 +412,7 @@ impl Config {
             .ok_or_else(|| ConfigError::Compression(self.compression.clone()))
     }
 
-    /// How records are sent: in order, numbered, and never given up.
+    /// The producer's settings: ordered, idempotent, and retried forever.
     pub fn producer(&self) -> Result<ProducerConfig, ConfigError> {
         let cluster = ClusterConfig {
             client_id: "loggos-agent".to_owned(),
@@ -424,7 +424,7 @@ impl Config {
             compression: self.compression()?,
             linger: Duration::from_millis(self.linger_ms),
             batch_bytes: self.batch_bytes,
-            max_request_bytes: (self.max_record_bytes + RECORD_ROOM).max(1024 * 1024),
+            max_request_bytes: (self.max_record_bytes + RECORD_OVERHEAD).max(1024 * 1024),
             buffer_bytes: self.window_bytes * 4,
             max_block: MAX_BLOCK,
             delivery_timeout: FOREVER,
@@ -438,7 +438,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_and_a_wrong_key_refused() {
+    fn a_file_is_read_and_an_unknown_key_rejected() {
         let text = "topic = 'app'\n[[files]]\npaths = ['/var/log/*.log']\nmultiline = '^\\d'\n\
                     [spool]\nwhen-full = 'drop-oldest'\n[[syslog]]\nlisten = 'udp:127.0.0.1:5514'\n[metrics]\n";
         let config: Config = toml::from_str(text).expect("a configuration");

@@ -1,6 +1,6 @@
-//! Listings of directories, and which of their entries may have changed. inotify keeps them current where it works.
-//! A sweep at a fixed rate finds the rest: changes on network file systems, through hard links, or through `mmap`.
-//! Used by `files` and `file_system`.
+//! Directory listings, and which of their entries may have changed. inotify keeps them current where it
+//! works. A sweep at a fixed rate finds the rest: changes on network file systems, through hard links, or
+//! through `mmap`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::MaybeUninit;
@@ -21,7 +21,7 @@ const TIME_GRANULARITY: Duration = Duration::from_secs(2);
 /// Without inotify, a directory up to this size is listed anew for each search; a larger one once per poll.
 const SMALL_DIRECTORY: usize = 256;
 const EVENT_BUFFER: usize = 16 * 1024;
-/// Events taken in one go: the default length of the kernel's queue.
+/// Events read at a time: the default length of the kernel's queue.
 const EVENT_LIMIT: usize = 16_384;
 /// File systems on which inotify sees every write: ext2 to ext4, XFS, btrfs, tmpfs, overlayfs, ZFS, F2FS.
 const LOCAL_FILE_SYSTEMS: [u32; 7] =
@@ -53,7 +53,6 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// Nothing is listed yet.
     pub fn new() -> Self {
         Self {
             inotify: inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok(),
@@ -153,9 +152,9 @@ impl Directories {
         match self.listings.get_mut(path).filter(|directory| directory.id == id) {
             Some(directory) if directory.is_watched && !verify => return Ok(()),
             Some(directory) if directory.ctime.0 == ctime => {
-                let is_settled =
+                let is_current =
                     directory.is_watched || directory.listed > directory.ctime.1 + TIME_GRANULARITY;
-                if is_settled || (directory.paths.len() > SMALL_DIRECTORY && directory.listed > self.polled) {
+                if is_current || (directory.paths.len() > SMALL_DIRECTORY && directory.listed > self.polled) {
                     return Ok(());
                 }
             }
@@ -237,7 +236,8 @@ impl Directories {
                 outdated.extend(self.listings.keys().cloned());
             }
             for path in self.watches.get(&event.wd()).into_iter().flatten() {
-                // An event without a name is about the directory itself: it was deleted, or its permissions changed.
+                // An event without a name is about the directory itself: it was deleted, or its permissions
+                // changed.
                 let (Some(name), Some(directory)) = (event.file_name(), self.listings.get_mut(path)) else {
                     outdated.push(Arc::clone(path));
                     continue;
@@ -270,7 +270,7 @@ pub fn nanoseconds(time: io::Result<SystemTime>) -> u64 {
     time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// A directory's path as the system wants it.
+/// A directory's path for system calls, which reject the empty string.
 pub const fn or_dot(directory: &str) -> &str {
     if directory.is_empty() { "." } else { directory }
 }

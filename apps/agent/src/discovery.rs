@@ -1,5 +1,5 @@
-//! Expands the patterns: lists the directories that they reach, and reports those that can't be listed and patterns
-//! that match nothing. Called by `files`.
+//! Expands the patterns: lists the directories that they reach, and reports those that can't be listed and
+//! patterns that match nothing.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! Faults that keep the agent from shipping, apart from single files: brokers, topics, sockets, the journal, the disk.
+//! Faults that keep the agent from shipping, apart from single files: brokers, topics, sockets, the journal,
+//! the disk.
 //!
-//! A fault is logged when it begins and when it ends, is listed in `/status` in between, and makes `--once` fail.
-//! Subjects come from the configuration, so their number is bounded. Written by `sender` and the inputs.
+//! A fault is logged when it begins and when it ends, is listed in `/status` in between, and makes `--once`
+//! fail. Subjects come from the configuration, so their number is bounded.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,7 +24,7 @@ struct Fault {
     /// Absent once the fault has ended.
     reason: Option<String>,
     /// Whether the log's last line about this subject says that it is faulty.
-    announced: bool,
+    is_logged: bool,
     logged_at: Option<Instant>,
 }
 
@@ -33,9 +34,9 @@ impl Faults {
         let mut faults = self.0.lock();
         let fault = faults.entry(subject.to_owned()).or_default();
         fault.reason = Some(reason.to_string());
-        if !fault.announced && fault.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        if !fault.is_logged && fault.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             tracing::warn!("{subject}: {reason}");
-            (fault.announced, fault.logged_at) = (true, Some(Instant::now()));
+            (fault.is_logged, fault.logged_at) = (true, Some(Instant::now()));
         }
     }
 
@@ -43,7 +44,7 @@ impl Faults {
     pub fn clear(&self, subject: &str) {
         if let Some(fault) = self.0.lock().get_mut(subject) {
             fault.reason = None;
-            if std::mem::take(&mut fault.announced) {
+            if std::mem::take(&mut fault.is_logged) {
                 tracing::info!("{subject}: the fault has ended");
             }
         }

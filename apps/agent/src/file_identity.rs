@@ -68,8 +68,9 @@ pub fn has_compressed_name(name: &str) -> bool {
     COMPRESSED.iter().chain(&UNSUPPORTED).any(|extension| name.ends_with(extension))
 }
 
-/// A file system. Methods that take a [`FileStat`] reach that very file, through a descriptor that is still open or
-/// through its path, or else fail with `NotFound`. Offsets in compressed files count uncompressed bytes.
+/// A file system. Methods that take a [`FileStat`] reach that very file, through a descriptor that is still
+/// open or through its path, or else fail with `NotFound`. Offsets in compressed files count uncompressed
+/// bytes.
 pub trait Disk {
     /// The regular file at a path, following links.
     fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat>;
@@ -98,7 +99,7 @@ pub trait Disk {
 pub struct Span(u64, u16, u32);
 
 impl Span {
-    /// The span of bytes that stand at `start`.
+    /// The span of the bytes at `start`.
     pub fn new(start: u64, bytes: &[u8]) -> Self {
         Self(start, bytes.len() as u16, crc32fast::hash(bytes))
     }
@@ -129,7 +130,7 @@ impl Span {
         bytes.get(..self.len()).is_some_and(|bytes| crc32fast::hash(bytes) == self.2)
     }
 
-    /// Whether a file holds the same bytes at the same place.
+    /// Whether a file holds the same bytes at the same offset.
     pub fn is_in(self, file: &FileStat, disk: &mut dyn Disk) -> io::Result<bool> {
         if self.len() == 0 {
             return Ok(self.0 == 0 || disk.read(file, self.0 - 1, &mut [0])? == 1);
@@ -143,7 +144,7 @@ impl Span {
 pub struct Fingerprint {
     /// The first line, which identifies a copy that is shorter than `head`.
     pub first: Span,
-    /// The first bytes, behind a hole if there is one.
+    /// The first bytes, after a hole if there is one.
     pub head: Span,
     /// The bytes before the position.
     pub mark: Span,
@@ -187,7 +188,7 @@ impl Fingerprint {
         self.position().saturating_sub(self.head.start()) >= DISTINCTIVE
     }
 
-    /// Whether a file matches, so that reading can go on in it at the position.
+    /// Whether a file matches, so that reading can resume in it at the position.
     pub fn is_in(&self, file: &FileStat, disk: &mut dyn Disk) -> io::Result<bool> {
         Ok(self.head.is_in(file, disk)? && self.mark.is_in(file, disk)?)
     }

@@ -1,5 +1,5 @@
-//! The real file system behind [`Disk`]. It keeps a bounded number of files open, closing the least recently used, and
-//! reads compressed files through a decompressor. Called by `tail`.
+//! The real file system behind [`Disk`]. It keeps a bounded number of files open, closing the least recently
+//! used, and reads compressed files through a decompressor.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -39,7 +39,8 @@ struct Open {
     stream: Option<(Box<dyn Read + Send>, u64)>,
 }
 
-/// Raises the limit of descriptors as far as allowed. Returns how many files may be open; sockets need the rest.
+/// Raises the limit of descriptors as far as allowed. Returns how many files may be open; sockets need the
+/// rest.
 pub fn descriptor_budget() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
@@ -129,7 +130,7 @@ impl Open {
             }
         };
         let skipped =
-            io::copy(&mut stream.by_ref().take(offset - position), &mut io::sink()).map_err(damaged)?;
+            io::copy(&mut stream.by_ref().take(offset - position), &mut io::sink()).map_err(corrupt)?;
         Ok((stream, position + skipped))
     }
 }
@@ -137,7 +138,7 @@ impl Open {
 impl Disk for FileSystem {
     fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat> {
         match fs::metadata(&**path)? {
-            metadata if metadata.is_file() => Ok(sighting(path, &metadata)),
+            metadata if metadata.is_file() => Ok(file_stat(path, &metadata)),
             metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
             _ => Err(io::ErrorKind::InvalidInput.into()),
         }
@@ -174,7 +175,7 @@ impl Disk for FileSystem {
     }
 
     fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {
-        Ok(sighting(&file.path, &self.open(file)?.file.metadata()?))
+        Ok(file_stat(&file.path, &self.open(file)?.file.metadata()?))
     }
 
     fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -185,7 +186,7 @@ impl Disk for FileSystem {
             return fill(buffer, enough, |rest, done| open.file.read_at(rest, offset + done));
         }
         let (mut stream, position) = open.stream_at(&file.path, offset)?;
-        let count = fill(buffer, usize::MAX, |rest, _| stream.read(rest)).map_err(damaged)?;
+        let count = fill(buffer, usize::MAX, |rest, _| stream.read(rest)).map_err(corrupt)?;
         open.stream = Some((stream, position + count as u64));
         Ok(count)
     }
@@ -239,7 +240,7 @@ fn fill(
     Ok(done)
 }
 
-fn damaged(error: io::Error) -> io::Error {
+fn corrupt(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("it can't be decompressed: {error}"))
 }
 
@@ -257,7 +258,7 @@ fn list_inodes(directory: &str, inodes: &mut BTreeMap<u64, Arc<str>>) -> Vec<Str
     below
 }
 
-fn sighting(path: &Arc<str>, metadata: &Metadata) -> FileStat {
+fn file_stat(path: &Arc<str>, metadata: &Metadata) -> FileStat {
     FileStat {
         path: Arc::clone(path),
         id: file_id(metadata),

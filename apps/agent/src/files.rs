@@ -1,5 +1,5 @@
-//! The thread that follows files. It tells the [`Tail`] which paths have changed, and turns its output into batches for
-//! a bounded channel; when that is full, reading waits. Called by `mod`.
+//! The thread that follows files. It notifies the [`Tail`] of changed paths, and turns its output into
+//! batches for a bounded channel; when that is full, reading waits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::unread::Reason;
 const WATCHED_SWEEP_RATE: usize = 500;
 /// Paths a second that are checked in directories where inotify doesn't work.
 const UNWATCHED_SWEEP_RATE: u64 = 10_000;
-/// How often the positions of deleted files are looked through.
+/// How often the positions of deleted files are expired.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// A batch is sent when it has this many items, or this many bytes were read for it.
 const BATCH_ITEMS: usize = 512;
@@ -47,17 +47,17 @@ pub struct Run {
     pub descriptors: usize,
 }
 
-/// Nobody takes batches any more.
+/// The receiver of batches is gone, or the agent is stopping.
 struct Stopped;
 
 /// Follows files.
 pub struct Follower {
     tail: Tail<FileSystem>,
     discovery: Discovery,
-    /// Paths that the tail is yet to be told about.
+    /// Changed paths that the tail has not seen yet.
     changed: VecDeque<Arc<str>>,
     batch: ItemBatch,
-    parcel_bytes: u64,
+    batch_bytes: u64,
     batches: mpsc::Sender<ItemBatch>,
     /// The version of the last checkpoint.
     version: u64,
@@ -95,7 +95,7 @@ impl Interval {
 }
 
 impl Follower {
-    /// Checks the patterns; the error is a sentence.
+    /// Compiles the patterns and restores the saved logs.
     pub fn new(
         config: &Config,
         host: &str,
@@ -116,7 +116,7 @@ impl Follower {
             discovery,
             changed: VecDeque::new(),
             batch: ItemBatch::new(),
-            parcel_bytes: 0,
+            batch_bytes: 0,
             batches,
             version: restored.version,
             host: host.to_owned(),
@@ -132,7 +132,7 @@ impl Follower {
         })
     }
 
-    /// Follows until it is told to stop, or with `--once` until everything has been read.
+    /// Follows until it is stopped, or with `--once` until everything has been read.
     pub fn run(mut self) {
         let (Ok(()) | Err(Stopped)) = self.follow();
     }
@@ -159,7 +159,7 @@ impl Follower {
             if !is_busy && self.run.once {
                 let since = *caught_up_at.get_or_insert(self.started.elapsed());
                 if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_TIMEOUT {
-                    self.tail.forget_deleted();
+                    self.tail.expire_deleted();
                     self.tail.flush_records();
                     self.collect_output()?;
                     return self.send();
@@ -185,7 +185,7 @@ impl Follower {
         self.tail.disk.next_poll();
         if !self.run.once {
             if self.cleanups.tick() {
-                self.tail.forget_deleted();
+                self.tail.expire_deleted();
             }
             let directories = &mut self.tail.disk.directories;
             directories.sweep(false, (UNWATCHED_SWEEP_RATE * self.poll_ms / 1_000) as usize);
@@ -206,7 +206,7 @@ impl Follower {
         self.changed.extend(new);
     }
 
-    /// Takes the tail's output, sends the batch if it is full, and tells the tail the time.
+    /// Takes the tail's output, sends the batch if it is full, and updates the tail's clock.
     fn collect_output(&mut self) -> Result<(), Stopped> {
         for output in self.tail.take_output() {
             match output {
@@ -239,7 +239,7 @@ impl Follower {
                 }
             }
         }
-        if self.batch.len() >= BATCH_ITEMS || self.parcel_bytes >= BATCH_BYTES {
+        if self.batch.len() >= BATCH_ITEMS || self.batch_bytes >= BATCH_BYTES {
             self.send()?;
         }
         self.tail.set_time(self.started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
@@ -259,7 +259,7 @@ impl Follower {
             );
         }
         let (stamp, time) = (Stamp::new(input.topic.clone(), &self.host, path, input.key), wall_clock());
-        self.parcel_bytes += bytes;
+        self.batch_bytes += bytes;
         self.batch.reserve(records.list.len() + 1);
         self.batch.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
             let flag = flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
@@ -287,7 +287,7 @@ impl Follower {
         set(&self.status.files_skipped, skipped);
         set(&self.status.files_followed, self.tail.log_count() as u64);
         set(&self.status.open_files, self.tail.disk.open_count() as u64);
-        self.parcel_bytes = 0;
+        self.batch_bytes = 0;
         if self.batch.is_empty() {
             return Ok(());
         }

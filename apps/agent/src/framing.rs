@@ -1,5 +1,5 @@
-//! Where a syslog message ends: on a stream by octet counting, a newline or a NUL (RFC 6587), otherwise with its
-//! datagram. A message over the limit is split into pieces. Called by `sockets` and `journal`. Pure.
+//! Syslog framing: on a stream by octet counting, a newline or a NUL (RFC 6587), otherwise by datagram. A
+//! message over the limit is split into pieces. Pure.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -96,13 +96,14 @@ pub fn split(mut message: Bytes, limit: usize) -> impl Iterator<Item = Frame> {
     })
 }
 
-/// Where to cut `text`, which is longer than `limit`, so that no UTF-8 character is split.
+/// Where to split `text`, which is longer than `limit`, without breaking a UTF-8 character.
 fn piece_length(text: &[u8], limit: usize) -> usize {
     let earliest = limit.saturating_sub(CONTINUATION_BYTES).max(1);
     (earliest..=limit).rev().find(|at| text[*at] & 0xc0 != 0x80).unwrap_or(limit)
 }
 
-/// The length of the prefix `COUNT SP`, and the count. A message must follow: a line may begin with a number too.
+/// The length of the prefix `COUNT SP`, and the count. A message must follow: a line may begin with a number
+/// too.
 fn octet_count(stream: &[u8]) -> Option<(usize, usize)> {
     let digits = stream.iter().take(COUNT_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
     let count = std::str::from_utf8(&stream[..digits]).ok()?.parse().ok()?;

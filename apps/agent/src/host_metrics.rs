@@ -1,5 +1,5 @@
-//! This machine's metrics, from `/proc`: processors, memory, load, network, disks. One JSON record an
-//! interval; counters are the kernel's own, since the machine's start. Called by `mod`.
+//! Host metrics from `/proc`: CPU, memory, load, network and disks. One JSON record per interval; counters
+//! are the kernel's own, since boot.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ pub fn sample() -> String {
 }
 
 fn read(path: &str) -> String {
-    // Outside Linux, and in some containers, a part is missing: the others are of use all the same.
+    // Outside Linux, and in some containers, a file is missing; the others are still useful.
     fs::read_to_string(path).unwrap_or_default()
 }
 
@@ -41,7 +41,7 @@ fn load(loadavg: &str) -> Value {
     loadavg.split_ascii_whitespace().take(3).filter_map(|word| word.parse::<f64>().ok()).collect()
 }
 
-/// Bytes.
+/// Sizes in bytes.
 fn memory(meminfo: &str) -> Value {
     let names = [
         ("MemTotal", "total"),
@@ -54,7 +54,7 @@ fn memory(meminfo: &str) -> Value {
     ];
     let found = meminfo.lines().filter_map(|line| {
         let (name, rest) = line.split_once(':')?;
-        let (_, shown) = names.iter().find(|(theirs, _)| *theirs == name)?;
+        let (_, shown) = names.iter().find(|(key, _)| *key == name)?;
         let kib: u64 = rest.split_ascii_whitespace().next()?.parse().ok()?;
         Some(((*shown).to_owned(), (kib * 1_024).into()))
     });
@@ -66,7 +66,7 @@ fn network(dev: &str) -> Value {
     let found = dev.lines().skip(2).filter_map(|line| {
         let (name, rest) = line.split_once(':')?;
         let values: Vec<u64> = rest.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect();
-        let at = |place: usize| values.get(place).copied().unwrap_or(0);
+        let at = |index: usize| values.get(index).copied().unwrap_or(0);
         let name = name.trim();
         (name != "lo").then(|| {
             let counts = json!({
@@ -84,7 +84,7 @@ fn disks(diskstats: &str) -> Value {
     let found = diskstats.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let name = *words.get(2)?;
-        let at = |place: usize| words.get(place).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
+        let at = |index: usize| words.get(index).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
         let skipped = ["loop", "ram", "zram"].iter().any(|prefix| name.starts_with(prefix));
         (!skipped && at(3) + at(7) > 0).then(|| {
             let counts = json!({
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_s_words_are_understood() {
+    fn proc_files_are_parsed() {
         let cpu = cpu(
             "cpu  10 1 5 100 2 0 1 0 0 0\ncpu0 5 0 2 50 1 0 0 0 0 0\ncpu1 5 1 3 50 1 0 1 0 0 0\nintr 1\n",
         );

@@ -1,5 +1,5 @@
-//! The records in flight, in order, and their outcomes: an acknowledgement counts when all earlier records
-//! have theirs, and failed records are retried before anything else. Called by `sender`.
+//! The records in flight, in order, and their outcomes. An acknowledgement counts when all earlier records
+//! have theirs, and failed records are retried before anything else.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,28 +23,27 @@ struct Sent {
     timestamp: Choice,
 }
 
-/// Everything that was sent and hasn't arrived.
+/// All records that were sent and are not acknowledged yet.
 #[derive(Debug)]
 pub struct InFlight {
     status: Arc<Status>,
     sent: VecDeque<Sent>,
     bytes: usize,
-    /// To be sent again, once all that is on its way is settled.
+    /// To be retried once everything in flight has completed.
     failed: VecDeque<Item>,
     /// Earlier retries that could not be sent yet.
     unsent: VecDeque<Item>,
-    /// Positions acknowledged behind a failed record: they count once it has arrived too.
+    /// Positions acknowledged after a failed record, which count once that is delivered too.
     held: Vec<Origin>,
-    arrived: Vec<Origin>,
+    delivered: Vec<Origin>,
     last_progress: Instant,
-    /// Why the records in `failed` did.
+    /// The error of the records in `failed`.
     last_error: Option<ClientError>,
     fallbacks: Fallbacks,
     started: Instant,
 }
 
 impl InFlight {
-    /// Nothing yet.
     pub fn new(status: Arc<Status>) -> Self {
         Self {
             status,
@@ -53,7 +52,7 @@ impl InFlight {
             failed: VecDeque::new(),
             unsent: VecDeque::new(),
             held: Vec::new(),
-            arrived: Vec::new(),
+            delivered: Vec::new(),
             last_progress: Instant::now(),
             last_error: None,
             fallbacks: Fallbacks::default(),
@@ -61,43 +60,43 @@ impl InFlight {
         }
     }
 
-    /// Whether everything has arrived.
+    /// Whether everything is delivered.
     pub fn is_empty(&self) -> bool {
         self.sent.is_empty() && !self.has_failed()
     }
 
-    /// Whether an outcome is to come.
+    /// Whether an outcome is pending.
     pub fn is_waiting(&self) -> bool {
         !self.sent.is_empty()
     }
 
-    /// Whether something has to be sent again before anything else.
+    /// Whether records must be retried before anything else is sent.
     pub fn has_failed(&self) -> bool {
         !self.failed.is_empty() || !self.unsent.is_empty()
     }
 
-    /// Whether what was sent again, or anything sent with it, is still on its way. New records wait meanwhile, or the
-    /// positions in `held` would never count under a steady load.
+    /// Whether retried records, or any sent with them, are still in flight. New records wait meanwhile, or
+    /// the positions in `held` would never count under a steady load.
     pub const fn is_recovering(&self) -> bool {
         self.last_error.is_some()
     }
 
-    /// Whether so many bytes more don't go beyond the window; one record always has room.
-    pub fn has_room(&self, bytes: usize, window: usize) -> bool {
+    /// Whether `bytes` more fit into the window; a single record always does.
+    pub fn has_capacity(&self, bytes: usize, window: usize) -> bool {
         self.sent.is_empty() || self.bytes + bytes <= window
     }
 
-    /// For how long the brokers have taken nothing of what they were sent.
-    pub fn silence(&self) -> Duration {
+    /// The time since the brokers last acknowledged a record.
+    pub fn stalled_for(&self) -> Duration {
         self.last_progress.elapsed()
     }
 
-    /// Restarts the silence timer: the wait wasn't the brokers' fault.
-    pub fn reset_silence(&mut self) {
+    /// Restarts the stall timer after a wait that the brokers did not cause.
+    pub fn reset_stall(&mut self) {
         self.last_progress = Instant::now();
     }
 
-    /// Why records had to be sent again, until all of them have arrived.
+    /// Why records had to be retried, until all of them are delivered.
     pub const fn last_error(&self) -> Option<&ClientError> {
         self.last_error.as_ref()
     }
@@ -107,21 +106,21 @@ impl InFlight {
         self.fallbacks.choice(topic)
     }
 
-    /// Counts and reports a record that is left out.
-    pub fn give_up(&mut self, topic: &TopicName, error: &ClientError) {
-        self.reset_silence();
+    /// Counts and reports a record that is dropped.
+    pub fn drop_record(&mut self, topic: &TopicName, error: &ClientError) {
+        self.reset_stall();
         add(&self.status.records_refused, 1);
-        let reason = format!("some were refused for good and left out (see records_refused): {error}");
+        let reason = format!("some were rejected permanently and dropped (see records_refused): {error}");
         self.status.faults.report(&format!("records for {topic}"), reason);
     }
 
-    /// Takes a record that the producer has.
+    /// Adds a record that was handed to the producer.
     pub fn push(&mut self, item: Item, bytes: usize, timestamp: Choice, delivery: Delivery) {
         self.bytes += bytes;
         self.sent.push_back(Sent { delivery: Some(delivery), item, bytes, timestamp });
     }
 
-    /// Takes what isn't sent: it arrives when everything before it has.
+    /// Adds a position without a record. It counts when everything before it is delivered.
     pub fn pass(&mut self, origin: Origin) {
         let item = Item { record: None, origin, in_spool: true };
         self.sent.push_back(Sent { delivery: None, item, bytes: 0, timestamp: Choice::Original });
@@ -142,49 +141,49 @@ impl InFlight {
         all
     }
 
-    /// Takes back what of that couldn't be sent.
+    /// Takes back the retries that could not be sent.
     pub fn put_back(&mut self, unsent: VecDeque<Item>) {
         if !unsent.is_empty() {
             self.unsent = unsent;
         }
     }
 
-    /// Waits for the oldest outcome; for ever if there is none to come.
+    /// Waits for the oldest outcome; forever if none is pending.
     pub async fn next(&mut self) {
         match self.sent.front_mut().map(|sent| sent.delivery.as_mut()) {
             None => std::future::pending().await,
-            Some(None) => self.settled(None),
+            Some(None) => self.complete_oldest(None),
             Some(Some(delivery)) => {
                 let outcome = delivery.await;
-                self.settled(Some(outcome));
+                self.complete_oldest(Some(outcome));
             }
         }
     }
 
-    /// Takes the outcomes that are there; what has arrived with everything before it.
-    pub fn settle(&mut self) -> Vec<Origin> {
+    /// Handles the available outcomes. Returns the positions that are delivered with everything before them.
+    pub fn take_delivered(&mut self) -> Vec<Origin> {
         while let Some(front) = self.sent.front_mut() {
             match &mut front.delivery {
-                None => self.settled(None),
+                None => self.complete_oldest(None),
                 Some(delivery) => match delivery.try_outcome() {
                     None => break,
-                    outcome => self.settled(outcome),
+                    outcome => self.complete_oldest(outcome),
                 },
             }
         }
         if self.is_empty() {
-            self.arrived.append(&mut self.held);
+            self.delivered.append(&mut self.held);
             self.last_error = None;
         }
         if !self.has_failed() {
             self.fallbacks.expire(self.started.elapsed());
         }
         set(&self.status.in_flight_records, self.sent.len() as u64);
-        std::mem::take(&mut self.arrived)
+        std::mem::take(&mut self.delivered)
     }
 
-    /// The oldest one's outcome, if it has one.
-    fn settled(&mut self, outcome: Option<Result<RecordMeta, ClientError>>) {
+    /// Removes the oldest entry and handles its outcome, if it has one.
+    fn complete_oldest(&mut self, outcome: Option<Result<RecordMeta, ClientError>>) {
         let sent = self.sent.pop_front().expect("it was in front");
         self.bytes -= sent.bytes;
         match outcome.zip(sent.item.record.as_ref()) {
@@ -200,11 +199,11 @@ impl InFlight {
                     self.failed.push_back(sent.item);
                     return;
                 }
-                self.give_up(topic, &error);
+                self.drop_record(topic, &error);
             }
         }
         let counts =
-            if self.has_failed() || !self.held.is_empty() { &mut self.held } else { &mut self.arrived };
+            if self.has_failed() || !self.held.is_empty() { &mut self.held } else { &mut self.delivered };
         if !matches!(sent.item.origin, Origin::None) {
             counts.push(sent.item.origin);
         }
@@ -212,21 +211,21 @@ impl InFlight {
 
     fn may_retry(&mut self, topic: &TopicName, tried: Choice, error: &ClientError) -> bool {
         if error.code() != Some(ErrorCode::INVALID_TIMESTAMP) {
-            if self.last_error.is_none() && !is_hopeless(error) {
+            if self.last_error.is_none() && !is_invalid_record(error) {
                 tracing::warn!(%error, "records were not acknowledged and are sent again");
             }
-            return !is_hopeless(error);
+            return !is_invalid_record(error);
         }
-        if !self.fallbacks.has_refused(topic) {
-            tracing::warn!(%error, "the brokers refuse timestamps, so the agent replaces them; check the clocks");
+        if !self.fallbacks.has_rejected(topic) {
+            tracing::warn!(%error, "the brokers reject timestamps, so the agent replaces them; check the clocks");
         }
-        self.fallbacks.refused(topic, tried, self.started.elapsed())
+        self.fallbacks.on_rejection(topic, tried, self.started.elapsed())
     }
 }
 
-/// Whether the record itself is what the brokers refuse. Other final errors, such as a missing permission, hit every
+/// Whether the brokers reject the record itself. Other final errors, such as a missing permission, hit every
 /// record of a topic until an operator acts, so those records are kept.
-pub fn is_hopeless(error: &ClientError) -> bool {
+pub fn is_invalid_record(error: &ClientError) -> bool {
     match error {
         ClientError::RecordTooLarge { .. } => true,
         ClientError::Refused { code, .. } => matches!(

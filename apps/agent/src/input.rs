@@ -1,5 +1,5 @@
-//! The `[[files]]` sections, compiled. A log keeps the input that found it, wherever its files move later. Used by
-//! `files` and `tail`. Pure.
+//! The `[[files]]` sections, compiled. A log keeps the input that found it, wherever its files move later.
+//! Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub enum Selection {
     Unmatched,
 }
 
-/// Compiles all sections; the error is a sentence.
+/// Compiles all sections.
 pub fn compile(config: &Config) -> Result<Vec<Arc<Input>>, AgentError> {
     config.files.iter().map(|files| Input::new(config, files).map(Arc::new)).collect()
 }

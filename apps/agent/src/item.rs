@@ -1,4 +1,4 @@
-//! A record on its way from an input to the brokers, and what its arrival moves. Named by every file of the room.
+//! A record between an input and the brokers, and the position that its delivery advances.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::checkpoints::Checkpoint;
 use crate::config::Key;
 use crate::spool::Cursor;
 
-/// Something on its way, in the order of its input.
+/// A record or a position, in the order of its input.
 #[derive(Clone, Debug)]
 pub struct Item {
-    /// A record and its topic; absent where there is only something to be moved in its turn.
+    /// A record and its topic; absent if the item only advances a position.
     pub record: Option<(TopicName, Message)>,
     /// The position that its delivery advances.
     pub origin: Origin,
@@ -28,7 +28,7 @@ pub type ItemBatch = Vec<Item>;
 /// The position that a delivery advances.
 #[derive(Clone, Debug, Default)]
 pub enum Origin {
-    /// Nothing: it can't be read twice, or what comes behind it in the same batch moves it too.
+    /// None: the input can't be read twice, or a later item of the batch advances the position.
     #[default]
     None,
     /// A file's position.
@@ -37,10 +37,10 @@ pub enum Origin {
     Journal {
         /// Which journal.
         input: Arc<str>,
-        /// Its own word for the place.
+        /// The entry's `__CURSOR`.
         cursor: Arc<str>,
     },
-    /// The spool's beginning.
+    /// The spool's read position.
     Spool(Cursor),
 }
 
@@ -60,7 +60,7 @@ impl Stamp {
         Self { topic, host, path, key }
     }
 
-    /// A record, with the headers that each has, and `more` of its own.
+    /// A record with the standard headers, followed by `more`.
     pub fn item(
         &self,
         text: Bytes,
@@ -87,15 +87,15 @@ impl Stamp {
     }
 }
 
-/// Bytes that a record takes in memory, about.
+/// A record's approximate size in memory.
 pub fn weight(message: &Message) -> usize {
     let text = message.value.as_ref().map_or(0, Bytes::len) + message.key.as_ref().map_or(0, Bytes::len);
     let header = |header: &RecordHeader| header.key.len() + header.value.as_ref().map_or(0, Bytes::len);
-    text + message.headers.iter().map(header).sum::<usize>() + ITEM_ROOM
+    text + message.headers.iter().map(header).sum::<usize>() + ITEM_OVERHEAD
 }
 
 /// A record's memory overhead.
-const ITEM_ROOM: usize = 256;
+const ITEM_OVERHEAD: usize = 256;
 
 /// The time of day.
 pub fn wall_clock() -> Timestamp {

@@ -1,5 +1,5 @@
-//! systemd's journal, through `journalctl -o json`: each entry is a record, its cursor the position. Whenever the
-//! program ends, it is started again after the last cursor. Called by `mod`.
+//! systemd's journal, through `journalctl -o json`: each entry is a record, its cursor the position. Whenever
+//! the program ends, it is started again after the last cursor.
 
 use std::io;
 use std::process::Stdio;
@@ -18,17 +18,18 @@ use crate::framing;
 use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
 use crate::status::{Status, add};
 
-/// Before `journalctl` is started again.
+/// The pause before `journalctl` is restarted.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A `journalctl` that has run this long has recovered, even if no entry has come.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
-/// Bytes read at a time; the entries in them go on together.
+/// Bytes read at a time; the entries in them form one batch.
 const CHUNK: usize = 64 * 1024;
 /// The longest entry, as JSON. Only core dumps are longer.
 const ENTRY_LIMIT: u64 = 64 * 1024 * 1024;
 /// Bytes of `journalctl`'s stderr that are kept.
 const STDERR_LIMIT: usize = 1_024;
-/// How long its stderr must be quiet before it is reported. A failure ends the program sooner, and is reported as such.
+/// How long its stderr must be quiet before it is reported. A failure ends the program sooner, and is
+/// reported as such.
 const STDERR_QUIET: Duration = Duration::from_millis(500);
 
 /// One `[[journal]]`.
@@ -51,7 +52,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Follows from behind `cursor`; with `once`, to the end.
+    /// Follows from after `cursor`; with `once`, to the end.
     pub async fn run(self, mut cursor: Option<String>, once: bool) {
         loop {
             if let Err(error) = self.read(&mut cursor, once).await {
@@ -88,21 +89,21 @@ impl Follower {
     async fn read(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
         let mut child = self.command(cursor.as_deref(), once).spawn()?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
-        let said = tokio::select! {
+        let message = tokio::select! {
             outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
             () = self.batches.closed() => return Ok(()),
         };
         let exit = child.wait().await?;
         if exit.success() {
-            self.report_warnings(&said);
+            self.report_warnings(&message);
             self.report_if_empty(cursor.as_deref());
             return Ok(());
         }
-        if said.contains("seek to cursor: Invalid argument") && !once {
+        if message.contains("seek to cursor: Invalid argument") && !once {
             tracing::warn!(input = %self.input, "the saved cursor is invalid; the journal is read from its start");
             *cursor = None;
         }
-        Err(io::Error::other(format!("{said} ({exit})").trim_start().to_owned()))
+        Err(io::Error::other(format!("{message} ({exit})").trim_start().to_owned()))
     }
 
     async fn entries(&self, stdout: ChildStdout, cursor: &mut Option<String>) -> io::Result<()> {
@@ -135,26 +136,28 @@ impl Follower {
 
     /// Reports what a running `journalctl` writes to stderr. Returns what it wrote just before it ended.
     async fn warnings(&self, mut stderr: ChildStderr) -> io::Result<String> {
-        let (mut said, mut chunk) = (Vec::new(), [0; STDERR_LIMIT]);
-        let one_line =
-            |said: &[u8]| String::from_utf8_lossy(said).split_whitespace().collect::<Vec<_>>().join(" ");
+        let (mut message, mut chunk) = (Vec::new(), [0; STDERR_LIMIT]);
+        let one_line = |message: &[u8]| {
+            String::from_utf8_lossy(message).split_whitespace().collect::<Vec<_>>().join(" ")
+        };
         loop {
             tokio::select! {
                 count = stderr.read(&mut chunk) => match count? {
-                    0 => return Ok(one_line(&said)),
+                    0 => return Ok(one_line(&message)),
                     count => {
-                        said.extend_from_slice(&chunk[..count]);
-                        said.drain(..said.len().saturating_sub(STDERR_LIMIT));
+                        message.extend_from_slice(&chunk[..count]);
+                        message.drain(..message.len().saturating_sub(STDERR_LIMIT));
                     }
                 },
-                () = tokio::time::sleep(STDERR_QUIET), if !said.is_empty() => {
-                    self.report_warnings(&one_line(&std::mem::take(&mut said)));
+                () = tokio::time::sleep(STDERR_QUIET), if !message.is_empty() => {
+                    self.report_warnings(&one_line(&std::mem::take(&mut message)));
                 }
             }
         }
     }
 
-    /// Called when `journalctl` works. With JSON output it says nothing about journals that it can't find.
+    /// Reports an empty result, because with JSON output `journalctl` is silent about journals that it can't
+    /// find.
     fn report_if_empty(&self, cursor: Option<&str>) {
         match cursor {
             Some(_) => self.status.faults.clear(&self.input),
@@ -165,11 +168,11 @@ impl Follower {
         }
     }
 
-    fn report_warnings(&self, said: &str) {
-        if !said.is_empty() {
+    fn report_warnings(&self, message: &str) {
+        if !message.is_empty() {
             self.status
                 .faults
-                .report(&format!("{} warnings", self.input), format!("journalctl said: {said}"));
+                .report(&format!("{} warnings", self.input), format!("journalctl said: {message}"));
         }
     }
 
@@ -177,23 +180,23 @@ impl Follower {
         // Other lines are notes such as "-- No entries --", or half an entry that the next run repeats.
         let Ok(entry) = serde_json::from_str::<Value>(&String::from_utf8_lossy(&line)) else { return };
         let text = |name: &str| entry.get(name).and_then(Value::as_str);
-        let Some(place) = text("__CURSOR") else { return };
-        *cursor = Some(place.to_owned());
+        let Some(entry_cursor) = text("__CURSOR") else { return };
+        *cursor = Some(entry_cursor.to_owned());
         let unit = text("_SYSTEMD_UNIT").or_else(|| text("SYSLOG_IDENTIFIER")).unwrap_or("journal");
         let micros: Option<i64> = text("__REALTIME_TIMESTAMP").and_then(|text| text.parse().ok());
         let time = micros.map_or_else(wall_clock, |micros| Timestamp::new(micros / 1_000));
         let path = if self.options.key == Key::Path { unit } else { "journal" };
         let stamp = Stamp::new(self.topic.clone(), &self.host, path, self.options.key);
-        let mut facts = vec![("unit", Bytes::copy_from_slice(unit.as_bytes()))];
-        facts.extend(
+        let mut entry_headers = vec![("unit", Bytes::copy_from_slice(unit.as_bytes()))];
+        entry_headers.extend(
             text("PRIORITY").map(|severity| ("severity", Bytes::copy_from_slice(severity.as_bytes()))),
         );
         let sequence = text("__SEQNUM").and_then(|text| text.parse().ok()).unwrap_or(0);
-        let origin = Origin::Journal { input: Arc::clone(&self.input), cursor: place.into() };
+        let origin = Origin::Journal { input: Arc::clone(&self.input), cursor: entry_cursor.into() };
         add(&self.status.bytes_read, line.len() as u64);
         for frame in framing::split(line.into(), self.limit) {
             add(&self.status.records_read, 1);
-            let headers = facts.iter().cloned().chain(frame.piece_header());
+            let headers = entry_headers.iter().cloned().chain(frame.piece_header());
             let origin = if frame.last { origin.clone() } else { Origin::None };
             items.push(stamp.item(frame.text, sequence, time, headers, origin));
         }

@@ -3,24 +3,24 @@
 //! | file | what it does |
 //! |---|---|
 //! | `config` | the TOML file |
-//! | `input`, `pattern` (P) | which files are followed, and by which rules |
+//! | `input`, `pattern` (pure) | which files are followed, and by which rules |
 //! | `discovery`, `directories` | which paths exist and have changed |
-//! | `text` (P) | the bytes of files into records: encodings, container formats, multi-line records |
-//! | `tail` (P) | which file to read next, from where: rotation, truncation, copies, inodes given out again |
-//! | `file_identity` (P) | what is known of a file, and how to know it again |
-//! | `lines` (P) | the bytes of streams into records |
-//! | `framing`, `syslog` (P) | messages on a stream, and what their headers say |
+//! | `text` (pure) | the bytes of files into records: encodings, container formats, multi-line records |
+//! | `tail` (pure) | which file to read next, from where: rotation, truncation, copies, inode reuse |
+//! | `file_identity` (pure) | a file's identity and fingerprint |
+//! | `lines` (pure) | the bytes of streams into records |
+//! | `framing`, `syslog` (pure) | messages on a stream, and what their headers say |
 //! | `files`, `file_system`, `sockets`, `journal`, `host_metrics` | the inputs |
-//! | `item` | a record on its way, and what its arrival moves |
-//! | `sender` | the send loop |
+//! | `item` | a record, and the position that its delivery advances |
+//! | `sender`, `error` | the send loop; the errors that end the agent |
 //! | `in_flight`, `spooler` | unacknowledged records; records that go through the spool |
 //! | `listener` | binds sockets |
 //! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
-//! | `timestamps` (P) | what replaces a timestamp that brokers refuse |
+//! | `timestamps` (pure) | what replaces a timestamp that brokers reject |
 //! | `spool`, `position`, `checkpoints` | what is kept on disk |
 //! | `status`, `unread` | the metrics; the files that aren't read |
 //!
-//! Of our crates it names the client's producer alone. Called by `main`.
+//! It is an ordinary producer, so it works with any Kafka cluster.
 
 mod brokers;
 mod checkpoints;
@@ -80,7 +80,7 @@ use self::status::Status;
 
 /// Batches between an input and the sender.
 const QUEUED_BATCHES: usize = 4;
-/// After the end, what serves HTTP may take so long to finish its last answers.
+/// How long the HTTP port may take to finish its last responses at shutdown.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
 /// The command-line options; the file has the rest.
@@ -93,7 +93,7 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Ship what is there, and end
+    /// Ship the existing data, then exit
     #[arg(long)]
     once: bool,
 
@@ -174,7 +174,7 @@ fn start(options: &Options) -> Result<ExitCode, AgentError> {
     std::fs::create_dir_all(&config.state_dir)
         .map_err(|error| AgentError::CreateStateDir(config.state_dir.clone(), error))?;
     let _lock = lock(&config.state_dir)?;
-    // One thread does all the sending: an agent is a guest on its machine.
+    // One thread does all the sending, to keep the agent's footprint small.
     let work = async { ship(Arc::new(config), security, options.once).await.map_err(exit::Failure::failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
 }
@@ -202,7 +202,8 @@ async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(),
     let (stop, stopped) = watch::channel(false);
     let halt = Arc::new(AtomicBool::new(false));
     let host = if config.host.is_empty() { machine_name() } else { config.host.clone() };
-    let mut inputs = Starting { config: &config, host: &host, once, status: &status, tasks: JoinSet::new() };
+    let mut inputs =
+        InputStarter { config: &config, host: &host, once, status: &status, tasks: JoinSet::new() };
     let descriptors = file_system::descriptor_budget();
     if !config.files.is_empty() {
         let follower = files::Follower::new(
@@ -235,7 +236,7 @@ async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(),
 }
 
 /// The context for starting inputs.
-struct Starting<'a> {
+struct InputStarter<'a> {
     config: &'a Arc<Config>,
     host: &'a str,
     once: bool,
@@ -243,7 +244,7 @@ struct Starting<'a> {
     tasks: JoinSet<()>,
 }
 
-impl Starting<'_> {
+impl InputStarter<'_> {
     fn outlet(&self, topic: Option<&String>, path: &str, key: Key, to: &mpsc::Sender<ItemBatch>) -> Outlet {
         Outlet {
             stamp: Arc::new(Stamp::new(self.config.topic_of(topic), self.host, path, key)),
@@ -254,8 +255,8 @@ impl Starting<'_> {
     }
 
     fn journals(&mut self, positions: &Positions, to: &mpsc::Sender<ItemBatch>) {
-        for (place, options) in self.config.journal.iter().enumerate() {
-            let input = format!("journal-{place}");
+        for (index, options) in self.config.journal.iter().enumerate() {
+            let input = format!("journal-{index}");
             let cursor = positions.journal(&input).map(str::to_owned);
             let follower = journal::Follower {
                 options: options.clone(),
@@ -270,7 +271,7 @@ impl Starting<'_> {
         }
     }
 
-    /// Starts what can't be read twice; the addresses that listen.
+    /// Starts the inputs that can't be read twice. Returns the listeners' addresses.
     async fn live(&mut self, to: &mpsc::Sender<ItemBatch>) -> Result<Vec<String>, AgentError> {
         let mut addresses = Vec::new();
         if let Some(stdin) = &self.config.stdin {
@@ -296,13 +297,13 @@ impl Starting<'_> {
         if let Some(metrics) = &self.config.metrics {
             let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key, to);
             let interval = Duration::from_millis(metrics.interval_ms.max(100));
-            self.tasks.spawn(ship_numbers(outlet, interval, self.once));
+            self.tasks.spawn(ship_metrics(outlet, interval, self.once));
         }
         Ok(addresses)
     }
 }
 
-async fn ship_numbers(outlet: Outlet, interval: Duration, once: bool) {
+async fn ship_metrics(outlet: Outlet, interval: Duration, once: bool) {
     let mut ticks = tokio::time::interval(interval);
     let mut number = 0;
     loop {
@@ -326,10 +327,10 @@ async fn serve_http(
     let http = listener.local_addr().map_err(http::HttpError::Start)?;
     let addresses = Addresses { http, listeners: listeners.to_vec(), pid: std::process::id() };
     let text = serde_json::to_string_pretty(&addresses).expect("addresses and numbers are JSON");
-    let (aside, path) =
+    let (temporary, path) =
         (config.state_dir.join("addresses.json.new"), config.state_dir.join("addresses.json"));
-    std::fs::write(&aside, text)
-        .and_then(|()| std::fs::rename(&aside, &path))
+    std::fs::write(&temporary, text)
+        .and_then(|()| std::fs::rename(&temporary, &path))
         // The sender reports a full disk.
         .or_else(|error| if spooler::is_exhaustion(&error) { Ok(()) } else { Err(error) })
         .map_err(|error| AgentError::StateFile(path.clone(), error))?;

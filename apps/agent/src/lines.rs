@@ -1,5 +1,4 @@
-//! The bytes of a socket or of stdin into records, by the same rules as the text of files. Called by `sockets`.
-//! Pure.
+//! Splits the bytes of a socket or of stdin into records, by the same rules as the text of files. Pure.
 
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ impl Lines {
         Self { rules, framer: Framer::default(), assembler: Assembler::default(), position: 0 }
     }
 
-    /// Takes what a read has given; no bytes mean the end of the stream.
+    /// Takes the result of a read; no bytes mean the end of the stream.
     pub fn push(&mut self, bytes: &[u8]) -> Vec<Record> {
         if self.position == 0 {
             self.framer.prepare(Encoding::Auto, bytes);

@@ -1,4 +1,4 @@
-//! Binds the sockets that the agent listens on. Called by `mod`; `sockets` reads them.
+//! Binds the sockets that the agent listens on; `sockets` reads them.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
 
-/// The receive buffer that a UDP socket asks for, to outlast bursts. The kernel grants up to `net.core.rmem_max`.
+/// The receive buffer that a UDP socket requests, to outlast bursts. The kernel grants up to
+/// `net.core.rmem_max`.
 const UDP_BUFFER: usize = 8 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +52,7 @@ pub enum Socket {
     Unixgram(UnixDatagram),
 }
 
-/// Splits `tcp:ADDR:PORT` or `tcp://ADDR:PORT` into transport and address; the error is a sentence.
+/// Splits `tcp:ADDR:PORT` or `tcp://ADDR:PORT` into transport and address.
 pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), ListenError> {
     let (scheme, address) = listen.split_once(':').unwrap_or_default();
     // The path `//run/x` is `/run/x`, so only a host loses its slashes.
@@ -67,7 +68,7 @@ pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), ListenEr
     }
 }
 
-/// Binds a listener's socket; the error is a sentence.
+/// Binds a listener's socket.
 pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, ListenError> {
     let (transport, address) = parse(listen, format)?;
     let bound = match transport {
@@ -92,13 +93,13 @@ fn bind_path<'a, S>(path: &'a str, mode: u32, bind: impl Fn(&'a str) -> io::Resu
     Ok(socket)
 }
 
-/// Removes a socket file that nobody listens on. Anything else at the path stays, and is an error.
+/// Removes a socket file without a listener. Anything else at the path stays, and is an error.
 fn remove_stale(path: &str) -> io::Result<()> {
     let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(()) };
     if !metadata.file_type().is_socket() {
         return Err(io::Error::other("the path is in use by a file or a symbolic link"));
     }
-    // A datagram's connect never waits and sends nothing. A live stream socket answers it with EPROTOTYPE.
+    // A datagram's connect never waits and sends nothing. On a live stream socket it fails with EPROTOTYPE.
     match std::os::unix::net::UnixDatagram::unbound()?.connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
@@ -107,7 +108,7 @@ fn remove_stale(path: &str) -> io::Result<()> {
 }
 
 impl Socket {
-    /// The address, with the port that was free.
+    /// The bound address.
     pub fn address(&self) -> String {
         match self {
             Self::Tcp(listener) => {

@@ -1,5 +1,5 @@
-//! Shell patterns and paths as text. One matcher decides which directories are searched, which files are followed
-//! and which are excluded, so `*` never matches a `/`. Used by `input`, `files` and `tail`. Pure.
+//! Shell patterns and paths as text. One matcher decides which directories are searched, which files are
+//! followed and which are excluded, so `*` never matches a `/`. Pure.
 
 /// An invalid shell pattern.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ enum Part {
 }
 
 impl Pattern {
-    /// Compiles a pattern; the error is a sentence.
+    /// Compiles a pattern.
     pub fn new(text: &str) -> Result<Self, PatternError> {
         let part = |name: &str| match name {
             "**" => Ok(Part::AnyDepth),

@@ -1,5 +1,5 @@
-//! How far each input has arrived. Journals and the spool are kept in a file that is written aside, synced and renamed;
-//! followed files in `checkpoints`. Called by `sender`.
+//! How far each input is delivered. The positions of journals and the spool are kept in a file that is
+//! replaced atomically; those of followed files in `checkpoints`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ const FILE: &str = "positions.json";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Saved {
-    /// Whether the agent that wrote it came to an orderly end: nothing was shipped that isn't counted here.
+    /// Whether the agent that wrote it shut down cleanly, so that everything it shipped is counted here.
     clean: bool,
     /// Only the first release has written any.
     files: Vec<LegacyFile>,
@@ -54,7 +54,7 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// Reads what is there; also whether the last end was an orderly one.
+    /// Reads the saved positions. Also returns whether the last shutdown was clean.
     pub fn open(dir: &Path) -> io::Result<(Self, bool)> {
         let saved: Saved = match fs::read(dir.join(FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
@@ -71,7 +71,7 @@ impl Positions {
         Ok((Self { dir: dir.to_owned(), files, restored, journals, spool, dirty: true }, clean))
     }
 
-    /// Takes what earlier runs knew of files.
+    /// Takes the state of files that earlier runs saved.
     pub fn take_restored(&mut self) -> Restored {
         std::mem::take(&mut self.restored)
     }
@@ -81,7 +81,7 @@ impl Positions {
         self.journals.get(input).map(String::as_str)
     }
 
-    /// Up to where the spool's records have arrived.
+    /// How far the spool's records are delivered.
     pub const fn spool(&self) -> Cursor {
         self.spool
     }
@@ -91,8 +91,8 @@ impl Positions {
         self.dirty || self.files.is_dirty()
     }
 
-    /// A record has arrived.
-    pub fn arrived(&mut self, origin: Origin) {
+    /// Advances the position of a delivered record.
+    pub fn delivered(&mut self, origin: Origin) {
         match origin {
             Origin::None => return,
             Origin::File(checkpoint) => return self.files.add(*checkpoint),
@@ -104,25 +104,26 @@ impl Positions {
         self.dirty = true;
     }
 
-    /// Makes it durable; `clean` at an orderly end.
+    /// Makes the positions durable; `clean` marks a clean shutdown.
     pub fn save(&mut self, clean: bool) -> io::Result<()> {
         self.files.save()?;
         if !self.dirty && !clean {
             return Ok(());
         }
         let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
-        let (aside, path) = (self.dir.join("positions.json.new"), self.dir.join(FILE));
-        let mut file = File::create(&aside)?;
+        let (temporary, path) = (self.dir.join("positions.json.new"), self.dir.join(FILE));
+        let mut file = File::create(&temporary)?;
         file.write_all(&serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
         file.sync_all()?;
-        fs::rename(&aside, &path)?;
+        fs::rename(&temporary, &path)?;
         File::open(&self.dir)?.sync_all()?;
         self.dirty = false;
         Ok(())
     }
 }
 
-/// Turns the positions of the first release into checkpoints. The next save makes those durable before it drops the old ones.
+/// Turns the positions of the first release into checkpoints. The next save makes those durable before it
+/// drops the old ones.
 fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: &mut Restored) {
     legacy.sort_by_key(|file| (!file.done, file.mtime));
     let mut logs: BTreeMap<Arc<str>, tail::Saved> = BTreeMap::new();

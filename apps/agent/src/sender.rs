@@ -1,10 +1,10 @@
-//! From the inputs to the brokers: what is sent when, what goes to the spool instead, what counts as arrived.
+//! The send loop: what is sent when, what goes to the spool instead, and what counts as delivered.
 //!
-//! Files are their own store: while brokers take nothing, reading waits, and after `spool.after-ms` what was
-//! read goes to the spool so that rotation can't take it away. Input that can't be read twice (sockets,
+//! Files are their own buffer: while brokers acknowledge nothing, reading waits, and after `spool.after-ms`
+//! what was read goes to the spool so that rotation can't remove it. Input that can't be read twice (sockets,
 //! stdin) goes through the spool at once, so that killing the agent doesn't lose it. An input's records stay
-//! in order: what is in the spool is sent before what came later. A position moves when the brokers have
-//! acknowledged its record, or when the spool has it on the disk. Called by `mod`.
+//! in order: what is in the spool is sent before what came later. A position advances when the brokers have
+//! acknowledged its record, or when the spool has it on disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,24 +20,24 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::brokers::Brokers;
 use crate::config::Config;
 use crate::error::AgentError;
-use crate::in_flight::{InFlight, is_hopeless};
+use crate::in_flight::{InFlight, is_invalid_record};
 use crate::item::{Item, ItemBatch, wall_clock, weight};
 use crate::position::Positions;
 use crate::spool::Spool;
 use crate::spooler::{Spooler, is_exhaustion};
 use crate::status::{Status, add, set};
 
-/// Records that are handed to the producer before anything else is looked at.
-const SEND_AT_ONCE: usize = 512;
-/// Between an attempt that failed and the next.
+/// Records that are handed to the producer in one turn of the loop.
+const RECORDS_PER_TURN: usize = 512;
+/// The pause after a failed attempt.
 const BACKOFF: Duration = Duration::from_millis(500);
-/// At the end, what is on its way is waited for so long.
+/// How long a shutdown waits for records in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// With `--once`, brokers that neither take records nor report an error for so long end the run.
+/// With `--once`, the run ends when brokers neither acknowledge records nor report an error for this long.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Records that wait this long beyond `linger-ms` are reported as a fault.
 const STALL_AFTER: Duration = Duration::from_secs(5);
-/// The sender looks at its state at least this often.
+/// The longest sleep of the loop.
 const TICK: Duration = Duration::from_secs(1);
 /// The subject of the fault when the state directory can't be written.
 const STATE_DIR: &str = "state-dir";
@@ -51,7 +51,7 @@ pub struct Inputs {
     pub live: mpsc::Receiver<ItemBatch>,
 }
 
-/// Sends and keeps count.
+/// The state of the send loop.
 #[derive(Debug)]
 pub struct Sender {
     config: Arc<Config>,
@@ -97,7 +97,7 @@ impl Sender {
         }
     }
 
-    /// Runs until the inputs have ended and everything has arrived, or until `stop` says so.
+    /// Runs until the inputs have ended and everything is delivered, or until `stop` is set.
     pub async fn run(
         mut self,
         mut inputs: Inputs,
@@ -107,20 +107,20 @@ impl Sender {
         self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
         let (mut files_open, mut live_open) = (true, true);
         loop {
-            self.settle();
+            self.advance_positions();
             let more = self.send_some().await.map_err(AgentError::Spool)?;
-            self.divert().map_err(AgentError::Spool)?;
+            self.spool_if_unavailable().map_err(AgentError::Spool)?;
             if Instant::now() >= self.next_commit {
                 self.commit(false).map_err(AgentError::Positions)?;
             }
-            let hopeless = self.check_progress();
+            let timed_out = self.check_progress();
             if self.once && !files_open && !live_open && self.is_empty() {
                 self.commit(true).map_err(AgentError::Positions)?;
                 // A wrong address must show even if there was nothing to ship.
                 self.brokers.probe().await;
                 return self.status.faults.check();
             }
-            if self.once && hopeless {
+            if self.once && timed_out {
                 self.commit(false).map_err(AgentError::Positions)?;
                 return self
                     .status
@@ -149,36 +149,37 @@ impl Sender {
                     None => live_open = false,
                 },
                 () = sleep_until(wake.min(now + TICK)) => {}
-                () = self.brokers.looked_up() => {}
+                () = self.brokers.lookup_done() => {}
                 _ = stop.wait_for(|stop| *stop) => return self.stop(inputs).await,
             }
         }
     }
 
-    /// Reports records that wait in vain. Returns whether `--once` has waited long enough for them.
+    /// Reports stalled delivery. Returns whether `--once` has waited long enough.
     fn check_progress(&self) -> bool {
-        let silence = self.in_flight.silence().saturating_sub(Duration::from_millis(self.config.linger_ms));
+        let stalled_for =
+            self.in_flight.stalled_for().saturating_sub(Duration::from_millis(self.config.linger_ms));
         let retry = Duration::from_millis(self.config.once_retry_ms);
-        if silence < STALL_AFTER || self.is_empty() {
+        if stalled_for < STALL_AFTER || self.is_empty() {
             self.brokers.clear_stall();
             return false;
         }
         let cause =
             self.producer.last_error().or_else(|| self.in_flight.last_error().map(ToString::to_string));
         let has_cause = self.brokers.report_stall(cause);
-        silence >= retry && (has_cause || silence >= ONCE_TIMEOUT)
+        stalled_for >= retry && (has_cause || stalled_for >= ONCE_TIMEOUT)
     }
 
     fn is_empty(&self) -> bool {
         self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
     }
 
-    /// Takes the outcomes that are there.
-    fn settle(&mut self) {
-        self.in_flight.settle().into_iter().for_each(|origin| self.positions.arrived(origin));
+    /// Advances the positions of delivered records.
+    fn advance_positions(&mut self) {
+        self.in_flight.take_delivered().into_iter().for_each(|origin| self.positions.delivered(origin));
     }
 
-    /// Hands to the producer what may be sent now; whether there may be more.
+    /// Hands the producer what may be sent now. Returns whether there may be more.
     async fn send_some(&mut self) -> io::Result<bool> {
         self.spooler.take(ItemBatch::new())?;
         if Instant::now() < self.not_before {
@@ -186,10 +187,10 @@ impl Sender {
         }
         let now = wall_clock();
         if self.in_flight.is_recovering() {
-            self.repeat(now).await;
+            self.retry(now).await;
             return Ok(false);
         }
-        for _ in 0..SEND_AT_ONCE {
+        for _ in 0..RECORDS_PER_TURN {
             if let Some(item) = self.spooler.next()? {
                 if let Some(item) = self.send(item, now).await {
                     self.spooler.put_back(item);
@@ -202,7 +203,7 @@ impl Sender {
                 }
             } else {
                 if self.in_flight.is_empty() {
-                    self.in_flight.reset_silence();
+                    self.in_flight.reset_stall();
                 }
                 return Ok(false);
             }
@@ -210,8 +211,8 @@ impl Sender {
         Ok(true)
     }
 
-    /// Sends again what failed: behind everything that is on its way, before everything else.
-    async fn repeat(&mut self, now: Timestamp) {
+    /// Retries failed records: after everything in flight, and before new records.
+    async fn retry(&mut self, now: Timestamp) {
         let mut failed = self.in_flight.take_failed();
         if !failed.is_empty() {
             self.not_before = Instant::now() + BACKOFF;
@@ -225,14 +226,14 @@ impl Sender {
         self.in_flight.put_back(failed);
     }
 
-    /// Hands an item to the producer, if it may go now; if not, it's given back.
+    /// Hands an item to the producer, or returns it if it can't be sent now.
     async fn send(&mut self, item: Item, now: Timestamp) -> Option<Item> {
         let Some((topic, message)) = &item.record else {
             self.in_flight.pass(item.origin);
             return None;
         };
         let bytes = weight(message);
-        if !self.in_flight.has_room(bytes, self.config.window_bytes)
+        if !self.in_flight.has_capacity(bytes, self.config.window_bytes)
             || !self.brokers.is_ready(topic)
             || !self.may_send()
         {
@@ -245,8 +246,8 @@ impl Sender {
         });
         match self.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
             Ok(delivery) => self.in_flight.push(item, bytes, choice, delivery),
-            Err(error) if is_hopeless(&error) => {
-                self.in_flight.give_up(topic, &error);
+            Err(error) if is_invalid_record(&error) => {
+                self.in_flight.drop_record(topic, &error);
                 self.in_flight.pass(item.origin);
             }
             Err(error) => {
@@ -266,18 +267,18 @@ impl Sender {
             Err(wait) => {
                 self.not_before = now + wait;
                 // Waiting for the user's own limit is not waiting for brokers.
-                self.in_flight.reset_silence();
+                self.in_flight.reset_stall();
                 false
             }
         }
     }
 
-    /// While brokers are away, what files gave goes to the spool, behind what is on its way.
-    fn divert(&mut self) -> io::Result<()> {
-        let away = self.in_flight.silence() >= Duration::from_millis(self.config.spool.after_ms);
-        set(&self.status.brokers_away, u64::from(away));
+    /// While brokers are unavailable, spools the records of files, after copies of those in flight.
+    fn spool_if_unavailable(&mut self) -> io::Result<()> {
+        let unavailable = self.in_flight.stalled_for() >= Duration::from_millis(self.config.spool.after_ms);
+        set(&self.status.brokers_away, u64::from(unavailable));
         // Records that failed are in no spool, so no position may move past them.
-        if away
+        if unavailable
             && !self.in_flight.has_failed()
             && !self.waiting.is_empty()
             && !self.once
@@ -289,12 +290,12 @@ impl Sender {
         Ok(())
     }
 
-    /// Makes durable what has arrived.
+    /// Makes the positions of delivered and spooled records durable.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
         self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
         let synced = self.spooler.sync();
         let synced =
-            synced.map(|origins| origins.into_iter().for_each(|origin| self.positions.arrived(origin)));
+            synced.map(|origins| origins.into_iter().for_each(|origin| self.positions.delivered(origin)));
         // Delivered records leave the spool first: that may be the space which the positions need.
         self.spooler.release(self.positions.spool())?;
         let saved = synced.and_then(|()| {
@@ -336,7 +337,7 @@ impl Sender {
         }
         self.rate_limit = None;
         loop {
-            self.settle();
+            self.advance_positions();
             while !self.in_flight.is_recovering()
                 && let Some(item) = self.spooler.next_of_batch()
             {
@@ -350,13 +351,14 @@ impl Sender {
             }
         }
         if self.in_flight.is_empty() {
-            // A file's position moves with the last record of a chunk, so the next run sends the rest from the spool.
+            // A file's position moves with the last record of a chunk, so the next run sends the rest from
+            // the spool.
             self.spooler.append(self.waiting.drain(..).collect()).map_err(AgentError::Spool)?;
         }
         if self.spooler.unsaved() > 0 {
             tracing::error!(
                 records = self.spooler.unsaved(),
-                "records are lost: the spool had no room at the stop"
+                "records are lost: the spool was full at shutdown"
             );
         }
         let clean = self.in_flight.is_empty();

@@ -1,7 +1,7 @@
-//! Reads the inputs that others write to: stdin, and sockets for lines and for syslog.
+//! Reads the inputs that other programs write to: stdin, and sockets for lines and for syslog.
 //!
-//! Records go into a bounded channel. While the spool is full, senders on streams wait; datagrams are read, dropped and
-//! counted, because an unread `/dev/log` would block every program that calls `syslog(3)`. Called by `mod`.
+//! Records go into a bounded channel. While the spool is full, senders on streams wait; datagrams are read,
+//! dropped and counted, because an unread `/dev/log` would block every program that calls `syslog(3)`.
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -23,11 +23,11 @@ use crate::listener::{Format, Socket};
 use crate::status::{Status, add};
 use crate::syslog;
 
-/// The least and the most senders that one listener serves at a time; more wait to be accepted.
+/// The bounds of a listener's connection limit; further senders wait to be accepted.
 const CONNECTIONS: (u64, u64) = (256, 4_096);
 /// Within these bounds, a listener may use one in this many of the process's descriptors.
 const DESCRIPTOR_SHARE: u64 = 4;
-/// An idle connection is probed after this time, so that a sender that vanished frees its place.
+/// An idle connection is probed after this time, so that a sender that vanished frees its slot.
 const KEEPALIVE: Duration = Duration::from_secs(300);
 /// How often datagrams that wait for the sender check whether the spool is full.
 const FULL_CHECK: Duration = Duration::from_millis(50);
@@ -35,9 +35,9 @@ const FULL_CHECK: Duration = Duration::from_millis(50);
 const CHUNK: usize = 16 * 1024;
 /// The largest UDP datagram. The buffer of a UNIX socket grows as needed.
 const DATAGRAM: usize = 64 * 1024;
-/// Datagrams that go on together.
-const TOGETHER: usize = 128;
-/// After an accept that failed, as when there are no descriptors left.
+/// Datagrams per batch.
+const DATAGRAMS_PER_BATCH: usize = 128;
+/// The pause after a failed accept, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The context that every listener needs.
@@ -63,7 +63,8 @@ impl Outlet {
         self.stamp.item(frame.text, offset, wall_clock(), headers, Origin::None)
     }
 
-    /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still runs.
+    /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still
+    /// runs.
     async fn send_or_drop(&self, items: ItemBatch) -> bool {
         while self.batches.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
             if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.batches.reserve()).await {
@@ -88,7 +89,7 @@ impl Outlet {
     }
 }
 
-/// Serves until nobody takes batches any more, or the task is ended.
+/// Serves until the receiver of batches is gone or the task is aborted.
 pub async fn serve(socket: Socket, format: Format, outlet: Outlet) {
     let name = socket.address();
     match socket {
@@ -136,7 +137,7 @@ where
 {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
-    let (places, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
+    let (slots, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
     loop {
         let (stream, peer) = match next().await {
             Ok(accepted) => accepted,
@@ -146,14 +147,14 @@ where
                 continue;
             }
         };
-        if places.available_permits() == 0 {
+        if slots.available_permits() == 0 {
             faults.report(name, format!("all {limit} connections are in use; further senders wait"));
         }
-        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes the semaphore");
+        let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
         faults.clear(name);
         let outlet = outlet.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _slot = slot;
             read_stream(stream, peer, format, &outlet).await;
         });
     }
@@ -205,7 +206,7 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
             return outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
         }
         let (mut items, mut bytes) = (Vec::new(), 0);
-        for _ in 0..TOGETHER {
+        for _ in 0..DATAGRAMS_PER_BATCH {
             let Ok((count, peer)) = receive(&mut buffer) else { break };
             for frame in framing::split(framing::unwrap_datagram(&buffer[..count]), outlet.limit) {
                 items.push(outlet.message(frame, number, peer));

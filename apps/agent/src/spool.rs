@@ -1,8 +1,8 @@
-//! The store on disk for what can't be sent now: a queue of files, bounded, read in the order of writing.
+//! The disk buffer for records that can't be sent now: a bounded queue of segment files.
 //!
-//! A file holds frames: length (4 bytes, big-endian), length of the topic's name (2), the name, and a record batch of
-//! format 2, whose CRC says whether it is whole. A frame that isn't ends its file: at the end of the newest one that
-//! is a write that a crash cut off. Called by `sender`.
+//! A file holds frames: length (4 bytes, big-endian), length of the topic's name (2), the name, and a v2
+//! record batch, whose CRC shows whether it is intact. A corrupt frame ends its file; at the end of the
+//! newest one it is a torn write.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -18,16 +18,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::WhenFull;
 
-/// A frame may not say that it is longer.
+/// The largest valid frame length.
 const FRAME_LIMIT: usize = 128 * 1024 * 1024;
-/// Bytes in front of a frame's content.
+/// The size of a frame's length prefix.
 const PREFIX: u64 = 4;
-/// The spool is made of about so many files, so that dropping the oldest drops little.
+/// The spool has about this many segments, so that dropping the oldest drops little.
 const FILES: u64 = 16;
-/// A file is never larger, and never smaller, before the next one is begun.
+/// The bounds of the size at which a segment is rolled.
 const FILE_BYTES: (u64, u64) = (64 * 1024, 16 * 1024 * 1024);
 
-/// A place in the spool.
+/// A position in the spool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
     file: u64,
@@ -35,7 +35,7 @@ pub struct Cursor {
 }
 
 #[derive(Debug)]
-struct Piece {
+struct Segment {
     number: u64,
     len: u64,
     file: File,
@@ -48,7 +48,7 @@ pub struct Spool {
     max_bytes: u64,
     file_bytes: u64,
     when_full: WhenFull,
-    pieces: VecDeque<Piece>,
+    segments: VecDeque<Segment>,
     next_number: u64,
     read: Cursor,
     /// Bytes at the end of the newest file that are not synced.
@@ -59,8 +59,8 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Opens or makes it; everything before `arrived` has been delivered by an earlier run.
-    pub fn open(dir: &Path, max_bytes: u64, when_full: WhenFull, arrived: Cursor) -> io::Result<Self> {
+    /// Opens or creates the spool. Everything before `delivered` was delivered by an earlier run.
+    pub fn open(dir: &Path, max_bytes: u64, when_full: WhenFull, delivered: Cursor) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let mut numbers: Vec<u64> = fs::read_dir(dir)?
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_suffix(".spool")?.parse().ok())
@@ -71,19 +71,19 @@ impl Spool {
             max_bytes,
             file_bytes: (max_bytes / FILES).clamp(FILE_BYTES.0, FILE_BYTES.1),
             when_full,
-            pieces: VecDeque::new(),
-            next_number: numbers.last().map_or(0, |last| last + 1).max(arrived.file + 1),
-            read: arrived,
+            segments: VecDeque::new(),
+            next_number: numbers.last().map_or(0, |last| last + 1).max(delivered.file + 1),
+            read: delivered,
             unsynced: 0,
             sync_failed: false,
             dropped: 0,
         };
         for number in numbers {
             let file = OpenOptions::new().read(true).append(true).open(spool.path(number))?;
-            let len = whole_frames(&file)?;
-            spool.pieces.push_back(Piece { number, len, file });
+            let len = truncate_to_intact(&file)?;
+            spool.segments.push_back(Segment { number, len, file });
         }
-        spool.release(arrived)?;
+        spool.release(delivered)?;
         Ok(spool)
     }
 
@@ -93,31 +93,31 @@ impl Spool {
 
     /// Where the next record is written.
     pub fn end(&self) -> Cursor {
-        self.pieces.back().map_or(Cursor { file: self.next_number, at: 0 }, |last| Cursor {
+        self.segments.back().map_or(Cursor { file: self.next_number, at: 0 }, |last| Cursor {
             file: last.number,
             at: last.len,
         })
     }
 
-    /// Where the next record is read: at the end, if all have been, wherever the file ended that the last one stood in.
+    /// Where the next record is read; the spool's end if all were read, whichever segment held the last one.
     pub fn read(&self) -> Cursor {
         match self.unread() {
-            Some(piece) if piece.number > self.read.file => Cursor { file: piece.number, at: 0 },
+            Some(segment) if segment.number > self.read.file => Cursor { file: segment.number, at: 0 },
             Some(_) => self.read,
             None => self.read.max(self.end()),
         }
     }
 
-    /// The first file with something that hasn't been read.
-    fn unread(&self) -> Option<&Piece> {
+    /// The first segment with unread records.
+    fn unread(&self) -> Option<&Segment> {
         let Cursor { file, at } = self.read;
-        let read = |piece: &Piece| if piece.number == file { at } else { 0 };
-        self.pieces.iter().find(|piece| piece.number >= file && piece.len > read(piece))
+        let read = |segment: &Segment| if segment.number == file { at } else { 0 };
+        self.segments.iter().find(|segment| segment.number >= file && segment.len > read(segment))
     }
 
-    /// Reads on from a later place.
-    pub fn skip_to(&mut self, place: Cursor) {
-        self.read = self.read.max(place);
+    /// Skips to a later position.
+    pub fn skip_to(&mut self, position: Cursor) {
+        self.read = self.read.max(position);
     }
 
     /// Whether something hasn't been read yet.
@@ -127,15 +127,15 @@ impl Spool {
 
     /// Bytes on disk.
     pub fn bytes(&self) -> u64 {
-        self.pieces.iter().map(|piece| piece.len).sum()
+        self.segments.iter().map(|segment| segment.len).sum()
     }
 
-    /// Records that made room for newer ones since the start.
+    /// Records that were dropped for newer ones since the start.
     pub const fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Appends records of one topic; `false` when there's no room for them.
+    /// Appends records of one topic. Returns `false` if the spool is full.
     pub fn append(&mut self, topic: &TopicName, messages: &[&Message]) -> io::Result<bool> {
         if self.sync_failed {
             self.sync()?;
@@ -148,12 +148,12 @@ impl Spool {
             }
             self.drop_oldest()?;
         }
-        if self.pieces.back().is_none_or(|last| last.len >= self.file_bytes) {
-            self.begin_file()?;
+        if self.segments.back().is_none_or(|last| last.len >= self.file_bytes) {
+            self.roll()?;
         }
-        let last = self.pieces.back_mut().expect("begun just now");
+        let last = self.segments.back_mut().expect("begun just now");
         if let Err(error) = last.file.write_all(&frame) {
-            // Half a frame must not stand before whole ones.
+            // A partial frame must not precede whole ones.
             last.file.set_len(last.len)?;
             return Err(error);
         }
@@ -162,7 +162,7 @@ impl Spool {
         Ok(true)
     }
 
-    fn begin_file(&mut self) -> io::Result<()> {
+    fn roll(&mut self) -> io::Result<()> {
         // Earlier files must be durable before a new one begins.
         self.sync()?;
         let number = self.next_number;
@@ -172,12 +172,12 @@ impl Spool {
             return Err(error);
         }
         self.next_number += 1;
-        self.pieces.push_back(Piece { number, len: 0, file });
+        self.segments.push_back(Segment { number, len: 0, file });
         Ok(())
     }
 
     fn drop_oldest(&mut self) -> io::Result<()> {
-        let Some(oldest) = self.pieces.front() else { return Ok(()) };
+        let Some(oldest) = self.segments.front() else { return Ok(()) };
         let from = if oldest.number == self.read.file { self.read.at } else { 0 };
         if oldest.number >= self.read.file {
             let mut at = Cursor { file: oldest.number, at: from };
@@ -187,35 +187,35 @@ impl Spool {
             }
         }
         let number = oldest.number;
-        self.pieces.pop_front();
+        self.segments.pop_front();
         fs::remove_file(self.path(number))?;
-        let next = self.pieces.front().map_or(self.next_number, |piece| piece.number);
+        let next = self.segments.front().map_or(self.next_number, |segment| segment.number);
         self.read = self.read.max(Cursor { file: next, at: 0 });
         Ok(())
     }
 
-    /// The records that come next, and the place behind them.
+    /// The next records, and the position after them.
     pub fn next(&mut self) -> io::Result<Option<(TopicName, Vec<Message>, Cursor)>> {
         loop {
-            let Some(piece) = self.pieces.iter().find(|piece| piece.number >= self.read.file) else {
+            let Some(segment) = self.segments.iter().find(|segment| segment.number >= self.read.file) else {
                 return Ok(None);
             };
-            if piece.number > self.read.file {
-                self.read = Cursor { file: piece.number, at: 0 };
+            if segment.number > self.read.file {
+                self.read = Cursor { file: segment.number, at: 0 };
             }
-            if self.read.at < piece.len {
-                if let Some(found) = read_frame(piece, self.read)? {
+            if self.read.at < segment.len {
+                if let Some(found) = read_frame(segment, self.read)? {
                     self.read = found.2;
                     return Ok(Some(found));
                 }
                 tracing::error!(
-                    file = piece.number,
+                    file = segment.number,
                     at = self.read.at,
                     "a spool file is corrupt; skipping the rest of it"
                 );
-                self.read.at = piece.len;
+                self.read.at = segment.len;
             }
-            if self.pieces.back().is_none_or(|last| last.number == self.read.file) {
+            if self.segments.back().is_none_or(|last| last.number == self.read.file) {
                 return Ok(None);
             }
             self.read = Cursor { file: self.read.file + 1, at: 0 };
@@ -225,7 +225,7 @@ impl Spool {
     /// Makes durable what was appended.
     pub fn sync(&mut self) -> io::Result<()> {
         if self.unsynced > 0
-            && let Some(last) = self.pieces.back()
+            && let Some(last) = self.segments.back()
         {
             if self.sync_failed {
                 let (from, mut tail) = (last.len - self.unsynced, vec![0; self.unsynced as usize]);
@@ -238,17 +238,17 @@ impl Spool {
         Ok(())
     }
 
-    /// Lets go of files whose records have all arrived.
-    pub fn release(&mut self, arrived: Cursor) -> io::Result<()> {
-        while let Some(oldest) = self.pieces.front() {
-            let arrived_whole =
-                oldest.number < arrived.file || (oldest.number == arrived.file && arrived.at >= oldest.len);
+    /// Deletes the segments whose records are all delivered.
+    pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
+        while let Some(oldest) = self.segments.front() {
+            let is_delivered = oldest.number < delivered.file
+                || (oldest.number == delivered.file && delivered.at >= oldest.len);
             // The newest is kept while it may grow.
-            if !arrived_whole || (self.pieces.len() == 1 && oldest.len < self.file_bytes) {
+            if !is_delivered || (self.segments.len() == 1 && oldest.len < self.file_bytes) {
                 break;
             }
             let number = oldest.number;
-            self.pieces.pop_front();
+            self.segments.pop_front();
             fs::remove_file(self.path(number))?;
         }
         Ok(())
@@ -279,10 +279,10 @@ fn encode(topic: &TopicName, messages: &[&Message]) -> Vec<u8> {
     frame
 }
 
-/// The frame at a place, if a whole one is there.
-fn read_frame(piece: &Piece, at: Cursor) -> io::Result<Option<(TopicName, Vec<Message>, Cursor)>> {
-    let Some(body) = read_body(&piece.file, at.at)? else { return Ok(None) };
-    let next = Cursor { file: piece.number, at: at.at + PREFIX + body.len() as u64 };
+/// The frame at a position, if it is intact.
+fn read_frame(segment: &Segment, at: Cursor) -> io::Result<Option<(TopicName, Vec<Message>, Cursor)>> {
+    let Some(body) = read_body(&segment.file, at.at)? else { return Ok(None) };
+    let next = Cursor { file: segment.number, at: at.at + PREFIX + body.len() as u64 };
     Ok(decode(body).map(|(topic, messages)| (topic, messages, next)))
 }
 
@@ -316,8 +316,8 @@ fn decode(body: Bytes) -> Option<(TopicName, Vec<Message>)> {
     Some((TopicName::new(name), messages))
 }
 
-/// Bytes of whole frames at the front of a file; what follows them is cut off.
-fn whole_frames(file: &File) -> io::Result<u64> {
+/// Truncates a file after its last intact frame. Returns the new length.
+fn truncate_to_intact(file: &File) -> io::Result<u64> {
     let mut at = 0;
     while let Some(body) = read_body(file, at)? {
         let length = body.len() as u64;
@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn what_goes_in_comes_out_in_order_after_a_restart_too() {
         let dir = tempfile::tempdir().expect("a directory");
-        let open = |arrived| Spool::open(dir.path(), 1 << 20, WhenFull::Block, arrived).expect("a spool");
+        let open = |delivered| Spool::open(dir.path(), 1 << 20, WhenFull::Block, delivered).expect("a spool");
         let mut spool = open(Cursor::default());
         assert_eq!(fill(&mut spool, 0..100), 100);
         let (_, first, after_first) = spool.next().expect("readable").expect("there");
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_frame_is_left_out_and_the_next_one_follows() {
+    fn a_torn_frame_is_dropped_and_the_next_one_follows() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut spool =
             Spool::open(dir.path(), 1 << 20, WhenFull::Block, Cursor::default()).expect("a spool");
@@ -398,7 +398,7 @@ mod tests {
         let path = spool.path(spool.end().file);
         drop(spool);
         let file = OpenOptions::new().write(true).open(&path).expect("there");
-        file.set_len(file.metadata().expect("there").len() - 3).expect("cut");
+        file.set_len(file.metadata().expect("there").len() - 3).expect("truncated");
         let mut spool =
             Spool::open(dir.path(), 1 << 20, WhenFull::Block, Cursor::default()).expect("a spool");
         fill(&mut spool, 10..11);
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_spool_refuses_or_drops_the_oldest_and_counts_them() {
+    fn a_full_spool_rejects_or_drops_the_oldest_and_counts_them() {
         let random = |n: u64| {
             // Text that compresses badly.
             let text: String = (0..200u64)

@@ -1,6 +1,5 @@
-//! Routes records through the spool: those of live inputs at once, those of files while brokers are away;
-//! both are sent from there, in order. While the disk is full, live records bypass the spool. Called by
-//! `sender`, which decides when.
+//! Routes records through the spool: those of live inputs at once, those of files while brokers are
+//! unavailable. Both are sent from there, in order. While the disk is full, live records bypass the spool.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,15 +23,15 @@ pub struct Spooler {
     status: Arc<Status>,
     /// Read from the spool and not sent.
     read: VecDeque<Item>,
-    /// Taken from live inputs; the spool had no room.
+    /// Taken from live inputs while the spool was full.
     stalled: ItemBatch,
     /// The positions that advance when the spool is synced.
     written: Vec<Origin>,
-    /// Stretches that hold copies of what is on its way: read only by a later run.
+    /// Ranges that hold copies of records in flight, which only a later run reads.
     copies: VecDeque<(Cursor, Cursor)>,
-    /// Why the last append failed, if the disk had no room for it.
+    /// Why the last append failed, if the disk was full.
     disk_error: Option<io::Error>,
-    /// Whether the last append was refused for lack of room in the spool or on the disk.
+    /// Whether the last append failed because the spool or the disk was full.
     full: bool,
     /// The spool's count of dropped records, as far as the status has it.
     dropped: u64,
@@ -45,7 +44,6 @@ pub fn is_exhaustion(error: &io::Error) -> bool {
 }
 
 impl Spooler {
-    /// The way through `spool`.
     pub const fn new(spool: Spool, status: Arc<Status>) -> Self {
         Self {
             spool,
@@ -65,17 +63,18 @@ impl Spooler {
         self.read.is_empty() && self.stalled.is_empty() && !self.spool.has_more()
     }
 
-    /// Whether something waits for room.
+    /// Whether records wait for space.
     pub const fn is_stalled(&self) -> bool {
         !self.stalled.is_empty()
     }
 
-    /// How many records are on their way around the spool, or wait for room in it: a stop would lose them.
+    /// How many records bypass the spool or wait for space in it. A shutdown would lose them.
     pub fn unsaved(&self) -> usize {
         self.stalled.len() + self.read.iter().filter(|item| !item.in_spool).count()
     }
 
-    /// Appends what a live input gave; what has no room waits for it, and nothing more must come meanwhile.
+    /// Appends a live input's batch. What doesn't fit waits, and the caller must take no more input
+    /// meanwhile.
     pub fn take(&mut self, batch: ItemBatch) -> io::Result<()> {
         self.stalled.extend(batch);
         let stalled = std::mem::take(&mut self.stalled);
@@ -92,7 +91,7 @@ impl Spooler {
             self.copies.pop_front();
         }
         if self.read.is_empty()
-            && let Some((topic, messages, behind)) = self.spool.next()?
+            && let Some((topic, messages, after)) = self.spool.next()?
         {
             let items = messages.into_iter().map(|message| Item {
                 record: Some((topic.clone(), message)),
@@ -101,7 +100,7 @@ impl Spooler {
             });
             self.read.extend(items);
             if let Some(last) = self.read.back_mut() {
-                last.origin = Origin::Spool(behind);
+                last.origin = Origin::Spool(after);
             }
         }
         if self.read.is_empty() && self.disk_error.is_some() {
@@ -120,7 +119,7 @@ impl Spooler {
         self.read.push_front(item);
     }
 
-    /// Appends to the spool; gives back what it has no room for.
+    /// Appends to the spool. Returns what doesn't fit.
     pub fn append(&mut self, mut items: Vec<Item>) -> io::Result<Vec<Item>> {
         let mut written = 0;
         while let Some(first) = items.get(written) {
@@ -147,7 +146,8 @@ impl Spooler {
         Ok(items)
     }
 
-    /// Copies what is on its way, so that a run after a crash finds all of it in order; whether all of it had room.
+    /// Copies the records in flight, so that a run after a crash finds them all in order. Returns whether all
+    /// fit.
     pub fn copy(&mut self, in_flight: &mut InFlight) -> io::Result<bool> {
         let items: Vec<Item> = in_flight.unspooled().map(|item| item.clone()).collect();
         if items.is_empty() {
@@ -164,15 +164,15 @@ impl Spooler {
         Ok(left == 0)
     }
 
-    /// Makes durable what was appended; gives what that moves.
+    /// Syncs the spool. Returns the positions that this advances.
     pub fn sync(&mut self) -> io::Result<Vec<Origin>> {
         self.spool.sync()?;
         Ok(std::mem::take(&mut self.written))
     }
 
-    /// Lets go of what has arrived, up to there.
-    pub fn release(&mut self, arrived: Cursor) -> io::Result<()> {
-        self.spool.release(arrived)?;
+    /// Deletes what is delivered, and updates the status.
+    pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
+        self.spool.release(delivered)?;
         set(&self.status.spool_bytes, self.spool.bytes());
         let dropped = self.spool.dropped() - std::mem::replace(&mut self.dropped, self.spool.dropped());
         add(&self.status.records_dropped, dropped);

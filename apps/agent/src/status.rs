@@ -1,5 +1,4 @@
-//! The agent's metrics: JSON at `/status`, Prometheus at `/metrics`. Written by the inputs and by `sender`,
-//! read by the HTTP port.
+//! The agent's metrics: JSON at `/status`, Prometheus at `/metrics`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +13,7 @@ loggos_metrics::declare! {
 
 macro_rules! numbers {
     ($($name:ident: $kind:ident($unit:ident) = $help:literal;)*) => {
-        /// Counters since the start, and a few levels.
+        /// Counters since the start, and gauges.
         #[derive(Debug, Default)]
         pub struct Status {
             $(#[doc = $help] pub $name: AtomicU64,)*
@@ -49,27 +48,27 @@ macro_rules! numbers {
 }
 
 numbers! {
-    records_read: Counter(Count) = "Records that inputs gave";
-    bytes_read: Counter(Bytes) = "Bytes of the records that inputs gave";
+    records_read: Counter(Count) = "Records read from inputs";
+    bytes_read: Counter(Bytes) = "Bytes read from inputs";
     records_acknowledged: Counter(Count) = "Records that brokers have acknowledged";
     records_sent_again: Counter(Count) =
         "Records sent again because it wasn't known whether they had arrived";
-    records_refused: Counter(Count) = "Records that no broker takes";
+    records_refused: Counter(Count) = "Records dropped because brokers reject them";
     records_spooled: Counter(Count) = "Records that went through the spool";
     records_dropped: Counter(Count) = "Records that a full spool dropped";
     timestamps_replaced: Counter(Count) = "Times that a record was sent with another timestamp than its own";
     spool_full: Gauge(Number) = "1 while records of sockets or stdin wait for space in the spool";
     disk_full: Gauge(Number) = "1 while the state directory has no space";
-    in_flight_records: Gauge(Count) = "Records on their way";
+    in_flight_records: Gauge(Count) = "Records sent and not yet acknowledged";
     spool_bytes: Gauge(Bytes) = "Bytes in the spool";
     open_files: Gauge(Count) = "Files that are open";
     files_followed: Gauge(Count) = "Paths that have a position";
     files_failing: Gauge(Count) = "Paths and patterns that should be read and can't be";
     files_skipped: Gauge(Count) = "Files that are left out on purpose";
     lines_too_long: Counter(Count) = "Lines of files that were longer than max-record-bytes";
-    files_lost: Counter(Count) = "Files whose rest was nowhere to be found";
-    files_truncated: Counter(Count) = "Files that were cut while they were read";
-    brokers_away: Gauge(Number) = "1 while brokers take nothing";
+    files_lost: Counter(Count) = "Files that disappeared before they were read to the end";
+    files_truncated: Counter(Count) = "Files that were truncated while they were read";
+    brokers_away: Gauge(Number) = "1 while brokers acknowledge nothing";
     unclean_start: Gauge(Number) = "1 when the run before this one was killed";
 }
 
@@ -78,7 +77,7 @@ pub fn add(counter: &AtomicU64, count: u64) {
     counter.fetch_add(count, Ordering::Relaxed);
 }
 
-/// Sets a level.
-pub fn set(level: &AtomicU64, value: u64) {
-    level.store(value, Ordering::Relaxed);
+/// Sets a gauge.
+pub fn set(gauge: &AtomicU64, value: u64) {
+    gauge.store(value, Ordering::Relaxed);
 }

@@ -1,8 +1,8 @@
 //! The header of a syslog message: RFC 5424, RFC 3164, and the dialects of relays, switches and firewalls.
 //! Pure.
 //!
-//! A record's value is the message as it came, and the fields found here become record headers. A message that
-//! isn't syslog is shipped without them. Called by `sockets`.
+//! A record's value is the message as it came, and the fields found here become record headers. A message
+//! that isn't syslog is shipped without them.
 
 use core::net::Ipv6Addr;
 use std::sync::LazyLock;
@@ -52,7 +52,8 @@ pub fn headers(message: &Bytes) -> Vec<(&'static str, Bytes)> {
             rfc3164(rest.trim_start(), &mut fields);
         }
     } else if text.starts_with(char::is_alphabetic) && TIMESTAMP.is_match(text) {
-        // A line of a syslog file. A numeric date doesn't count here: any program's log line may begin with one.
+        // A line of a syslog file. A numeric date doesn't count here: any program's log line may begin with
+        // one.
         rfc3164(text, &mut fields);
     }
     let present = fields.into_iter().filter(|(_, value)| !matches!(*value, "" | "-"));
@@ -66,7 +67,8 @@ fn priority(text: &str) -> Option<(u8, &str)> {
     Some((digits.parse().ok().filter(|value| *value <= PRIORITY_LIMIT)?, rest))
 }
 
-/// `TIMESTAMP HOSTNAME APP-NAME PROCID MSGID`. Some devices begin their `key=value` text before the last fields.
+/// `TIMESTAMP HOSTNAME APP-NAME PROCID MSGID`. Some devices begin their `key=value` text before the last
+/// fields.
 fn rfc5424<'a>(text: &'a str, fields: &mut Fields<'a>) {
     let words = text.split(' ').take_while(|word| !word.contains('='));
     fields.extend([TIME, HOST, "app", "procid", "msgid"].into_iter().zip(words));
@@ -124,8 +126,8 @@ fn skip_counters(mut text: &str) -> &str {
     }
 }
 
-/// The timestamp at the front with a zone and year that follow it, and the rest. On a `cisco` device the zone has
-/// whatever name its administrator gave it.
+/// The timestamp at the front with a zone and year that follow it, and the rest. On a `cisco` device the zone
+/// has whatever name its administrator gave it.
 fn timestamp(text: &str, cisco: bool) -> Option<(&str, &str)> {
     // Cisco marks the time of a clock that isn't synchronised.
     let text = text.trim_start_matches(['*', '.']);
@@ -245,8 +247,8 @@ Jul 22 2020 13:17:43 fw1  %FTD-1-430003: x => Jul 22 2020 13:17:43|fw1|%FTD-1-43
     fn the_fields_of_every_dialect_are_found() {
         for (message, expected) in DIALECTS.lines().filter_map(|line| line.split_once(" =>")) {
             let headers = headers(&message.into());
-            let found = [TIME, HOST, "app", "procid", "msgid"].map(|wanted| {
-                let header = headers.iter().find(|(name, _)| *name == wanted);
+            let found = [TIME, HOST, "app", "procid", "msgid"].map(|field| {
+                let header = headers.iter().find(|(name, _)| *name == field);
                 header.map(|(_, value)| String::from_utf8_lossy(value)).unwrap_or_default()
             });
             assert_eq!(found.join("|").trim_end_matches('|'), expected.trim(), "{message}");
@@ -261,7 +263,7 @@ Jul 22 2020 13:17:43 fw1  %FTD-1-430003: x => Jul 22 2020 13:17:43|fw1|%FTD-1-43
 
     proptest! {
         #[test]
-        fn no_damaged_message_panics(at in 0..80usize, noise in "[ü: \\[\\]%=\"]{0,3}", tail in any::<Vec<u8>>()) {
+        fn no_corrupt_message_panics(at in 0..80usize, noise in "[ü: \\[\\]%=\"]{0,3}", tail in any::<Vec<u8>>()) {
             for line in DIALECTS.lines().map(str::as_bytes) {
                 let (front, back) = line.split_at(at.min(line.len()));
                 headers(&[front, noise.as_bytes(), back].concat().into());

@@ -1,5 +1,5 @@
-//! Follows logs through rotation. A *log* is a selected path with the input that found it; its *generations* are
-//! the files that have stood at that path, which are read oldest first. Decision 0016 gives the reasons.
+//! Follows logs through rotation. A *log* is a selected path with the input that found it; its *generations*
+//! are the files that have been at that path, which are read oldest first. Decision 0016 gives the reasons.
 //! Pure.
 //!
 //! | file | what it does |
@@ -10,8 +10,8 @@
 //! | `ownership` | which log reads a file that has several names |
 //! | `reading` | reads in order, and retires finished files |
 //!
-//! The caller says which paths may have changed; a log that nobody mentions costs no time. The file system is reached
-//! through [`Disk`] and the time is passed in, so the tests run all of this on a simulation. Called by `files`.
+//! The caller says which paths may have changed; other logs cost no time. The file system is reached through
+//! [`Disk`] and the time is passed in, so the tests run all of this on a simulation.
 
 mod locating;
 mod log;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::log::{Archived, Cursor, Saved};
-use self::log::{Log, Place};
+use self::log::{FileState, Log};
 use self::reading::{Outcome, Turn};
 use crate::file_identity::{Disk, Span, has_compressed_name};
 use crate::input::{Input, Selection, select};
@@ -42,7 +42,7 @@ const CHUNK: usize = 64 * 1024;
 pub enum Output {
     /// Records of a log, and the bytes that were read for them.
     Records { path: Arc<str>, input: Arc<Input>, records: Records, bytes: u64 },
-    /// A log's cursor, to be saved when the records before it have arrived; `None` if the log is forgotten.
+    /// A log's cursor, to be saved when the records before it are delivered; `None` if the log was removed.
     Cursor(Arc<str>, Option<Cursor>),
     /// A log's archive, likewise.
     Archive(Arc<str>, Vec<Archived>),
@@ -52,7 +52,7 @@ pub enum Output {
     Resolved(Arc<str>),
     /// The file at this path was truncated.
     Truncated(Arc<str>),
-    /// A file of this log has gone, and may have had lines behind this offset.
+    /// A file of this log has gone, and may have had lines after this offset.
     Lost(Arc<str>, u64),
 }
 
@@ -95,7 +95,7 @@ pub struct Tail<D> {
 }
 
 impl<D: Disk> Tail<D> {
-    /// A tail that goes on from saved state. Saved logs are queued, so they come before any new path.
+    /// A tail that resumes from saved state. Saved logs are queued, so they come before any new path.
     pub fn new(
         disk: D,
         inputs: Vec<Arc<Input>>,
@@ -138,7 +138,7 @@ impl<D: Disk> Tail<D> {
         (self.now, self.time_of_day) = (now, time_of_day);
     }
 
-    /// Looks at a path that may have appeared, changed or gone.
+    /// Checks a path that may have appeared, changed or gone.
     pub fn notice(&mut self, path: &Arc<str>) {
         let links = self.links.range((Arc::clone(path), Arc::default())..).take_while(|(to, _)| to == path);
         let links: Vec<_> = links.map(|(_, link)| Arc::clone(link)).collect();
@@ -161,7 +161,7 @@ impl<D: Disk> Tail<D> {
             }
             (selection, Ok(at)) => {
                 if let Some((owner, _)) = self.owner(&at, path).filter(|_| links.is_empty()) {
-                    self.point_out(&owner, &at);
+                    self.update_rotated_path(&owner, &at);
                     self.output.push(Output::Resolved(Arc::clone(path)));
                 } else if matches!(selection, Selection::Excluded) {
                     self.report(path, Reason::Excluded, String::new());
@@ -203,7 +203,8 @@ impl<D: Disk> Tail<D> {
         self.logs.len()
     }
 
-    /// Whether lines that exist now will only be sent after a wait. Lines that were begun after `deadline` don't count.
+    /// Whether lines that exist now will only be sent after a wait. Lines that were begun after `deadline`
+    /// don't count.
     pub fn is_waiting(&self, deadline: Duration) -> bool {
         let mut logs =
             self.polled.iter().filter_map(|path| self.logs.get(path)).filter(|log| !log.has_failed);
@@ -228,7 +229,7 @@ impl<D: Disk> Tail<D> {
         }
     }
 
-    /// Takes what has come of the calls so far.
+    /// Takes the output of the calls so far.
     pub fn take_output(&mut self) -> Vec<Output> {
         for (path, change) in std::mem::take(&mut self.changes) {
             let log = self.logs.get(&path);
@@ -248,12 +249,12 @@ impl<D: Disk> Tail<D> {
             self.polled.remove(path);
             return;
         };
-        let is_in_place = match (self.disk.stat(path), log.cursor.files.last_mut()) {
-            (Ok(at), Some(file)) if file.place == Place::Live && file.at.id == at.id => {
+        let is_unmoved = match (self.disk.stat(path), log.cursor.files.last_mut()) {
+            (Ok(at), Some(file)) if file.state == FileState::Live && file.at.id == at.id => {
                 // A short file can be truncated and written again without a trace in its fingerprint.
                 let is_sure = file.at == at || (file.print.is_distinctive() && at.len >= file.at.len);
                 if is_sure {
-                    file.move_to(&at, Place::Live, self.now);
+                    file.move_to(&at, FileState::Live, self.now);
                 } else {
                     file.grown = self.now;
                 }
@@ -261,7 +262,7 @@ impl<D: Disk> Tail<D> {
             }
             _ => false,
         };
-        if !is_in_place || log.is_searching() || log.has_failed {
+        if !is_unmoved || log.is_searching() || log.has_failed {
             self.locate(path);
         }
         if self.logs.get(path).is_some_and(|log| !log.is_stale && !log.has_failed) {

@@ -1,5 +1,6 @@
-//! The tail on a simulated file system. A writer and a rotator take their steps between any two of the tail's calls,
-//! while inodes are reused, descriptors are closed, the clock jumps, and the agent is stopped and killed.
+//! The tail on a simulated file system. A writer and a rotator take their steps between any two of the tail's
+//! calls, while inodes are reused, descriptors are closed, the clock jumps, and the agent is stopped and
+//! killed.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -134,7 +135,8 @@ impl Simulation {
             self.steps.push_back(Step::Rename(LOG.into(), first.clone()));
             self.steps
                 .extend(matches!(self.setup.mode, Mode::RenameAndCreate).then(|| Step::Create(LOG.into())));
-            // A file that was rotated unseen and empty is found only after its late line, so the order isn't promised.
+            // A file that was rotated unseen and empty is found only after its late line, so the order isn't
+            // promised.
             let may_write_late = self.names.len() == 1 || !self.nodes[&self.names[LOG]].bytes.is_empty();
             self.steps.extend(may_write_late.then(|| Step::Write(self.random.random_range(0..2))));
             self.steps.push_back(Step::Reopen);
@@ -174,7 +176,7 @@ impl Simulation {
         Ok(&node.bytes)
     }
 
-    fn sighting(&self, path: &str, ino: u64) -> FileStat {
+    fn file_stat(&self, path: &str, ino: u64) -> FileStat {
         let node = &self.nodes[&ino];
         FileStat { path: path.into(), id: node.id, len: node.bytes.len() as u64, mtime: node.mtime }
     }
@@ -183,7 +185,7 @@ impl Simulation {
 impl Disk for Simulation {
     fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat> {
         self.interleave();
-        Ok(self.sighting(path, *self.names.get(&**path).ok_or(io::ErrorKind::NotFound)?))
+        Ok(self.file_stat(path, *self.names.get(&**path).ok_or(io::ErrorKind::NotFound)?))
     }
 
     fn link_target(&mut self, _: &str) -> Option<String> {
@@ -201,12 +203,12 @@ impl Disk for Simulation {
     }
 
     fn find(&mut self, _: &str, id: FileId) -> Option<FileStat> {
-        self.names.iter().map(|(path, ino)| self.sighting(path, *ino)).find(|at| at.id == id)
+        self.names.iter().map(|(path, ino)| self.file_stat(path, *ino)).find(|at| at.id == id)
     }
 
     fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {
         self.open(file)?;
-        Ok(self.sighting(&file.path, file.id.ino))
+        Ok(self.file_stat(&file.path, file.id.ino))
     }
 
     fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -283,7 +285,7 @@ impl Agent {
             .cursor
             .files
             .iter()
-            .map(|file| (file.serial, &file.at.path, file.place, file.print.position()))
+            .map(|file| (file.serial, &file.at.path, file.state, file.print.position()))
             .collect();
         let archive: Vec<_> = log.archive.iter().map(|old| (&old.at.path, old.role, old.absent)).collect();
         self.tail.disk.trace.push(format!("  stale: {}, {files:?}, {archive:?}", log.is_stale));
@@ -352,7 +354,7 @@ fn play(seed: u64) -> Option<String> {
     let disk = &agent.tail.disk;
     let expected: Vec<_> = (0..disk.written).map(|number| format!("{LOG} {number:06}")).collect();
     if !setup.has_birth && setup.compresses {
-        // A reused inode can't be told from a file that was empty or held only a banner, so the order may suffer.
+        // A reused inode looks like a file that was empty or held only a banner, so the order may suffer.
         agent.delivered.sort();
     }
     if agent.delivered == expected && disk.open.len() <= 1 {

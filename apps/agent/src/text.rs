@@ -1,9 +1,9 @@
-//! Bytes into records, in two stages. A [`Framer`] belongs to one file: it finds line ends and converts to UTF-8.
-//! An [`Assembler`] belongs to one log and so spans rotations: it unwraps container formats, joins partial lines and
-//! multi-line records, and applies the size limit. Pure.
+//! Turns bytes into records, in two stages. A [`Framer`] belongs to one file: it finds line ends and converts
+//! to UTF-8. An [`Assembler`] belongs to one log and so spans rotations: it unwraps container formats, joins
+//! partial lines and multi-line records, and applies the size limit. Pure.
 //!
-//! Both are saved with the read position, including the text they hold, so a restart neither splits nor repeats a
-//! record. Called by `tail`.
+//! Both are saved with the read position, including the text they hold, so a restart neither splits nor
+//! repeats a record.
 
 mod assembler;
 mod container;

@@ -1,5 +1,4 @@
-//! The files that aren't read, and why: logged once, listed in `/status`, and the cause of a failed `--once`. Written
-//! by `files` and `directories`.
+//! The files that aren't read, and why: logged once, listed in `/status`, and the cause of a failed `--once`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -45,7 +44,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    const fn sentence(self) -> &'static str {
+    const fn message(self) -> &'static str {
         match self {
             Self::Absent => "the file is absent; it will be read when it appears",
             Self::NoMatch => "no file matches the pattern; absent files will be read when they appear",
@@ -55,11 +54,11 @@ impl Reason {
             Self::TooOld => "the file is too old; only new lines will be read",
             Self::Compressed => "the file is not followed because it is compressed",
             Self::Duplicate => "the file is not read a second time",
-            Self::Lost => "a file of this log has gone; any lines behind the last position are lost",
+            Self::Lost => "a file of this log has gone; any lines after the last position are lost",
         }
     }
 
-    /// Whether the user asked for something that didn't happen.
+    /// Whether the file should have been read.
     const fn is_failure(self) -> bool {
         matches!(self, Self::Absent | Self::NoMatch | Self::Unreadable | Self::NotAFile)
     }
@@ -77,7 +76,7 @@ struct Group {
 }
 
 impl Unread {
-    /// Records that a path isn't read, and logs it if that is news.
+    /// Records that a path isn't read, and logs it the first time.
     pub fn report(&self, path: &Arc<str>, reason: Reason, detail: &str) {
         let mut groups = self.0.lock();
         let group = groups.entry(reason).or_default();
@@ -99,9 +98,9 @@ impl Unread {
         drop(groups);
         let (path, detail) = (&**path, Some(detail).filter(|detail| !detail.is_empty()));
         if reason.is_failure() || reason == Reason::Lost {
-            tracing::warn!(path, detail, "{}{more}", reason.sentence());
+            tracing::warn!(path, detail, "{}{more}", reason.message());
         } else {
-            tracing::info!(path, detail, "{}{more}", reason.sentence());
+            tracing::info!(path, detail, "{}{more}", reason.message());
         }
     }
 
@@ -141,7 +140,7 @@ impl Unread {
         entries.collect()
     }
 
-    /// The outcome of `--once`; the error is a sentence.
+    /// The outcome of `--once`.
     pub fn check(&self) -> Result<(), AgentError> {
         let (count, _) = self.counts();
         let groups = self.0.lock();

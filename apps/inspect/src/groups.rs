@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, EARLIEST, LATEST};
 use loggos_client::group_admin::{CommittedOffsets, GroupDescription, is_other_kind};
@@ -30,7 +30,12 @@ pub enum Scope<'a> {
 
 impl Inspector {
     /// Groups by name.
-    pub async fn groups(&self, scope: Scope<'_>) -> Vec<Group> {
+    pub fn groups<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Vec<Group>> {
+        // Boxed, so that the crates that await it don't compile it again.
+        Box::pin(self.collect_groups(scope))
+    }
+
+    async fn collect_groups(&self, scope: Scope<'_>) -> Vec<Group> {
         let brokers: Vec<BrokerId> = match scope {
             Scope::Coordinator(id) => vec![id],
             _ => self.responsive.keys().copied().collect(),
@@ -50,17 +55,17 @@ impl Inspector {
 
     /// One group.
     pub async fn group(&self, id: &GroupId) -> Result<Group, ClientError> {
-        let refused = |code| ClientError::refused(format!("describing group '{id}'"), code);
+        let error_of = |code| ClientError::refused(format!("describing group '{id}'"), code);
         let found = self.try_call(self.any_broker(), |admin| admin.find_group_coordinator(id)).await;
-        let found = found.ok_or_else(|| refused(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
+        let found = found.ok_or_else(|| error_of(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
         let code = found.as_ref().err().and_then(ClientError::code).unwrap_or(ErrorCode::NONE);
-        let coordinator = self.accept(found, "groups").ok_or_else(|| refused(code))?;
+        let coordinator = self.accept(found, "groups").ok_or_else(|| error_of(code))?;
         let mut groups = self.load(coordinator, std::slice::from_ref(id)).await;
         self.measure(&mut groups).await;
         let is_certain = self.responsive.contains_key(&coordinator) && self.missing().is_empty();
         let absent =
             if is_certain { ErrorCode::GROUP_ID_NOT_FOUND } else { ErrorCode::COORDINATOR_NOT_AVAILABLE };
-        groups.pop().ok_or_else(|| refused(absent))
+        groups.pop().ok_or_else(|| error_of(absent))
     }
 
     async fn groups_of(&self, broker: BrokerId) -> Vec<Group> {
@@ -113,7 +118,8 @@ impl Inspector {
         found.into_iter().map(|(group, offsets)| (group, plain(offsets))).collect()
     }
 
-    /// Adds lag and findings. End offsets are read after the commits, so that a fast group isn't ahead of them.
+    /// Adds lag and findings. End offsets are read after the commits, so that a fast group isn't ahead of
+    /// them.
     async fn measure(&self, groups: &mut [Group]) {
         let mut ids = BTreeSet::new();
         for group in groups.iter_mut() {

@@ -1,12 +1,12 @@
-//! One inspection of a cluster. It begins by finding the brokers that respond, and then asks only those, so that a
-//! lost broker delays it once and briefly. What can't be learned is listed, and hides nothing else.
+//! One inspection of a cluster. It first finds the brokers that respond, and then queries only those, so that
+//! a lost broker delays it once and briefly. What can't be learned is listed, and hides nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
@@ -26,9 +26,9 @@ use crate::model::config::Config;
 /// How long a broker that has responded may take for a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a command waits for a slow broker, or for an election to end.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between a command's attempts.
-const SETTLE_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The commits that earlier inspections saw. They show a group's progress where brokers have no facts.
 pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Commit>>>>;
@@ -40,7 +40,7 @@ pub struct Inspector {
     pub(super) admin: Admin,
     /// Its brokers and topics.
     pub metadata: Arc<Metadata>,
-    /// The brokers' time if they tell it, or else ours.
+    /// The brokers' time if they report it, or else the local time.
     pub now: Timestamp,
     /// The brokers that respond, with their basic facts.
     pub(super) responsive: BTreeMap<BrokerId, Option<Facts>>,
@@ -51,10 +51,19 @@ pub struct Inspector {
 }
 
 impl Inspector {
-    /// Begins an inspection. Once one broker has responded, the others have `patience`.
-    pub async fn begin(
+    /// Begins an inspection. Once one broker has responded, the others have `timeout`.
+    pub fn begin(
         cluster: &Cluster,
-        patience: Duration,
+        timeout: Duration,
+        seen: SeenCommits,
+    ) -> BoxFuture<'_, Result<Self, ClientError>> {
+        // Boxed, so that the crates that await it don't compile it again.
+        Box::pin(Self::find_brokers(cluster, timeout, seen))
+    }
+
+    async fn find_brokers(
+        cluster: &Cluster,
+        timeout: Duration,
         seen: SeenCommits,
     ) -> Result<Self, ClientError> {
         let mut inspector = Self {
@@ -75,13 +84,13 @@ impl Inspector {
         while let Ok(Some(outcome)) = timeout_at(deadline, pings.next()).await {
             if let Ok(Some((id, response))) = outcome {
                 inspector.note_response(id, &response);
-                deadline = deadline.min(Instant::now() + patience);
+                deadline = deadline.min(Instant::now() + timeout);
             }
         }
         for node in
             inspector.metadata.brokers.values().filter(|node| !inspector.responsive.contains_key(&node.id))
         {
-            inspector.lacks(format!("broker {} doesn't respond at {}", node.id, node.address()));
+            inspector.note_missing(format!("broker {} doesn't respond at {}", node.id, node.address()));
         }
         Ok(inspector)
     }
@@ -91,15 +100,15 @@ impl Inspector {
         cluster: &Cluster,
         collect: impl AsyncFn(&Self) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            let inspector = Self::begin(cluster, SETTLE_TIMEOUT, SeenCommits::default()).await?;
+            let inspector = Self::begin(cluster, RETRY_TIMEOUT, SeenCommits::default()).await?;
             let model = collect(&inspector).await;
             if inspector.missing().is_empty() || Instant::now() >= deadline {
-                inspector.missing().iter().for_each(|sentence| loggos_runtime::telemetry::complain(sentence));
+                inspector.missing().iter().for_each(|message| loggos_runtime::telemetry::complain(message));
                 return model;
             }
-            sleep(SETTLE_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -118,14 +127,14 @@ impl Inspector {
         self.missing.lock().iter().cloned().collect()
     }
 
-    pub(super) fn lacks(&self, sentence: String) {
-        self.missing.lock().insert(sentence);
+    pub(super) fn note_missing(&self, message: String) {
+        self.missing.lock().insert(message);
     }
 
     /// Whether `code` is a success. A failure is noted, unless the user just may not see the thing.
     pub(super) fn is_ok(&self, code: ErrorCode, what: &str) -> bool {
         if !code.is_none() && !code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
-            self.lacks(format!("some {what} are unknown: {code}"));
+            self.note_missing(format!("some {what} are unknown: {code}"));
         }
         code.is_none()
     }
@@ -163,7 +172,7 @@ impl Inspector {
         self.responsive.get(&broker)?;
         match call(self.admin.broker(broker).with_timeout(REQUEST_TIMEOUT)).await {
             Err(error) if error.code().is_none() || error.is_login_failure() => {
-                self.lacks(format!("broker {broker}: {error}"));
+                self.note_missing(format!("broker {broker}: {error}"));
                 None
             }
             result => Some(result),
@@ -185,7 +194,7 @@ impl Inspector {
     }
 
     /// Sends a request to every broker that responds.
-    pub(super) async fn ask_all<T: KafkaRequest>(&self, request: &T) -> Vec<(BrokerId, T::Response)> {
+    pub(super) async fn send_to_all<T: KafkaRequest>(&self, request: &T) -> Vec<(BrokerId, T::Response)> {
         let each = self.responsive.keys().map(|id| async move { Some((*id, self.ask(*id, request).await?)) });
         join_all(each).await.into_iter().flatten().collect()
     }
@@ -203,7 +212,7 @@ impl Inspector {
 
     /// The facts of all brokers.
     pub(super) async fn all_facts(&self, query: Query) -> BTreeMap<BrokerId, Facts> {
-        let responses = self.ask_all(&facts_request(&query)).await;
+        let responses = self.send_to_all(&facts_request(&query)).await;
         responses.iter().filter_map(|(id, response)| Some((*id, facts_of(response)?))).collect()
     }
 
@@ -242,7 +251,9 @@ impl Inspector {
         for id in partitions {
             match self.metadata.leader(&id.topic, id.partition) {
                 Some(leader) => by_leader.entry(leader).or_default().push(id.clone()),
-                None => self.lacks("the offsets of partitions without a leader are unknown".to_owned()),
+                None => {
+                    self.note_missing("the offsets of partitions without a leader are unknown".to_owned())
+                }
             }
         }
         let calls = by_leader.iter().map(|(leader, ids)| {
@@ -252,7 +263,8 @@ impl Inspector {
         found.map(|(id, (offset, time))| (id, offset, time)).collect()
     }
 
-    /// The configs of some topics or of one broker, by the owner's name: those in `keys`, or all with their meaning.
+    /// The configs of some topics or of one broker, by the owner's name: those in `keys`, or all with their
+    /// meaning.
     pub async fn configs(&self, owners: &[ConfigOwner], keys: &[&str]) -> BTreeMap<String, Vec<Config>> {
         let broker = match owners.first() {
             Some(ConfigOwner::Broker(id)) => *id,
@@ -266,7 +278,7 @@ impl Inspector {
 
     /// The disks of the brokers, and the sizes of their replicas.
     pub(super) async fn log_dirs(&self) -> BTreeMap<BrokerId, LogDirs> {
-        let responses = self.ask_all(&DiskHealth::request()).await;
+        let responses = self.send_to_all(&DiskHealth::request()).await;
         let allowed = responses
             .into_iter()
             .filter(|(_, response)| self.is_ok(ErrorCode::new(response.error_code), "sizes"));

@@ -1,10 +1,11 @@
 //! The state of a cluster as models, which the console's pages, `/api`, the metrics and `--json` all show.
 //!
-//! It is a Kafka client, so it works on Apache Kafka too; there it lacks the facts that only Loggos' brokers keep.
+//! It is a Kafka client, so it works on Apache Kafka too; there it lacks the facts that only Loggos' brokers
+//! keep.
 //!
 //! | file | job |
 //! |---|---|
-//! | `inspector` | asks the brokers that respond, and notes what is missing |
+//! | `inspector` | queries the brokers that respond, and notes what is missing |
 //! | `topics`, `groups`, `brokers`, `overview` | collect the models |
 //! | `probes` | the records and transactions at which groups stand |
 //! | `model` | the models, and the rules that find problems in them (pure) |

@@ -1,4 +1,4 @@
-//! Looks at the places where groups stand: the next record, the member's fetches, and an open transaction.
+//! Probes the offsets at which groups stand: the next record, the member's fetches, and an open transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,13 +22,13 @@ const FETCHES_MAX: usize = 8;
 impl Inspector {
     /// Finds the next record of each lagging partition, and where its member fetches.
     pub(super) async fn probe_records(&self, groups: &mut [Group]) {
-        let mut wanted: BTreeMap<BrokerId, BTreeSet<Probe>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<BrokerId, BTreeSet<Probe>> = BTreeMap::new();
         for probe in groups.iter().flat_map(|group| &group.partitions).filter_map(|row| row.probe()) {
             if let Some(leader) = self.metadata.leader(&probe.partition.topic, probe.partition.partition) {
-                wanted.entry(leader).or_default().insert(probe);
+                by_leader.entry(leader).or_default().insert(probe);
             }
         }
-        let each = wanted.into_iter().map(|(leader, probes)| self.probe(leader, Vec::from_iter(probes)));
+        let each = by_leader.into_iter().map(|(leader, probes)| self.probe(leader, Vec::from_iter(probes)));
         let results: BTreeMap<Probe, ProbeResult> = join_all(each).await.into_iter().flatten().collect();
         for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
             if let Some(result) = row.probe().and_then(|probe| results.get(&probe)) {

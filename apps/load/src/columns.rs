@@ -1,7 +1,7 @@
-//! Records as the columns of a Parquet file.
+//! Writes records as the columns of a Parquet file.
 //!
-//! A text column has a `_bytes` column beside it, which is filled only where the text isn't exact. So a record that
-//! isn't UTF-8 neither changes the schema nor loses a byte. Called by `format`.
+//! A text column has a `_bytes` column beside it, which is filled only where the text isn't exact. So a
+//! record that isn't UTF-8 neither changes the schema nor loses a byte.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,8 +31,8 @@ type Group<'a> = SerializedRowGroupWriter<'a, File>;
 /// A header's name and value.
 type Pair = (Bytes, Option<Bytes>);
 
-/// The columns, in the order in which `put` writes them. The partition isn't among them: it stands in the path, where
-/// readers of Hive's layout take it from.
+/// The columns, in the order in which `put` writes them. The partition is not among them: it is in the path,
+/// where readers of Hive's layout expect it.
 fn schema(layout: Option<TextColumns>) -> String {
     let text = layout.unwrap_or_default();
     let cell = |name: &str, text: bool| {
@@ -60,7 +60,7 @@ fn schema(layout: Option<TextColumns>) -> String {
     format!("message record {{ {} }}", columns.map(Option::unwrap_or_default).join(" "))
 }
 
-/// A file on its way, and the rows of the next group.
+/// A file being written, and the rows of its next row group.
 pub struct Columns {
     file: SerializedFileWriter<File>,
     rows: Vec<Record>,
@@ -171,7 +171,8 @@ fn put_cells(group: &mut Group<'_>, cells: impl Iterator<Item = Option<Bytes>>) 
     put_bytes(group, &present, &levels, None)
 }
 
-/// A list or map as Parquet has it: the repetition says where a row's list begins, the definition how much of it is there.
+/// Writes a list or map. The repetition level marks where a row's list begins, the definition level how much
+/// of it is present.
 fn put_lists(
     group: &mut Group<'_>,
     rows: impl Iterator<Item = impl IntoIterator<Item = Pair>>,

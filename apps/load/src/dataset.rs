@@ -1,4 +1,4 @@
-//! Finds the layout of the files that earlier runs wrote, or chooses one for a new dataset. Called by `mod`.
+//! Finds the layout of the files that earlier runs wrote, or chooses one for a new dataset.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::error::LoadError;
 use crate::format::Format;
 use crate::layout::{Layout, TextColumns};
 use crate::manifest::Subject;
-use crate::store::{Root, folder_of};
+use crate::store::{Root, dir_of};
 
 /// The first fetch of this many partitions with records decides the column types.
 const SAMPLED_PARTITIONS: usize = 16;
-/// The folder in which runs that begin together agree on the column types.
-const SCHEMA_FOLDER: &str = "_schema";
-/// How long a run waits for another one that writes there, and how often it looks.
+/// The directory in which runs that start together agree on the column types.
+const SCHEMA_DIR: &str = "_schema";
+/// How long a run waits for another one that writes there, and how often it polls.
 const SCHEMA_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(20));
 
 /// The subject of this run's manifests, apart from the partition's number.
@@ -29,34 +29,34 @@ pub async fn describe(
 ) -> Result<Subject, LoadError> {
     let topic = TopicName::new(options.topic.as_str());
     let metadata = consumer.cluster().topic(&topic).await?;
-    let place = |partition| TopicPartition { topic: topic.clone(), partition };
-    let places: Vec<TopicPartition> = metadata.partitions.into_keys().map(place).collect();
+    let tp = |partition| TopicPartition { topic: topic.clone(), partition };
+    let partitions: Vec<TopicPartition> = metadata.partitions.into_keys().map(tp).collect();
     let mut subject = Subject {
         topic: topic.to_string(),
         topic_id: if metadata.id == TopicId::NONE { String::new() } else { metadata.id.to_string() },
         partition: 0,
         format: options.format.extension().to_owned(),
         layout: Layout { partition_by: options.partition_by.unwrap_or_default(), text: None },
-        initial_partitions: i32::try_from(places.len()).ok(),
+        initial_partitions: i32::try_from(partitions.len()).ok(),
     };
     let is_parquet = options.format == Format::Parquet;
     let fixed = options.column_type.fixed().filter(|_| is_parquet);
-    for place in &places {
-        let Some(bytes) = root.peek(&folder_of(place)).await? else { continue };
-        let manifest = parse(place, &bytes)?;
+    for tp in &partitions {
+        let Some(bytes) = root.peek(&dir_of(tp)).await? else { continue };
+        let manifest = parse(tp, &bytes)?;
         let Subject { layout, initial_partitions, .. } = *manifest.subject();
-        subject.partition = place.partition.raw();
+        subject.partition = tp.partition.raw();
         subject.initial_partitions = initial_partitions.or(subject.initial_partitions);
         subject.layout = Layout {
             partition_by: options.partition_by.unwrap_or(layout.partition_by),
             text: fixed.filter(|fixed| *fixed != layout.text.unwrap_or_default()).or(layout.text),
         };
-        manifest.is_of(&subject).map_err(|error| LoadError::Partition(place.clone(), error))?;
+        manifest.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
         return Ok(subject);
     }
     subject.layout.text = match fixed {
         None if is_parquet => {
-            Some(agree(root, &topic, sample(consumer, &places, options.since).await?).await?)
+            Some(agree(root, &topic, sample(consumer, &partitions, options.since).await?).await?)
         }
         fixed => fixed,
     };
@@ -65,14 +65,14 @@ pub async fn describe(
 
 async fn sample(
     consumer: &SimpleConsumer,
-    places: &[TopicPartition],
+    partitions: &[TopicPartition],
     since: OffsetSpec,
 ) -> Result<TextColumns, LoadError> {
     let (mut text, mut sampled) = (TextColumns::ALL, 0);
     let since = if since == OffsetSpec::Latest { OffsetSpec::Earliest } else { since };
-    for place in places {
-        let offset = consumer.offset(place, since).await?;
-        let records = match consumer.fetch(place, offset, FETCH_BYTES, Duration::ZERO).await {
+    for tp in partitions {
+        let offset = consumer.offset(tp, since).await?;
+        let records = match consumer.fetch(tp, offset, FETCH_BYTES, Duration::ZERO).await {
             Err(ClientError::OffsetOutOfRange { .. }) => continue,
             fetched => fetched?.records,
         };
@@ -87,12 +87,12 @@ async fn sample(
 
 /// Stores `proposed`, unless another run has stored its choice first. Returns what is stored.
 async fn agree(root: &Root, topic: &TopicName, proposed: TextColumns) -> Result<TextColumns, LoadError> {
-    let (folder, deadline) = (format!("{topic}/{SCHEMA_FOLDER}"), Instant::now() + SCHEMA_WAIT.0);
+    let (dir, deadline) = (format!("{topic}/{SCHEMA_DIR}"), Instant::now() + SCHEMA_WAIT.0);
     while Instant::now() < deadline {
-        if let Some(mut store) = root.claim(&folder)? {
+        if let Some(mut store) = root.claim(&dir)? {
             if let Some(bytes) = store.manifest().await? {
                 return serde_json::from_slice(&bytes)
-                    .map_err(|source| LoadError::SchemaUnreadable { dir: folder, source });
+                    .map_err(|source| LoadError::SchemaUnreadable { dir, source });
             }
             if store.swap(&serde_json::to_vec(&proposed).expect("booleans are JSON")).await? {
                 return Ok(proposed);
@@ -100,5 +100,5 @@ async fn agree(root: &Root, topic: &TopicName, proposed: TextColumns) -> Result<
         }
         sleep(SCHEMA_WAIT.1).await;
     }
-    Err(LoadError::SchemaLocked { dir: folder })
+    Err(LoadError::SchemaLocked { dir })
 }

@@ -1,4 +1,4 @@
-//! One partition into its files, from where its manifest says. Called by `mod`.
+//! Loads one partition into its files, from its manifest's offset on.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,12 +15,12 @@ use crate::file_limits::{Extent, Limits, weight};
 use crate::format::Format;
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
 use crate::staging::Staging;
-use crate::store::{Root, Store, folder_of};
+use crate::store::{Root, Store, dir_of};
 use crate::store_types::blocking;
 
 /// Bytes of one fetch.
 pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
-/// Between looks for records that weren't there: the first, and the longest.
+/// The first and the longest pause after an empty fetch.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// The result of loading a partition.
@@ -30,7 +30,7 @@ pub struct Loaded {
     pub records: u64,
     /// New files.
     pub files: u64,
-    /// Another run has it, or has taken it over.
+    /// Another run owns it, or has taken it over.
     pub taken: bool,
 }
 
@@ -47,11 +47,11 @@ pub struct Job {
     pub subject: Subject,
     /// When files are full.
     pub limits: Limits,
-    /// Where a partition begins that nothing was loaded of.
+    /// Where a partition without a manifest starts.
     pub since: OffsetSpec,
-    /// First take back what is from there on.
+    /// First remove the files from this position on.
     pub rewind: Option<OffsetSpec>,
-    /// Go on with records as they come.
+    /// Keep loading new records.
     pub follow: bool,
     /// This run's name in manifests.
     pub run: String,
@@ -59,26 +59,26 @@ pub struct Job {
     pub progress: indicatif::ProgressBar,
 }
 
-/// A partition that is ours to load.
+/// A partition that this run owns.
 struct Drain<'a> {
     job: &'a Job,
-    place: &'a TopicPartition,
+    tp: &'a TopicPartition,
     store: Store,
     manifest: Manifest,
     loaded: Loaded,
     clock: Instant,
 }
 
-/// Another run has taken the partition over: everything that this one does to it is over.
+/// Another run has taken the partition over, so this one must not touch it any more.
 struct Lost;
 
-/// The inner result says whether the partition is still ours.
+/// The inner result says whether this run still owns the partition.
 type Held<T = ()> = Result<Result<T, Lost>, LoadError>;
 
 /// The names of the visible files of each span.
 type Files = BTreeMap<Span, Vec<String>>;
 
-/// A span on its way.
+/// A span being written.
 struct Open {
     staging: Staging,
     extent: Extent,
@@ -94,33 +94,35 @@ macro_rules! held {
 }
 
 impl Job {
-    /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that found something.
-    async fn check_topic(&self, place: &TopicPartition) -> Result<(), LoadError> {
+    /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that returned
+    /// data.
+    async fn check_topic(&self, tp: &TopicPartition) -> Result<(), LoadError> {
         let cluster = self.consumer.cluster();
         let deadline = Instant::now() + cluster.config().request_timeout;
         let metadata = loop {
-            match cluster.refresh_now(std::slice::from_ref(&place.topic)).await {
+            match cluster.refresh_now(std::slice::from_ref(&tp.topic)).await {
                 Err(error) if error.retriable() && Instant::now() < deadline => sleep(IDLE.0).await,
                 outcome => break outcome?,
             }
         };
-        let id = metadata.topics.get(&place.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
+        let id = metadata.topics.get(&tp.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
         if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
             return Err(LoadError::Partition(
-                place.clone(),
+                tp.clone(),
                 PartitionError::OtherTopic(self.subject.topic.clone()),
             ));
         }
         Ok(())
     }
 
-    /// Where a partition without a manifest begins. All records of one that was added after the first load are new.
-    fn start_of(&self, place: &TopicPartition) -> OffsetSpec {
-        let is_added = self.subject.initial_partitions.is_some_and(|count| place.partition.raw() >= count);
+    /// Where a partition without a manifest begins. All records of one that was added after the first load
+    /// are new.
+    fn start_of(&self, tp: &TopicPartition) -> OffsetSpec {
+        let is_added = self.subject.initial_partitions.is_some_and(|count| tp.partition.raw() >= count);
         if is_added { OffsetSpec::Earliest } else { self.since }
     }
 
-    /// The topic's partitions as they are now; none while the brokers don't answer.
+    /// The topic's current partitions; none while the brokers don't respond.
     pub async fn partitions(&self) -> Vec<TopicPartition> {
         let topic = self.subject.topic.as_str().into();
         let metadata =
@@ -129,10 +131,10 @@ impl Job {
         numbers.map(|number| TopicPartition { topic: topic.clone(), partition: *number }).collect()
     }
 
-    /// Whether everything before `goal` is committed, whoever did it.
-    pub async fn is_loaded(&self, place: &TopicPartition, goal: Offset) -> Result<bool, LoadError> {
-        let found = self.root.peek(&folder_of(place)).await?;
-        let manifest = found.map(|bytes| parse(place, &bytes)).transpose()?;
+    /// Whether everything before `goal` is committed, by any run.
+    pub async fn is_loaded(&self, tp: &TopicPartition, goal: Offset) -> Result<bool, LoadError> {
+        let found = self.root.peek(&dir_of(tp)).await?;
+        let manifest = found.map(|bytes| parse(tp, &bytes)).transpose()?;
         Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
     }
 
@@ -142,11 +144,11 @@ impl Job {
         if bar.is_hidden() {
             return Ok(());
         }
-        for (place, goal) in goals {
-            let manifest = self.root.peek(&folder_of(place)).await?;
+        for (tp, goal) in goals {
+            let manifest = self.root.peek(&dir_of(tp)).await?;
             let start = match (manifest, self.rewind) {
-                (Some(manifest), None) => parse(place, &manifest)?.next(),
-                (_, rewind) => self.consumer.offset(place, rewind.unwrap_or(self.start_of(place))).await?,
+                (Some(manifest), None) => parse(tp, &manifest)?.next(),
+                (_, rewind) => self.consumer.offset(tp, rewind.unwrap_or(self.start_of(tp))).await?,
             };
             bar.inc_length(distance(start, *goal));
         }
@@ -154,18 +156,19 @@ impl Job {
         Ok(())
     }
 
-    /// Loads a partition up to `goal`, or with `follow` until it's told to stop; what has come is committed then too.
+    /// Loads a partition up to `goal`, or with `follow` until it is stopped. Fetched records are committed at
+    /// a stop too.
     pub async fn drain(
         &self,
-        place: &TopicPartition,
+        tp: &TopicPartition,
         goal: Offset,
         mut stop: watch::Receiver<bool>,
     ) -> Result<Loaded, LoadError> {
         let taken = Loaded { taken: true, ..Loaded::default() };
-        let Some(mut store) = self.root.claim(&folder_of(place))? else { return Ok(taken) };
-        let Some((manifest, files)) = self.claim(place, &mut store).await? else { return Ok(taken) };
+        let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
+        let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
-        let mut drain = Drain { job: self, place, store, manifest, loaded: Loaded::default(), clock };
+        let mut drain = Drain { job: self, tp, store, manifest, loaded: Loaded::default(), clock };
         let held = match drain.recover(&files).await? {
             Ok(()) => drain.run(goal, &mut stop).await?,
             lost => lost,
@@ -174,15 +177,15 @@ impl Job {
         Ok(drain.loaded)
     }
 
-    /// Writes this run's name into the manifest, and gives the files that were there before; `None` when another run was
+    /// Writes this run's name into the manifest, and returns the existing files; `None` if another run was
     /// quicker.
     async fn claim(
         &self,
-        place: &TopicPartition,
+        tp: &TopicPartition,
         store: &mut Store,
     ) -> Result<Option<(Manifest, Files)>, LoadError> {
-        let subject = Subject { partition: place.partition.raw(), ..self.subject.clone() };
-        let known = store.manifest().await?.map(|bytes| parse(place, &bytes)).transpose()?;
+        let subject = Subject { partition: tp.partition.raw(), ..self.subject.clone() };
+        let known = store.manifest().await?.map(|bytes| parse(tp, &bytes)).transpose()?;
         let names = store.names().await?;
         let mut files = Files::new();
         for name in &names {
@@ -192,15 +195,13 @@ impl Job {
         }
         let manifest = match known {
             Some(known) => {
-                known.is_of(&subject).map_err(|error| LoadError::Partition(place.clone(), error))?;
+                known.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
                 known.claimed(&self.run).with_initial_partitions(subject.initial_partitions)
             }
             None if !names.is_empty() => {
-                return Err(LoadError::Partition(place.clone(), PartitionError::NoManifest));
+                return Err(LoadError::Partition(tp.clone(), PartitionError::NoManifest));
             }
-            None => {
-                Manifest::begun(subject, &self.run, self.consumer.offset(place, self.start_of(place)).await?)
-            }
+            None => Manifest::begun(subject, &self.run, self.consumer.offset(tp, self.start_of(tp)).await?),
         };
         Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
     }
@@ -211,26 +212,26 @@ fn distance(from: Offset, to: Offset) -> u64 {
 }
 
 /// Reads a partition's manifest.
-pub fn parse(place: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
+pub fn parse(tp: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
     Manifest::parse(bytes)
-        .map_err(|error| LoadError::Partition(place.clone(), PartitionError::InvalidManifest(error)))
+        .map_err(|error| LoadError::Partition(tp.clone(), PartitionError::InvalidManifest(error)))
 }
 
 impl Drain<'_> {
     async fn swap(&mut self, manifest: Manifest) -> Held {
         if !self.store.swap(&manifest.to_bytes()).await? {
-            tracing::warn!(place = %self.place, "another run has taken the partition over; this run stops loading it");
+            tracing::warn!(partition = %self.tp, "another run has taken the partition over; this run stops loading it");
             return Ok(Err(Lost));
         }
         self.manifest = manifest;
         Ok(Ok(()))
     }
 
-    /// Makes up for what an earlier run or a rewind left half done.
+    /// Completes what an earlier run or a rewind left half done.
     async fn recover(&mut self, files: &Files) -> Held {
         let spans: Vec<Span> = files.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
-            let offset = self.job.consumer.offset(self.place, rewind).await?;
+            let offset = self.job.consumer.offset(self.tp, rewind).await?;
             if let Some(offset) = self.manifest.rewound(&spans, offset) {
                 held!(self.swap(self.manifest.moved(&self.job.run, offset)).await);
             }
@@ -249,7 +250,7 @@ impl Drain<'_> {
         }
     }
 
-    /// Makes the declared files again, with the same offsets, except those that are `visible`.
+    /// Writes the declared files again, with the same offsets, except those that are `visible`.
     async fn repeat(&mut self, span: Span, visible: &[String]) -> Held {
         let mut open = None;
         let mut position = span.first;
@@ -261,27 +262,27 @@ impl Drain<'_> {
         }
         match open {
             None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
-            Some(open) => self.show(open, span, visible).await,
+            Some(open) => self.publish(open, span, visible).await,
         }
     }
 
-    /// Records from `position` on, and what to ask for next. Records that retention has deleted are skipped.
+    /// Records from `position` on, and the next fetch offset. Records that retention has deleted are skipped.
     async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), LoadError> {
-        let outcome = self.job.consumer.fetch(self.place, position, FETCH_BYTES, Duration::ZERO).await;
+        let outcome = self.job.consumer.fetch(self.tp, position, FETCH_BYTES, Duration::ZERO).await;
         if outcome.as_ref().map_or_else(
             |error| !error.retriable() || error.code().is_some(),
             |fetched| fetched.next != position,
         ) {
-            self.job.check_topic(self.place).await?;
+            self.job.check_topic(self.tp).await?;
         }
         match outcome {
             Ok(fetched) => Ok((fetched.records, fetched.next)),
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
-                tracing::error!(place = %self.place, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
+                tracing::error!(partition = %self.tp, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
                 Ok((Vec::new(), log_start))
             }
             Err(ClientError::OffsetOutOfRange { offset, end, .. }) => {
-                Err(LoadError::Partition(self.place.clone(), PartitionError::BeyondEnd { offset, end }))
+                Err(LoadError::Partition(self.tp.clone(), PartitionError::BeyondEnd { offset, end }))
             }
             Err(error) => Err(error.into()),
         }
@@ -328,7 +329,7 @@ impl Drain<'_> {
             }
         }
         held!(self.end(open).await);
-        // Markers of transactions at the end are no records, and are loaded all the same.
+        // Transaction markers at the end are not records, but count as loaded.
         if !self.job.follow && position >= goal && self.manifest.next() < goal {
             held!(self.swap(self.manifest.moved(&self.job.run, goal)).await);
         }
@@ -341,25 +342,25 @@ impl Drain<'_> {
             open.extent.add(offset, bytes);
             return open.staging.write(&self.store, record);
         }
-        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.place.partition.raw());
+        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.tp.partition.raw());
         staging.write(&self.store, record)?;
         *open = Some(Open { staging, extent: Extent::begin(offset, bytes, self.clock.elapsed()) });
         Ok(())
     }
 
-    /// Ends a file: it's declared, becomes visible, and is committed.
+    /// Finishes a file: declares it, makes it visible, and commits it.
     async fn end(&mut self, open: Option<Open>) -> Held {
         let Some(open) = open else { return Ok(Ok(())) };
         let Extent { first, next, records, .. } = open.extent;
         held!(self.swap(self.manifest.declared(&self.job.run, (first, next), records)).await);
         let span = self.manifest.pending().expect("it was declared just now");
-        self.show(open, span, &[]).await
+        self.publish(open, span, &[]).await
     }
 
-    async fn show(&mut self, mut open: Open, span: Span, visible: &[String]) -> Held {
+    async fn publish(&mut self, mut open: Open, span: Span, visible: &[String]) -> Held {
         let records = open.extent.records;
-        while let Some((folder, hidden)) = blocking(|| open.staging.finish_next(&self.store))? {
-            let name = folder + &span.name(self.job.format.extension());
+        while let Some((dir, hidden)) = blocking(|| open.staging.finish_next(&self.store))? {
+            let name = dir + &span.name(self.job.format.extension());
             if visible.contains(&name) {
                 // The visible one may hold records that retention has deleted since.
                 hidden.discard()?;
@@ -370,7 +371,7 @@ impl Drain<'_> {
         }
         held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         self.loaded.records += records;
-        tracing::info!(place = %self.place, first = %span.first, next = %span.next, records, "file committed");
+        tracing::info!(partition = %self.tp, first = %span.first, next = %span.next, records, "file committed");
         Ok(Ok(()))
     }
 }

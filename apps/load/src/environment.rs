@@ -1,9 +1,10 @@
-//! The environment variables of a load into an object store. Called by `object`. Pure.
+//! The environment variables of a load into an object store. Pure.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// `object_store` also knows its keys without these prefixes, but `TOKEN` or `ENDPOINT` are meant for other programs.
+/// `object_store` also knows its keys without these prefixes, but `TOKEN` or `ENDPOINT` are meant for other
+/// programs.
 const PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 /// Azure sets this for a managed identity.
 const AZURE_IDENTITY: &str = "IDENTITY_ENDPOINT";

@@ -1,4 +1,4 @@
-//! Where one file ends and the next begins. Called by `drain`. Pure.
+//! Where one file ends and the next begins. Pure.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub struct Limits {
 pub struct Extent {
     /// Its first offset.
     pub first: Offset,
-    /// The one behind its last.
+    /// The offset after its last.
     pub next: Offset,
     /// How many records.
     pub records: u64,
@@ -45,7 +45,7 @@ impl Extent {
         Self { first: offset, next: offset.next(), records: 1, bytes, begun: now }
     }
 
-    /// One more.
+    /// Adds a record.
     pub fn add(&mut self, offset: Offset, bytes: u64) {
         assert!(offset >= self.next, "offsets ascend");
         self.next = offset.next();

@@ -1,4 +1,4 @@
-//! Records as bytes of a file: JSON lines, values alone, or Parquet (`columns`). Called by `staging`.
+//! Encodes records for a file: JSON lines, values alone, or Parquet (`columns`).
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -25,7 +25,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// How a file's name ends.
+    /// The file name extension.
     pub const fn extension(self) -> &'static str {
         match self {
             Self::Parquet => "parquet",
@@ -39,7 +39,7 @@ impl Format {
 pub enum Encoder {
     /// Parquet.
     Parquet(Box<Columns>),
-    /// The others.
+    /// JSON lines or raw values, with the partition's number.
     Lines(Format, i32, BufWriter<File>),
 }
 

@@ -1,5 +1,5 @@
-//! Several runs as members of one consumer group: each loads the partitions that the group gives it, and takes over
-//! those of a run that dies. A run ends when everything is loaded, whoever did it. Called by `mod`.
+//! Several runs as members of one consumer group: each loads the partitions that are assigned to it, and
+//! takes over those of a run that dies. A run ends when everything is loaded, by any run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::error::LoadError;
 
 /// How often to check whether the others have finished, and whether another run's partitions are free.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time-out of leaving the group.
+/// The timeout for leaving the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Ended = (TopicPartition, Result<Loaded, LoadError>);
@@ -34,7 +34,7 @@ struct GroupRun<'a> {
     done: Vec<Loaded>,
 }
 
-/// Loads as a member of `group` until all of `goals` is loaded, or until it's told to stop.
+/// Loads as a member of `group` until all of `goals` is loaded, or until it is stopped.
 pub async fn load(
     job: &Arc<Job>,
     group: &str,
@@ -45,12 +45,12 @@ pub async fn load(
     let source = job.consumer.cluster();
     let member =
         Membership::new(Cluster::with_security(source.config().clone(), source.security().clone()), group);
-    member.subscribe(goals.keys().map(|place| place.topic.clone()).collect()).await?;
-    let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
+    member.subscribe(goals.keys().map(|tp| tp.topic.clone()).collect()).await?;
+    let concurrency = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
     let mut run = GroupRun {
         job,
         goals,
-        turns: Arc::new(Semaphore::new(side_by_side)),
+        turns: Arc::new(Semaphore::new(concurrency)),
         running: JoinSet::new(),
         stops: BTreeMap::new(),
         complete: BTreeSet::new(),
@@ -59,17 +59,17 @@ pub async fn load(
     let mut assigned = member.watch();
     let mut outcome = Ok(());
     while outcome.is_ok() {
-        let mine = assigned.borrow_and_update().clone();
-        run.stops.iter().filter(|(place, _)| !mine.contains(*place)).for_each(|(_, stop)| {
+        let assignment = assigned.borrow_and_update().clone();
+        run.stops.iter().filter(|(tp, _)| !assignment.contains(*tp)).for_each(|(_, stop)| {
             stop.send_replace(true);
         });
-        if job.follow && mine.iter().any(|place| !run.goals.contains_key(place)) {
+        if job.follow && assignment.iter().any(|tp| !run.goals.contains_key(tp)) {
             // The topic has grown. A follower needs no goal.
-            run.goals.extend(job.partitions().await.into_iter().map(|place| (place, Offset::ZERO)));
+            run.goals.extend(job.partitions().await.into_iter().map(|tp| (tp, Offset::ZERO)));
         }
-        run.begin(&mine);
+        run.begin(&assignment);
         // A partition that is being stopped is held until its last file is committed.
-        member.hold(mine.iter().chain(run.stops.keys()).cloned().collect()).await?;
+        member.hold(assignment.iter().chain(run.stops.keys()).cloned().collect()).await?;
         if !job.follow && run.running.is_empty() && run.is_all_loaded().await? {
             break;
         }
@@ -92,40 +92,40 @@ pub async fn load(
 }
 
 impl GroupRun<'_> {
-    fn begin(&mut self, mine: &BTreeSet<TopicPartition>) {
-        for place in mine {
-            let Some(goal) = self.goals.get(place).copied() else { continue };
-            if self.stops.contains_key(place) || self.complete.contains(place) {
+    fn begin(&mut self, assignment: &BTreeSet<TopicPartition>) {
+        for tp in assignment {
+            let Some(goal) = self.goals.get(tp).copied() else { continue };
+            if self.stops.contains_key(tp) || self.complete.contains(tp) {
                 continue;
             }
             let (stop, stopped) = watch::channel(false);
-            self.stops.insert(place.clone(), stop);
-            let (job, turns, place) = (Arc::clone(self.job), Arc::clone(&self.turns), place.clone());
+            self.stops.insert(tp.clone(), stop);
+            let (job, turns, tp) = (Arc::clone(self.job), Arc::clone(&self.turns), tp.clone());
             self.running.spawn(async move {
-                let _turn = turns.acquire().await.expect("nobody closes the semaphore");
-                let outcome = job.drain(&place, goal, stopped).await;
+                let _turn = turns.acquire().await.expect("the semaphore is never closed");
+                let outcome = job.drain(&tp, goal, stopped).await;
                 if outcome.as_ref().is_ok_and(|loaded| loaded.taken) {
-                    // Its last owner hasn't ended yet: not again at once.
+                    // Its previous owner is still running, so back off.
                     sleep(POLL_INTERVAL).await;
                 }
-                (place, outcome)
+                (tp, outcome)
             });
         }
     }
 
-    fn end(&mut self, (place, outcome): Ended) -> Result<(), LoadError> {
-        let stopped = self.stops.remove(&place).is_some_and(|stop| *stop.borrow());
+    fn end(&mut self, (tp, outcome): Ended) -> Result<(), LoadError> {
+        let stopped = self.stops.remove(&tp).is_some_and(|stop| *stop.borrow());
         let loaded = outcome?;
         if !loaded.taken && !stopped {
-            self.complete.insert(place);
+            self.complete.insert(tp);
         }
         self.done.push(Loaded { taken: false, ..loaded });
         Ok(())
     }
 
     async fn is_all_loaded(&self) -> Result<bool, LoadError> {
-        for (place, goal) in &self.goals {
-            if !self.complete.contains(place) && !self.job.is_loaded(place, *goal).await? {
+        for (tp, goal) in &self.goals {
+            if !self.complete.contains(tp) && !self.job.is_loaded(tp, *goal).await? {
                 return Ok(false);
             }
         }

@@ -1,6 +1,5 @@
-//! The layout that all files of a dataset share: the folders by time, and the types of Parquet's columns. Readers
-//! need one schema for all files, so the first run fixes the layout. Called by `dataset`, `columns` and `staging`.
-//! Pure.
+//! The layout that all files of a dataset share: the time directories, and the types of Parquet's columns.
+//! Readers need one schema for all files, so the first run fixes the layout. Pure.
 
 use bytes::Bytes;
 use chrono::{DateTime, Timelike};
@@ -17,17 +16,17 @@ const LATEST_MS: i64 = 253_402_300_799_999;
 /// A dataset's layout. The default is that of manifests of version 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// The folders below each partition's.
+    /// The directories below each partition's.
     pub partition_by: Period,
     /// Absent for other formats than Parquet, and for version 1's columns: bytes only, no `header_map`.
     pub text: Option<TextColumns>,
 }
 
-/// The time that one folder covers.
+/// The time that one directory covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Period {
-    /// No folders by time
+    /// No directories by time
     #[default]
     None,
     /// date=2026-01-31/
@@ -48,8 +47,8 @@ impl Period {
         }
     }
 
-    /// The folder of the period that begins at `start`, with a trailing slash; empty for none.
-    pub fn folder(self, start: i64) -> String {
+    /// The directory of the period that begins at `start`, with a trailing slash; empty for none.
+    pub fn dir(self, start: i64) -> String {
         let time = DateTime::from_timestamp_millis(start).unwrap_or_default();
         match self {
             Self::None => String::new(),
@@ -96,7 +95,7 @@ impl TextColumns {
     /// Every column.
     pub const ALL: Self = Self { key: true, value: true, headers: true };
 
-    /// Keeps the columns in which `record` has text. A NUL is valid UTF-8, but betrays a number or Avro.
+    /// Keeps the columns in which `record` has text. A NUL is valid UTF-8, but indicates a number or Avro.
     pub fn narrow(&mut self, record: &Record) {
         let is_text = |cell: &Option<Bytes>| {
             cell.as_ref()
@@ -113,12 +112,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_timestamp_has_a_folder() {
-        let folder = |period: Period, millis| period.folder(period.start(Timestamp::new(millis)));
-        assert_eq!(folder(Period::Hour, 1_709_164_800_000), "date=2024-02-29/hour=00/");
-        assert_eq!(folder(Period::Hour, 1_709_164_799_999), "date=2024-02-28/hour=23/");
-        assert_eq!(folder(Period::Day, -1), "date=1970-01-01/");
-        assert_eq!(folder(Period::Day, i64::MAX), "date=9999-12-31/");
-        assert_eq!(folder(Period::None, 5), "");
+    fn every_timestamp_has_a_directory() {
+        let dir = |period: Period, millis| period.dir(period.start(Timestamp::new(millis)));
+        assert_eq!(dir(Period::Hour, 1_709_164_800_000), "date=2024-02-29/hour=00/");
+        assert_eq!(dir(Period::Hour, 1_709_164_799_999), "date=2024-02-28/hour=23/");
+        assert_eq!(dir(Period::Day, -1), "date=1970-01-01/");
+        assert_eq!(dir(Period::Day, i64::MAX), "date=9999-12-31/");
+        assert_eq!(dir(Period::None, 5), "");
     }
 }

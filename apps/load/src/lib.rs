@@ -2,17 +2,17 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `manifest` (P) | what is loaded, what is in doubt after a kill, what a rewind takes back |
-//! | `file_limits` (P) | where a file ends |
-//! | `layout` (P), `dataset` | folders by time and column types; which of them a dataset has |
+//! | `manifest` (pure) | what is loaded, what is uncertain after a kill, what a rewind removes |
+//! | `file_limits` (pure) | where a file ends |
+//! | `layout` (pure), `dataset` | directories by time and column types; which of them a dataset has |
 //! | `staging` | the files of one range of offsets, before they are visible |
-//! | `environment` (P) | the variables that configure an object store |
+//! | `environment` (pure) | the variables that configure an object store |
 //! | `drain` | one partition, from its manifest's offset on |
 //! | `group` | several runs as members of a group |
-//! | `store`, `store_types`, `local`, `object` | a partition's place: in a directory, in a bucket |
+//! | `store`, `store_types`, `local`, `object` | a partition's files, in a directory or in a bucket |
 //! | `format`, `columns` | JSON lines, raw; Parquet |
 //!
-//! It is a client like any other. Called by `main`.
+//! It is an ordinary Kafka client.
 
 mod columns;
 mod dataset;
@@ -64,7 +64,8 @@ pub struct Options {
     /// The topic
     topic: String,
 
-    /// A directory, or a URL: s3://BUCKET/PREFIX, gs://…, az://…; files are TOPIC/partition=N/FIRST-NEXT.parquet in it
+    /// A directory, or a URL: s3://BUCKET/PREFIX, gs://…, az://…; files are
+    /// TOPIC/partition=N/FIRST-NEXT.parquet in it
     #[arg(long, value_name = "DIR|URL")]
     to: String,
 
@@ -76,44 +77,44 @@ pub struct Options {
     #[arg(long, value_enum, value_name = "TYPE", default_value = "auto")]
     column_type: ColumnType,
 
-    /// Folders by the records' date in UTC, as Hive, Spark and DuckDB read them; fixed by the first run
+    /// Directories by the records' date in UTC, as Hive, Spark and DuckDB read them; fixed by the first run
     #[arg(long, value_enum, value_name = "PERIOD")]
     partition_by: Option<Period>,
 
-    /// A file is cut when its keys, values and headers have this size
+    /// Start a new file when keys, values and headers reach this size
     #[arg(long, value_name = "BYTES", default_value_t = 128 * 1024 * 1024, value_parser = clap::value_parser!(u64).range(1..))]
     max_bytes: u64,
 
-    /// A file is cut when it holds so many records
+    /// Start a new file after this many records
     #[arg(long, value_name = "N", default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     max_records: u64,
 
-    /// With --follow, a file is cut when its first record has waited so long
+    /// With --follow, start a new file when the first record has waited this long
     #[arg(long, value_name = "S", default_value_t = 60)]
     max_seconds: u64,
 
-    /// Go on with records as they come; by default it ends with what was there when it began
+    /// Keep loading new records; by default it stops at the end offsets that it saw at the start
     #[arg(long)]
     follow: bool,
 
     /// Where a partition without files begins: beginning, end, an offset, @milliseconds or a time such as
     /// 2026-01-31T12:00:00Z
-    #[arg(long, value_name = "PLACE", default_value = "beginning", value_parser = instant::position)]
+    #[arg(long, value_name = "POSITION", default_value = "beginning", value_parser = instant::position)]
     since: OffsetSpec,
 
-    /// First take back the files that hold records from there on, and load them again
-    #[arg(long, value_name = "PLACE", value_parser = instant::position)]
+    /// First remove the files that hold records from this position on, and load them again
+    #[arg(long, value_name = "POSITION", value_parser = instant::position)]
     rewind: Option<OffsetSpec>,
 
-    /// Be one of several runs that divide the partitions: a member of this consumer group
+    /// Divide the partitions with other runs, as a member of this consumer group
     #[arg(long, value_name = "NAME", conflicts_with_all = ["share", "rewind"])]
     group: Option<String>,
 
-    /// Be one of several that divide the partitions by a fixed rule, as 2/3
+    /// Divide the partitions with other runs by a fixed rule, such as 2/3
     #[arg(long, value_name = "I/N", value_parser = Share::parse)]
     share: Option<Share>,
 
-    /// Partitions that are loaded side by side (with --follow all are)
+    /// Partitions that are loaded in parallel (with --follow all are)
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     parallel: u32,
 
@@ -193,37 +194,38 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
     let job = Arc::new(job);
     match &options.group {
         Some(group) => group::load(&job, group, goals, options.parallel as usize, stopped).await,
-        None => alone(&job, goals, options, stopped).await,
+        None => load_without_group(&job, goals, options, stopped).await,
     }
 }
 
-/// Loads partitions, so many side by side; a follower all of them, and those that are added later.
-async fn alone(
+/// Loads partitions, `--parallel` at a time. With `--follow` it loads all at once, and those that are added
+/// later.
+async fn load_without_group(
     job: &Arc<Job>,
     goals: BTreeMap<TopicPartition, Offset>,
     options: &Options,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<Vec<Loaded>, LoadError> {
-    let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { options.parallel as usize };
+    let concurrency = if job.follow { Semaphore::MAX_PERMITS } else { options.parallel as usize };
     let mut begun: BTreeSet<TopicPartition> = goals.keys().cloned().collect();
     let mut goals: Vec<_> = goals.into_iter().collect();
-    // Runs that begin together begin with different ones.
+    // Runs that start together start with different partitions.
     let turn = std::process::id() as usize % goals.len().max(1);
     goals.rotate_left(turn);
-    let places = Arc::new(Semaphore::new(side_by_side));
+    let slots = Arc::new(Semaphore::new(concurrency));
     let mut running = JoinSet::new();
     let (stop, mut done) = (watch::Sender::new(false), Vec::new());
     loop {
-        for (place, goal) in goals.drain(..) {
-            let (job, places, stopped) = (Arc::clone(job), Arc::clone(&places), stop.subscribe());
+        for (tp, goal) in goals.drain(..) {
+            let (job, slots, stopped) = (Arc::clone(job), Arc::clone(&slots), stop.subscribe());
             running.spawn(async move {
-                let _turn = places.acquire().await.expect("nobody closes the semaphore");
-                if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&place, goal, stopped).await }
+                let _turn = slots.acquire().await.expect("the semaphore is never closed");
+                if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&tp, goal, stopped).await }
             });
         }
-        let goes_on = !*stop.borrow();
+        let is_running = !*stop.borrow();
         // A follower whose share is still empty waits for the topic to grow.
-        let waits = job.follow && goes_on && begun.is_empty();
+        let waits = job.follow && is_running && begun.is_empty();
         let discovery = async {
             tokio::time::sleep(DISCOVERY).await;
             job.partitions().await
@@ -236,12 +238,12 @@ async fn alone(
                 stop.send_modify(|stop| *stop |= outcome.is_err());
                 done.push(outcome);
             }
-            mut found = discovery, if job.follow && goes_on => {
-                found.retain(|place| options.share.is_none_or(|share| share.has(&place.topic, place.partition)));
-                found.retain(|place| begun.insert(place.clone()));
-                goals.extend(found.into_iter().map(|place| (place, Offset::ZERO)));
+            mut found = discovery, if job.follow && is_running => {
+                found.retain(|tp| options.share.is_none_or(|share| share.has(&tp.topic, tp.partition)));
+                found.retain(|tp| begun.insert(tp.clone()));
+                goals.extend(found.into_iter().map(|tp| (tp, Offset::ZERO)));
             }
-            _ = stopped.wait_for(|stop| *stop), if goes_on => stop.send_modify(|stop| *stop = true),
+            _ = stopped.wait_for(|stop| *stop), if is_running => stop.send_modify(|stop| *stop = true),
         }
     }
 }

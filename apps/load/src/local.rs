@@ -1,4 +1,4 @@
-//! One partition's directory: a lock says whose it is, a rename makes a file visible. Called by `store`.
+//! One partition's directory: a lock decides its owner, and a rename makes a file visible.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::store_types::{MANIFEST, StoreError, TempFile, is_data, is_time_folder};
+use crate::store_types::{MANIFEST, StoreError, TempFile, is_data, is_time_dir};
 
 /// The name prefix of incomplete files.
 const HIDDEN: &str = "_tmp-";
 /// Held by the run that loads.
 const LOCK: &str = "_lock";
 
-/// A directory that is ours until this is dropped.
+/// A directory that this run owns until it is dropped.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -54,25 +54,25 @@ impl Directory {
         StoreError::disk(self.path.join(name).display().to_string())
     }
 
-    fn entries(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+    fn entries(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         let names = || -> io::Result<Vec<String>> {
             let mut names = Vec::new();
-            for entry in fs::read_dir(self.path.join(folder))? {
+            for entry in fs::read_dir(self.path.join(dir))? {
                 names.extend(entry?.file_name().into_string());
             }
             Ok(names)
         };
-        names().map_err(self.failed(folder))
+        names().map_err(self.failed(dir))
     }
 
     /// The names of all visible files.
     pub fn names(&self) -> Result<Vec<String>, StoreError> {
-        let (mut names, mut folders) = (Vec::new(), vec![String::new()]);
-        while let Some(folder) = folders.pop() {
-            for entry in self.entries(&folder)? {
-                let name = format!("{folder}{entry}");
-                if is_time_folder(&entry) && self.path.join(&name).is_dir() {
-                    folders.push(name + "/");
+        let (mut names, mut dirs) = (Vec::new(), vec![String::new()]);
+        while let Some(dir) = dirs.pop() {
+            for entry in self.entries(&dir)? {
+                let name = format!("{dir}{entry}");
+                if is_time_dir(&entry) && self.path.join(&name).is_dir() {
+                    dirs.push(name + "/");
                 } else if is_data(&name) {
                     names.push(name);
                 }
@@ -86,14 +86,14 @@ impl Directory {
         read_manifest(&self.path)
     }
 
-    /// Writes the manifest: as long as the lock is held nobody else does.
+    /// Writes the manifest. The lock excludes other writers.
     pub fn swap(&self, manifest: &[u8]) -> Result<(), StoreError> {
         let mut hidden = self.begin()?;
         hidden.file.write_all(manifest).map_err(self.failed(MANIFEST))?;
         self.publish(&hidden, MANIFEST)
     }
 
-    /// Begins a file that nobody sees.
+    /// Creates a hidden file.
     pub fn begin(&self) -> Result<TempFile, StoreError> {
         let name = format!("{HIDDEN}{}", self.begun.fetch_add(1, Ordering::Relaxed));
         let path = self.path.join(&name);
@@ -101,33 +101,30 @@ impl Directory {
         Ok(TempFile { path: Some(path), file })
     }
 
-    /// Syncs a file and renames it; the directory is synced too, so that what comes after it finds it there.
+    /// Syncs a file and renames it. The directory is synced too, so that later steps can rely on the name.
     pub fn publish(&self, hidden: &TempFile, name: &str) -> Result<(), StoreError> {
         let shown = || -> io::Result<()> {
             hidden.file.sync_all()?;
             let path = hidden.path.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
-            if let Some((folder, _)) = name.rsplit_once('/') {
-                fs::create_dir_all(self.path.join(folder))?;
+            if let Some((dir, _)) = name.rsplit_once('/') {
+                fs::create_dir_all(self.path.join(dir))?;
             }
             fs::rename(path, self.path.join(name))?;
-            self.sync_folders(name)
+            self.sync_dirs(name)
         };
         shown().map_err(self.failed(name))
     }
 
-    /// Syncs each folder from the file's up to the partition's.
-    fn sync_folders(&self, name: &str) -> io::Result<()> {
-        Path::new(name)
-            .ancestors()
-            .skip(1)
-            .try_for_each(|folder| File::open(self.path.join(folder))?.sync_all())
+    /// Syncs each directory from the file's up to the partition's.
+    fn sync_dirs(&self, name: &str) -> io::Result<()> {
+        Path::new(name).ancestors().skip(1).try_for_each(|dir| File::open(self.path.join(dir))?.sync_all())
     }
 
-    /// Removes a file; one that is gone already is as well.
+    /// Removes a file, if it exists.
     pub fn remove(&self, name: &str) -> Result<(), StoreError> {
         match fs::remove_file(self.path.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            outcome => outcome.and_then(|()| self.sync_folders(name)).map_err(self.failed(name)),
+            outcome => outcome.and_then(|()| self.sync_dirs(name)).map_err(self.failed(name)),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! A partition's manifest, its transitions, and the recovery after an interrupted run. Pure.
 //!
-//! A file is *declared* in the manifest before it becomes visible, and *committed* after. So whatever kills a run,
-//! at most one file is in doubt, and everybody knows which offsets it holds: the next run sees whether it's there, or
-//! makes it again. Two runs that both believe that a partition is theirs can't make two files of the same records: the
-//! manifest is changed by compare-and-set, and the one that loses stops. With folders by time, a declared span
-//! has one file of the same name in each folder that its records belong to. Called by `drain`.
+//! A file is *declared* in the manifest before it becomes visible, and *committed* after. So whatever kills a
+//! run, at most one file is uncertain, and its offsets are known: the next run checks whether it exists, or
+//! writes it again. Two runs that both assume to own a partition can't write the same records twice: the
+//! manifest is changed by compare-and-set, and the loser stops. With time directories, a declared span has
+//! one file of the same name in each directory that its records belong to.
 
 use loggos_protocol::ids::Offset;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::layout::{Layout, Period};
 
 /// The version of a manifest with the default layout.
 const PLAIN_VERSION: u32 = 1;
-/// The version with any other layout, so that a program that knows no layouts refuses to add files.
+/// The version with any other layout, so that a release without layouts adds no files.
 const VERSION: u32 = 2;
 
 /// Why a manifest is invalid.
@@ -40,7 +40,7 @@ pub enum PartitionError {
     OtherFormat { found: String, requested: String },
     #[error(
         "was loaded from another topic (or one that has been deleted and made again): load with another --to, or \
-         move the folder {0} away to begin again"
+         move the directory {0} away to begin again"
     )]
     OtherTopic(String),
     #[error("was loaded with another {flag}: leave the flag out, or load into another directory")]
@@ -49,14 +49,14 @@ pub enum PartitionError {
     BeyondEnd { offset: Offset, end: Offset },
 }
 
-/// The offsets that one file covers, and the turn in which it was declared: no name is given twice, so that a run that
-/// is late in removing a file can't remove another one.
+/// The offsets that one file covers, and the turn in which it was declared: no name is given twice, so that a
+/// run that is late in removing a file can't remove another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "(i64, i64, u64)", try_from = "(i64, i64, u64)")]
 pub struct Span {
     /// The first offset.
     pub first: Offset,
-    /// The one behind the last.
+    /// The offset after the last.
     pub next: Offset,
     /// The turn of the manifest that declared it.
     pub turn: u64,
@@ -85,7 +85,7 @@ impl Span {
         format!("{:020}-{:020}-{}.{extension}", self.first.raw(), self.next.raw(), self.turn)
     }
 
-    /// Reads a name, which may have folders in front; `None` for files that are not ours.
+    /// Parses a name, which may have directories in front; `None` for files that no load wrote.
     pub fn parse(name: &str, extension: &str) -> Option<Self> {
         let stem = name.rsplit('/').next()?.strip_suffix(extension)?.strip_suffix('.')?;
         let [first, next, turn] = stem.split('-').collect::<Vec<&str>>().try_into().ok()?;
@@ -97,18 +97,18 @@ impl Span {
     }
 }
 
-/// Which records a manifest speaks of, and as what they are written.
+/// The partition that a manifest describes, and the format of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subject {
     /// The topic.
     pub topic: String,
-    /// Its identity: one that was deleted and made again is another. Empty from brokers that don't tell.
+    /// The topic id, which changes when it is recreated. Empty if brokers don't report it.
     pub topic_id: String,
     /// The partition.
     pub partition: i32,
-    /// How files' names end.
+    /// The file name extension.
     pub format: String,
-    /// Folders and column types.
+    /// Directories and column types.
     #[serde(default)]
     pub layout: Layout,
     /// How many partitions the topic had at the first load. `--since` doesn't skip records of later ones.
@@ -125,14 +125,14 @@ pub struct Manifest {
     run: String,
     /// Counts what that run wrote: no two manifests are equal.
     turn: u64,
-    /// Where it goes on: everything before it is in committed files.
+    /// The next offset to load: everything before it is in committed files.
     next: i64,
     /// The file that becomes visible now, and how many records it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pending: Option<Span>,
     #[serde(default)]
     pending_records: u64,
-    /// Files and records that were committed, those that a rewind took back included.
+    /// Files and records that were committed, including those that a rewind removed.
     files: u64,
     records: u64,
 }
@@ -140,7 +140,7 @@ pub struct Manifest {
 /// The repairs that an interrupted run has made necessary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// Files that nobody vouches for: what a rewind didn't get to, the last one first.
+    /// Files that the manifest does not cover, left by an interrupted rewind; the last one first.
     pub remove: Vec<Span>,
     /// The declared file is visible, so that only its commit is missing.
     pub commit: bool,
@@ -149,7 +149,7 @@ pub struct Recovery {
 }
 
 impl Manifest {
-    /// Of a partition that nothing was loaded of yet.
+    /// The manifest of a partition that is not loaded yet.
     pub fn begun(subject: Subject, run: &str, start: Offset) -> Self {
         let (run, next) = (run.to_owned(), start.raw());
         Self {
@@ -165,27 +165,27 @@ impl Manifest {
         }
     }
 
-    /// Reads one; the error says what is wrong with it.
+    /// Parses and validates a manifest.
     pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
         let manifest: Self = serde_json::from_slice(bytes)?;
         if !(PLAIN_VERSION..=VERSION).contains(&manifest.version) {
             return Err(ManifestError::Version(manifest.version));
         }
-        let behind = manifest.pending.is_some_and(|pending| pending.first.raw() < manifest.next);
-        if manifest.next < 0 || behind {
+        let overlaps = manifest.pending.is_some_and(|pending| pending.first.raw() < manifest.next);
+        if manifest.next < 0 || overlaps {
             return Err(ManifestError::Inconsistent);
         }
         Ok(manifest)
     }
 
-    /// As it is written.
+    /// The stored form.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("numbers and texts are JSON");
         bytes.push(b'\n');
         bytes
     }
 
-    /// Whether it speaks of these records; the error is a sentence.
+    /// Checks that the manifest describes `subject`.
     pub fn is_of(&self, subject: &Subject) -> Result<(), PartitionError> {
         let ours = &self.subject;
         if ours.format != subject.format {
@@ -207,7 +207,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// Which records it speaks of.
+    /// The partition that it describes.
     pub const fn subject(&self) -> &Subject {
         &self.subject
     }
@@ -218,7 +218,7 @@ impl Manifest {
         self
     }
 
-    /// Where it goes on.
+    /// The next offset to load.
     pub const fn next(&self) -> Offset {
         Offset::new(self.next)
     }
@@ -237,7 +237,7 @@ impl Manifest {
         Self { run: run.to_owned(), turn: self.turn + 1, ..self.clone() }
     }
 
-    /// Taken over by a run, so that an earlier one that still believes in it loses its next compare-and-set.
+    /// Taken over by `run`, so that an earlier owner loses its next compare-and-set.
     pub fn claimed(&self, run: &str) -> Self {
         self.turned(run)
     }
@@ -266,14 +266,15 @@ impl Manifest {
         }
     }
 
-    /// Goes on at `offset`: before what is loaded, so that files from there on are no longer vouched for, or behind
-    /// offsets that hold no records (any more).
+    /// Continues at `offset`: backwards, which disowns the files from there on, or past offsets without
+    /// records.
     pub fn moved(&self, run: &str, offset: Offset) -> Self {
         Self { next: offset.raw(), pending: None, pending_records: 0, ..self.turned(run) }
     }
 
-    /// The repairs to make before anything new is loaded. `files` are those that were visible before this run
-    /// claimed the manifest, and after it read it: what it doesn't vouch for then, it never will.
+    /// The repairs to make before anything new is loaded. `files` are those that were visible after this run
+    /// read the manifest and before it claimed it: a file that the manifest doesn't cover then, it never
+    /// will.
     pub fn recovery(&self, files: &[Span]) -> Recovery {
         let mut remove: Vec<Span> = files
             .iter()
@@ -283,14 +284,14 @@ impl Manifest {
         remove.sort_unstable();
         remove.dedup();
         remove.reverse();
-        // With folders by time, one visible file doesn't prove that the span's others are visible.
+        // With directories by time, one visible file doesn't prove that the span's others are visible.
         let commit = self.subject.layout.partition_by == Period::None
             && self.pending.is_some_and(|pending| files.contains(&pending));
         Recovery { remove, commit, repeat: self.pending.filter(|_| !commit) }
     }
 
-    /// Where a rewind to `offset` goes on: as whole files go, at the beginning of the one that holds it. `None` when
-    /// nothing from there on was loaded.
+    /// Where a rewind to `offset` resumes: at the start of the file that holds it. `None` if nothing from
+    /// there on was loaded.
     pub fn rewound(&self, files: &[Span], offset: Offset) -> Option<Offset> {
         let visible = files.iter().chain(&self.pending);
         visible.filter(|span| span.next > offset).map(|span| span.first).min()

@@ -1,5 +1,5 @@
-//! Manifests in a world that may stop between any two steps: two runs, one at a time or at once, on a store whose only
-//! promise is compare-and-set.
+//! Manifests in a world that may stop between any two steps: two runs, one at a time or at once, on a store
+//! whose only promise is compare-and-set.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ fn span(first: i64, next: i64) -> Span {
 }
 
 #[test]
-fn names_that_are_not_ours_say_nothing() {
+fn foreign_names_are_ignored() {
     let number = "00000000000000000001";
     for name in [
         "_lock",
@@ -37,7 +37,7 @@ fn names_that_are_not_ours_say_nothing() {
 }
 
 #[test]
-fn a_manifest_is_read_back_and_a_broken_one_is_refused() {
+fn a_manifest_is_read_back_and_a_corrupt_one_is_rejected() {
     let manifest =
         Manifest::begun(subject(), "a", Offset::new(3)).declared("a", (Offset::new(5), Offset::new(9)), 4);
     assert_eq!(Manifest::parse(&manifest.to_bytes()).expect("valid"), manifest);
@@ -54,7 +54,7 @@ fn a_manifest_is_read_back_and_a_broken_one_is_refused() {
 }
 
 #[test]
-fn another_topic_of_the_same_name_is_refused() {
+fn another_topic_of_the_same_name_is_rejected() {
     let manifest = Manifest::begun(subject(), "a", Offset::ZERO);
     assert!(manifest.is_of(&subject()).is_ok());
     assert!(manifest.is_of(&Subject { topic_id: String::new(), ..subject() }).is_ok());
@@ -95,10 +95,10 @@ enum Todo {
     Read,
     List,
     Claim,
-    Mend,
+    Recover,
     Remove(Span),
     Declare,
-    Show,
+    Publish,
     Commit,
 }
 
@@ -108,11 +108,11 @@ impl Run {
             name,
             seen: None,
             files: Vec::new(),
-            todo: vec![Todo::Mend, Todo::Claim, Todo::List, Todo::Read],
+            todo: vec![Todo::Recover, Todo::Claim, Todo::List, Todo::Read],
         }
     }
 
-    /// Swaps the manifest if it is what this run believes; a loser stops for good.
+    /// Swaps the manifest if it is what this run expects; a loser stops for good.
     fn swap(&mut self, store: &mut Store, next: Manifest) {
         if store.manifest == self.seen {
             store.manifest = Some(next.clone());
@@ -122,8 +122,8 @@ impl Run {
         }
     }
 
-    /// One step; `length` is how long the next file gets, and `rewinds` whether the run is one that rewinds. False when
-    /// there's nothing left to do.
+    /// One step; `length` is how long the next file gets, and `rewinds` whether the run is one that rewinds.
+    /// False when there's nothing left to do.
     fn step(&mut self, store: &mut Store, end: i64, length: i64, rewinds: bool) -> bool {
         let Some(todo) = self.todo.pop() else { return false };
         let seen = self.seen.clone();
@@ -136,7 +136,7 @@ impl Run {
                 let next = seen.as_ref().map_or_else(begun, |seen| seen.claimed(&self.name));
                 self.swap(store, next);
             }
-            Todo::Mend => {
+            Todo::Recover => {
                 let to = held().rewound(&self.files, Offset::new(length * 5));
                 if let Some(to) = to.filter(|_| rewinds) {
                     self.swap(store, held().moved(&self.name, to));
@@ -148,18 +148,18 @@ impl Run {
                     self.todo.push(Todo::Commit);
                 }
                 if recovery.repeat.is_some() {
-                    self.todo.push(Todo::Show);
+                    self.todo.push(Todo::Publish);
                 }
                 self.todo.extend(recovery.remove.into_iter().rev().map(Todo::Remove));
             }
             // No compare-and-set in these two: a run that was overtaken does them too.
             Todo::Remove(span) => drop(store.files.remove(&span)),
-            Todo::Show => drop(store.files.insert(held().pending().expect("declared"), ())),
+            Todo::Publish => drop(store.files.insert(held().pending().expect("declared"), ())),
             Todo::Declare => {
                 let first = held().next();
                 let next = Offset::new((first.raw() + length).min(end));
                 if first < next {
-                    self.todo.extend([Todo::Declare, Todo::Commit, Todo::Show]);
+                    self.todo.extend([Todo::Declare, Todo::Commit, Todo::Publish]);
                     self.swap(store, held().declared(&self.name, (first, next), 1));
                 }
             }
@@ -169,7 +169,7 @@ impl Run {
     }
 }
 
-/// No record is in two visible files that the manifest doesn't know to be gone, and what it vouches for is there.
+/// No record is in two visible files, and all committed records are visible.
 fn check(store: &Store) -> Result<(), TestCaseError> {
     let spans: Vec<Span> = store.files.keys().copied().collect();
     let twice = spans.windows(2).find(|pair| pair[0].next > pair[1].first);
@@ -191,7 +191,7 @@ proptest! {
         prop_assert_eq!(Span::parse(&one.name("parquet"), "parquet"), Some(one));
     }
 
-    /// Runs begin, stop for a while, die and go on in any order; some believe for long that the partition is theirs.
+    /// Runs start, pause, die and resume in any order; some long assume that they still own the partition.
     #[test]
     fn no_record_is_visible_twice_whatever_runs_do(
         steps in proptest::collection::vec((0usize..4, 1i64..9, proptest::bool::weighted(0.15)), 1..300),
@@ -213,14 +213,15 @@ proptest! {
         prop_assert_eq!(store.manifest.as_ref().map(|manifest| manifest.next().raw()), Some(end));
     }
 
-    /// The same with runs that rewind, one run at a time, each of which may die before any step. Right when one has ended.
+    /// The same with runs that rewind, one run at a time, each of which may die before any step. Right when
+    /// one has ended.
     #[test]
-    fn a_rewind_that_is_cut_short_is_finished_by_the_next_run(
-        lives in proptest::collection::vec((1i64..9, 0usize..60, proptest::bool::ANY), 1..20),
+    fn an_interrupted_rewind_is_finished_by_the_next_run(
+        incarnations in proptest::collection::vec((1i64..9, 0usize..60, proptest::bool::ANY), 1..20),
     ) {
         let end = 60;
         let mut store = Store::default();
-        for (at, (length, steps, rewinds)) in lives.into_iter().enumerate() {
+        for (at, (length, steps, rewinds)) in incarnations.into_iter().enumerate() {
             let mut run = Run::new(at.to_string());
             for _ in 0..steps {
                 run.step(&mut store, end, length, rewinds);

@@ -1,5 +1,5 @@
-//! One partition's objects in a bucket: a put makes a file visible whole, the manifest is put under the condition that
-//! nobody else has put it since. Called by `store`.
+//! One partition's objects in a bucket. A put makes a file visible atomically, and the manifest is replaced
+//! by a conditional put.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,9 +14,9 @@ use crate::environment::{staging_directories, store_options};
 use crate::store_types::{MANIFEST, StoreError, TempFile, blocking, is_data};
 
 /// Larger files are uploaded in parts of this size.
-const PIECE: usize = 8 * 1024 * 1024;
-/// Pieces on their way.
-const PIECES: usize = 4;
+const PART_BYTES: usize = 8 * 1024 * 1024;
+/// Parts in flight.
+const PARTS_IN_FLIGHT: usize = 4;
 
 /// A bucket, and a prefix in it.
 #[derive(Clone, Debug)]
@@ -26,10 +26,9 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Opens a URL such as s3://bucket/prefix, with what the environment says (AWS_…, GOOGLE_…, AZURE_…); the error is
-    /// a sentence.
+    /// Opens a URL such as s3://bucket/prefix, configured by the environment (AWS_…, GOOGLE_…, AZURE_…).
     pub fn open(url: &str) -> Result<Self, StoreError> {
-        // The one provider that is built in; a second call finds it there.
+        // The only built-in provider; a second call finds it installed.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 
         let parsed = url::Url::parse(url).map_err(|error| StoreError::InvalidUrl(url.to_owned(), error))?;
@@ -39,9 +38,9 @@ impl Bucket {
         Ok(Self { store: Arc::from(store), prefix })
     }
 
-    /// The objects in a folder.
-    pub fn place(&self, folder: &str) -> Place {
-        Place { store: Arc::clone(&self.store), prefix: below(&self.prefix, folder), seen: None }
+    /// The objects in a directory.
+    pub fn objects_in(&self, dir: &str) -> Prefix {
+        Prefix { store: Arc::clone(&self.store), prefix: below(&self.prefix, dir), seen: None }
     }
 }
 
@@ -61,14 +60,14 @@ fn unnamed_file(directory: &std::path::Path) -> Result<TempFile, StoreError> {
 
 /// One partition's objects.
 #[derive(Debug)]
-pub struct Place {
+pub struct Prefix {
     store: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The manifest that this run saw or wrote last.
     seen: Option<UpdateVersion>,
 }
 
-impl Place {
+impl Prefix {
     fn failed(&self, name: &str) -> impl FnOnce(Error) -> StoreError {
         let what = format!("object {}", below(&self.prefix, name));
         move |source| StoreError::Object { what, source }
@@ -91,7 +90,7 @@ impl Place {
         Ok(bytes)
     }
 
-    /// Writes the manifest if it is what this run saw or wrote last; whether it was.
+    /// Writes the manifest if it is what this run saw or wrote last. Returns whether it was.
     pub async fn swap(&mut self, manifest: &[u8]) -> Result<bool, StoreError> {
         let mode = self.seen.clone().map_or(PutMode::Create, PutMode::Update);
         let payload = PutPayload::from(manifest.to_vec());
@@ -102,7 +101,7 @@ impl Place {
                 Ok(true)
             }
             Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => {
-                // It may be our own: the answer was lost, and the client asked again. No two manifests are equal.
+                // It may be our own write, retried after a lost response. No two manifests are equal.
                 let ours = self.read().await?.filter(|(bytes, _)| bytes == manifest);
                 self.seen = ours.map(|(_, version)| version);
                 Ok(self.seen.is_some())
@@ -120,41 +119,41 @@ impl Place {
         Ok(names.filter(|name| is_data(name)).map(str::to_owned).collect())
     }
 
-    /// A file on this machine's disk without a name: it goes with the process.
+    /// Creates an unlinked local file, which disappears with the process.
     pub fn begin(&self) -> Result<TempFile, StoreError> {
         let directories = staging_directories(std::env::var_os("TMPDIR"));
         let (first, others) = directories.split_first().expect("there is always one");
         others.iter().fold(unnamed_file(first), |begun, other| begun.or_else(|_| unnamed_file(other)))
     }
 
-    /// Puts a file, in pieces if it's large: it's visible when all of them are there.
+    /// Uploads a file, in parts if it is large. It becomes visible when all parts are there.
     pub async fn publish(&self, mut hidden: TempFile, name: &str) -> Result<(), StoreError> {
         let path = below(&self.prefix, name);
         let unreadable = || StoreError::disk("reading a temporary file back");
         std::io::Seek::rewind(&mut hidden.file).map_err(unreadable())?;
         let length = hidden.file.metadata().map_err(unreadable())?.len();
-        if length <= PIECE as u64 {
+        if length <= PART_BYTES as u64 {
             let mut bytes = Vec::new();
             blocking(|| hidden.file.read_to_end(&mut bytes)).map_err(unreadable())?;
             self.store.put(&path, PutPayload::from(bytes)).await.map_err(self.failed(name))?;
             return Ok(());
         }
         let upload = self.store.put_multipart(&path).await.map_err(self.failed(name))?;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, PIECE);
+        let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
         loop {
-            let mut piece = Vec::with_capacity(PIECE);
-            let read = blocking(|| (&mut hidden.file).take(PIECE as u64).read_to_end(&mut piece));
+            let mut part = Vec::with_capacity(PART_BYTES);
+            let read = blocking(|| (&mut hidden.file).take(PART_BYTES as u64).read_to_end(&mut part));
             if read.map_err(unreadable())? == 0 {
                 break;
             }
-            upload.wait_for_capacity(PIECES).await.map_err(self.failed(name))?;
-            upload.put(piece.into());
+            upload.wait_for_capacity(PARTS_IN_FLIGHT).await.map_err(self.failed(name))?;
+            upload.put(part.into());
         }
         upload.finish().await.map_err(self.failed(name))?;
         Ok(())
     }
 
-    /// Removes a file; one that is gone already is as well.
+    /// Removes a file, if it exists.
     pub async fn remove(&self, name: &str) -> Result<(), StoreError> {
         match self.store.delete(&below(&self.prefix, name)).await {
             Err(Error::NotFound { .. }) => Ok(()),

@@ -1,7 +1,7 @@
 //! The files of one range of offsets before they are visible: one for each period that its records belong to.
 //!
-//! The first few periods are written as their records come. Records of further ones wait in memory, so that timestamps
-//! in any order cost neither a descriptor per period nor a file per record. Called by `drain`.
+//! The first few periods are written as their records come. Records of further ones wait in memory, so that
+//! timestamps in any order cost neither a descriptor per period nor a file per record.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +31,6 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// No files yet.
     pub const fn new(format: Format, layout: Layout, partition: i32) -> Self {
         Self {
             format,
@@ -64,7 +63,7 @@ impl Staging {
         self.buffered_bytes >= BUFFER_BYTES
     }
 
-    /// Finishes one file and returns it with its folder; `None` when all are finished.
+    /// Finishes one file and returns it with its directory; `None` when all are finished.
     pub fn finish_next(&mut self, store: &Store) -> io::Result<Option<(String, TempFile)>> {
         if self.open.is_empty()
             && let Some((_, records)) = self.buffered.pop_first()
@@ -72,6 +71,6 @@ impl Staging {
             records.into_iter().try_for_each(|record| self.write(store, record))?;
         }
         let Some((period, (path, encoder))) = self.open.pop_first() else { return Ok(None) };
-        Ok(Some((self.layout.partition_by.folder(period), TempFile { path, file: encoder.finish()? })))
+        Ok(Some((self.layout.partition_by.dir(period), TempFile { path, file: encoder.finish()? })))
     }
 }

@@ -1,7 +1,7 @@
-//! Where files go: what a local directory and an object store have in common. Called by `drain`.
+//! The interface that a local directory and an object store share.
 //!
-//! A partition's place holds its files, each of which appears whole or not at all, and one manifest, which is changed
-//! by compare-and-set. Names that begin with `_` are no data: Hadoop, Spark and pyarrow leave them out.
+//! A partition's directory holds its files, each of which appears atomically, and one manifest, which is
+//! changed by compare-and-set. Names that begin with `_` are not data: Hadoop, Spark and pyarrow skip them.
 
 use std::path::PathBuf;
 
@@ -13,9 +13,9 @@ use crate::local;
 use crate::object;
 use crate::store_types::{StoreError, TempFile, blocking};
 
-/// A partition's folder below the root.
-pub fn folder_of(place: &TopicPartition) -> String {
-    format!("{}/partition={}", place.topic, place.partition)
+/// A partition's directory below the root.
+pub fn dir_of(tp: &TopicPartition) -> String {
+    format!("{}/partition={}", tp.topic, tp.partition)
 }
 
 /// The destination.
@@ -29,7 +29,7 @@ pub enum Root {
 }
 
 impl Root {
-    /// Reads a directory's path or a URL; the error is a sentence.
+    /// Parses a directory's path or a URL.
     pub fn parse(text: &str) -> Result<Self, StoreError> {
         if let Some(path) = text.strip_prefix("file://") {
             return Ok(Self::Local(PathBuf::from(path)));
@@ -43,33 +43,33 @@ impl Root {
         Err(StoreError::CloudUnsupported(text.to_owned()))
     }
 
-    /// A folder's manifest, whoever it belongs to.
-    pub async fn peek(&self, folder: &str) -> Result<Option<Vec<u8>>, StoreError> {
+    /// A directory's manifest, without claiming it.
+    pub async fn peek(&self, dir: &str) -> Result<Option<Vec<u8>>, StoreError> {
         match self {
-            Self::Local(path) => local::read_manifest(&path.join(folder)),
+            Self::Local(path) => local::read_manifest(&path.join(dir)),
             #[cfg(feature = "cloud")]
-            Self::Object(bucket) => bucket.place(folder).manifest().await,
+            Self::Object(bucket) => bucket.objects_in(dir).manifest().await,
         }
     }
 
-    /// A folder to write to; `None` while another run on this machine has it.
-    pub fn claim(&self, folder: &str) -> Result<Option<Store>, StoreError> {
+    /// A directory to write to; `None` while another run on this machine has it.
+    pub fn claim(&self, dir: &str) -> Result<Option<Store>, StoreError> {
         match self {
-            Self::Local(path) => Ok(local::Directory::claim(path.join(folder))?.map(Store::Local)),
+            Self::Local(path) => Ok(local::Directory::claim(path.join(dir))?.map(Store::Local)),
             #[cfg(feature = "cloud")]
-            Self::Object(bucket) => Ok(Some(Store::Object(bucket.place(folder)))),
+            Self::Object(bucket) => Ok(Some(Store::Object(bucket.objects_in(dir)))),
         }
     }
 }
 
-/// One partition's place.
+/// One partition's directory.
 #[derive(Debug)]
 pub enum Store {
     /// A directory.
     Local(local::Directory),
     /// Objects with a common prefix.
     #[cfg(feature = "cloud")]
-    Object(object::Place),
+    Object(object::Prefix),
 }
 
 impl Store {
@@ -78,34 +78,34 @@ impl Store {
         match self {
             Self::Local(directory) => directory.manifest(),
             #[cfg(feature = "cloud")]
-            Self::Object(place) => place.manifest().await,
+            Self::Object(prefix) => prefix.manifest().await,
         }
     }
 
-    /// Writes the manifest if it is what this run saw or wrote last; whether it was.
+    /// Writes the manifest if it is what this run saw or wrote last. Returns whether it was.
     pub async fn swap(&mut self, manifest: &[u8]) -> Result<bool, StoreError> {
         match self {
             Self::Local(directory) => blocking(|| directory.swap(manifest)).map(|()| true),
             #[cfg(feature = "cloud")]
-            Self::Object(place) => place.swap(manifest).await,
+            Self::Object(prefix) => prefix.swap(manifest).await,
         }
     }
 
-    /// The names of all visible files, with their folders by time.
+    /// The names of all visible files, with their directories by time.
     pub async fn names(&self) -> Result<Vec<String>, StoreError> {
         match self {
             Self::Local(directory) => directory.names(),
             #[cfg(feature = "cloud")]
-            Self::Object(place) => place.names().await,
+            Self::Object(prefix) => prefix.names().await,
         }
     }
 
-    /// Begins a file that nobody sees.
+    /// Creates a hidden file.
     pub fn begin(&self) -> Result<TempFile, StoreError> {
         match self {
             Self::Local(directory) => directory.begin(),
             #[cfg(feature = "cloud")]
-            Self::Object(place) => place.begin(),
+            Self::Object(prefix) => prefix.begin(),
         }
     }
 
@@ -114,7 +114,7 @@ impl Store {
         match self {
             Self::Local(directory) => blocking(|| directory.publish(&hidden, name)),
             #[cfg(feature = "cloud")]
-            Self::Object(place) => place.publish(hidden, name).await,
+            Self::Object(prefix) => prefix.publish(hidden, name).await,
         }
     }
 
@@ -123,7 +123,7 @@ impl Store {
         match self {
             Self::Local(directory) => blocking(|| directory.remove(name)),
             #[cfg(feature = "cloud")]
-            Self::Object(place) => place.remove(name).await,
+            Self::Object(prefix) => prefix.remove(name).await,
         }
     }
 }

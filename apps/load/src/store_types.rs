@@ -7,14 +7,15 @@ use std::path::PathBuf;
 /// The manifest's name.
 pub const MANIFEST: &str = "_manifest.json";
 
-/// Whether a name in a partition's folder may be a file of a load: other folders and hidden files are somebody else's.
+/// Whether a name in a partition's directory may be a file of a load. Other directories and hidden files are
+/// not.
 pub fn is_data(name: &str) -> bool {
     let mut parts = name.rsplit('/');
-    parts.next().is_some_and(|file| !file.starts_with(['_', '.'])) && parts.all(is_time_folder)
+    parts.next().is_some_and(|file| !file.starts_with(['_', '.'])) && parts.all(is_time_dir)
 }
 
-/// Whether a folder is one of `--partition-by`.
-pub fn is_time_folder(name: &str) -> bool {
+/// Whether a directory is one of `--partition-by`.
+pub fn is_time_dir(name: &str) -> bool {
     name.starts_with("date=") || name.starts_with("hour=")
 }
 
@@ -33,7 +34,7 @@ pub enum StoreError {
     #[cfg(feature = "cloud")]
     #[error("--to {0}: {1}")]
     InvalidStore(String, #[source] ::object_store::Error),
-    /// Files here.
+    /// A local file or directory.
     #[error("{what}: {source}")]
     Disk {
         /// The operation.
@@ -60,7 +61,7 @@ impl StoreError {
     }
 }
 
-/// A file that nobody sees yet.
+/// A file that is not visible yet.
 #[derive(Debug)]
 pub struct TempFile {
     /// Where it is; files of an object store have no name.
@@ -76,7 +77,7 @@ impl TempFile {
     }
 }
 
-/// Work that waits for a disk; the other tasks go on meanwhile.
+/// Runs blocking disk I/O without stalling the other tasks.
 pub fn blocking<R>(work: impl FnOnce() -> R) -> R {
     tokio::task::block_in_place(work)
 }

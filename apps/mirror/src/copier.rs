@@ -1,8 +1,8 @@
 //! Copies partitions: each record at the offset that it has in the source.
 //!
-//! Where the target ends is where a partition goes on. Into a topic whose producers give the offsets (Loggos, made by a
-//! mirror) nothing else can get in; elsewhere an acknowledgement that names another offset than the source's ends the
-//! mirror, because then somebody else writes there. Called by `source`.
+//! A partition resumes at the target's end offset. A topic with given offsets (Loggos, created by a mirror)
+//! accepts no other writes; elsewhere an acknowledgement with another offset than the source's ends the
+//! mirror, because it shows that another producer writes there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -23,15 +23,16 @@ use crate::plan::{GAP_HEADER, GAP_LIMIT, Step, step, strides};
 use crate::recreated::{TopicIds, is_gone};
 use crate::status::Status;
 
-/// Records on their way to the target.
+/// The limit on unacknowledged records.
 const IN_FLIGHT: usize = 50_000;
-/// How long one look for records takes at most.
+/// The longest wait of one poll.
 pub const POLL: Duration = Duration::from_millis(500);
-/// A killed mirror's last request may still be on its way where any offset will do: ends must stand still for so long.
-const STILL: Duration = Duration::from_millis(500);
-/// At the end of a session, what is on its way is waited for so long.
-const SETTLE: Duration = Duration::from_secs(30);
-/// Bytes asked for when one record is compared.
+/// Without given offsets, a killed mirror's last request may still arrive, so end offsets must be stable for
+/// this long.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// How long the end of a session waits for records in flight.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The fetch size when one record is compared.
 const ONE_RECORD: usize = 1024 * 1024;
 
 /// The rules that a target topic's configuration sets for its records.
@@ -41,7 +42,7 @@ pub struct TargetRules {
     pub given_offsets: bool,
     /// Whether offsets can stay without a record. Otherwise each gets a filler.
     pub takes_gaps: bool,
-    /// Whether it is compacted. Apache Kafka then refuses records without a key.
+    /// Whether it is compacted. Apache Kafka then rejects records without a key.
     pub compacted: bool,
 }
 
@@ -57,25 +58,25 @@ impl TargetRules {
 pub struct PartitionCopy {
     /// Its name in the target.
     pub target: TopicPartition,
-    /// Which topics these are.
+    /// The ids of the source and target topics.
     pub ids: TopicIds,
     rules: TargetRules,
     /// The offset that the next record gets.
     end: Offset,
     /// Everything before it is acknowledged.
     pub acknowledged: Offset,
-    /// Where the source ended when this began.
+    /// The source's end offset when copying began.
     goal: Offset,
 }
 
-/// A partition to begin with.
+/// A partition to start copying.
 #[derive(Clone, Debug)]
-pub struct Fresh {
-    /// Where it's read.
-    pub place: TopicPartition,
-    /// Where it's written.
+pub struct NewPartition {
+    /// The source partition.
+    pub source_tp: TopicPartition,
+    /// The target partition.
     pub target: TopicPartition,
-    /// Which topics these are.
+    /// The ids of the source and target topics.
     pub ids: TopicIds,
     /// The target's rules for records.
     pub rules: TargetRules,
@@ -84,7 +85,7 @@ pub struct Fresh {
 #[derive(Debug)]
 struct Sent {
     delivery: Delivery,
-    place: TopicPartition,
+    source_tp: TopicPartition,
     offset: Offset,
 }
 
@@ -93,7 +94,7 @@ struct Sent {
 pub struct Copier {
     /// Writes to the target.
     pub producer: Producer,
-    /// Looks at the target.
+    /// Reads the target's offsets and records.
     pub target: SimpleConsumer,
     from: SimpleConsumer,
     reader: Reader,
@@ -104,7 +105,6 @@ pub struct Copier {
 }
 
 impl Copier {
-    /// None yet.
     pub fn new(from: SimpleConsumer, producer: Producer) -> Self {
         let target = SimpleConsumer::with_cluster(producer.cluster().clone(), ConsumerConfig::default());
         let reader = Reader::new(from.clone(), []);
@@ -120,25 +120,25 @@ impl Copier {
     }
 
     /// Whether a partition is copied.
-    pub fn has(&self, place: &TopicPartition) -> bool {
-        self.partitions.contains_key(place)
+    pub fn has(&self, source_tp: &TopicPartition) -> bool {
+        self.partitions.contains_key(source_tp)
     }
 
-    /// Source and progress of all.
+    /// Each source partition with its progress.
     pub fn iter(&self) -> impl Iterator<Item = (&TopicPartition, &PartitionCopy)> {
         self.partitions.iter()
     }
 
-    /// Where they are written.
+    /// The target partitions.
     pub fn targets(&self) -> BTreeSet<TopicPartition> {
         self.partitions.values().map(|copy| copy.target.clone()).collect()
     }
 
-    /// Begins with partitions, each where its target ends.
-    pub async fn begin(&mut self, fresh: Vec<Fresh>) -> Result<(), SessionError> {
+    /// Starts copying partitions, each at its target's end offset.
+    pub async fn begin(&mut self, fresh: Vec<NewPartition>) -> Result<(), SessionError> {
         let mut ends = self.ends(&fresh).await?;
         while fresh.iter().any(|one| !one.rules.given_offsets) {
-            sleep(STILL).await;
+            sleep(QUIET_PERIOD).await;
             let again = self.ends(&fresh).await?;
             if again == ends {
                 break;
@@ -151,73 +151,75 @@ impl Copier {
         Ok(())
     }
 
-    async fn ends(&self, fresh: &[Fresh]) -> Result<Vec<Offset>, ClientError> {
+    async fn ends(&self, fresh: &[NewPartition]) -> Result<Vec<Offset>, ClientError> {
         let ends = fresh.iter().map(|one| self.target.offset(&one.target, OffsetSpec::Latest));
         futures::future::try_join_all(ends).await
     }
 
-    /// Makes sure that what the target holds is the source's, and goes on behind it.
-    async fn begin_with(&mut self, fresh: Fresh, mut end: Offset) -> Result<(), SessionError> {
-        let Fresh { place, target, ids, rules } = fresh;
-        let first = self.from.offset(&place, OffsetSpec::Earliest).await?;
-        let goal = self.from.offset(&place, OffsetSpec::Latest).await?;
+    /// Verifies that the target is a copy of the source, and resumes at its end.
+    async fn begin_with(&mut self, fresh: NewPartition, mut end: Offset) -> Result<(), SessionError> {
+        let NewPartition { source_tp, target, ids, rules } = fresh;
+        let first = self.from.offset(&source_tp, OffsetSpec::Earliest).await?;
+        let goal = self.from.offset(&source_tp, OffsetSpec::Latest).await?;
         if end > goal {
             return Err(SessionError::Fatal(SourceError::TargetAhead {
-                partition: place,
+                partition: source_tp,
                 target,
                 end,
                 goal,
             }));
         }
         if end > first && end > Offset::ZERO {
-            self.compare(&place, &target, end.plus(-1)).await?;
+            self.compare(&source_tp, &target, end.plus(-1)).await?;
         }
-        // A compacted topic may refuse to delete the padding, so its first record follows a gap instead.
+        // A compacted topic may reject deleting the padding, so its first record follows a gap instead.
         if end == Offset::ZERO && first > Offset::ZERO && !(rules.takes_gaps && rules.compacted) {
             self.skip(&target, rules, first).await?;
             end = first;
         }
         if end > Offset::ZERO && end < first {
-            report_loss(&place, end, first);
+            report_loss(&source_tp, end, first);
         }
-        tracing::info!(%place, %target, offset = %end.max(first), "mirroring");
-        self.reader.seek(place.clone(), end.max(first));
-        self.partitions.insert(place, PartitionCopy { target, ids, rules, end, acknowledged: end, goal });
+        tracing::info!(partition = %source_tp, %target, offset = %end.max(first), "mirroring");
+        self.reader.seek(source_tp.clone(), end.max(first));
+        self.partitions.insert(source_tp, PartitionCopy { target, ids, rules, end, acknowledged: end, goal });
         Ok(())
     }
 
     async fn compare(
         &self,
-        place: &TopicPartition,
+        source_tp: &TopicPartition,
         target: &TopicPartition,
         at: Offset,
     ) -> Result<(), SessionError> {
-        let one = |consumer: SimpleConsumer, place: TopicPartition| async move {
-            match consumer.fetch(&place, at, ONE_RECORD, POLL).await {
+        let one = |consumer: SimpleConsumer, source_tp: TopicPartition| async move {
+            match consumer.fetch(&source_tp, at, ONE_RECORD, POLL).await {
                 Err(ClientError::OffsetOutOfRange { log_start, .. }) if at < log_start => Ok(None),
                 outcome => {
                     outcome.map(|fetched| fetched.records.into_iter().find(|record| record.offset == at))
                 }
             }
         };
-        let there = one(self.target.clone(), target.clone()).await?;
-        let here = one(self.from.clone(), place.clone()).await?;
-        let differ = match (&here, &there) {
-            (Some(here), Some(there)) => {
-                !is_filler(there)
-                    && (&here.key, &here.value, &here.headers) != (&there.key, &there.value, &there.headers)
+        let in_target = one(self.target.clone(), target.clone()).await?;
+        let in_source = one(self.from.clone(), source_tp.clone()).await?;
+        let differ = match (&in_source, &in_target) {
+            (Some(in_source), Some(in_target)) => {
+                !is_filler(in_target)
+                    && (&in_source.key, &in_source.value, &in_source.headers)
+                        != (&in_target.key, &in_target.value, &in_target.headers)
             }
-            // Compaction or retention may have taken either.
+            // Compaction or retention may have removed either.
             _ => false,
         };
         if differ {
-            let diverged = SourceError::Diverged { partition: place.clone(), target: target.clone(), at };
+            let diverged = SourceError::Diverged { partition: source_tp.clone(), target: target.clone(), at };
             return Err(SessionError::Fatal(diverged));
         }
         Ok(())
     }
 
-    /// Has an empty partition begin where the source begins: offsets before it are filled, and deleted at once.
+    /// Makes an empty partition start at the source's start offset: earlier offsets are filled, and deleted
+    /// at once.
     async fn skip(
         &self,
         target: &TopicPartition,
@@ -232,13 +234,13 @@ impl Copier {
             last = Some(self.queue(target, rules, gap, filler(None, rules)).await?);
         }
         if let Some(last) = last {
-            let written = last.await.map_err(refused)?;
+            let written = last.await.map_err(with_hint)?;
             if written.offset.next() != first {
                 return Err(another_writer(target, first.plus(-1), written.offset));
             }
         }
         match Admin::new(self.producer.cluster().clone()).delete_records(target, first).await {
-            // A topic that is only compacted refuses; its fillers are tombstones.
+            // A topic that is only compacted rejects this; its fillers are tombstones.
             Err(error) if error.code() != Some(ErrorCode::POLICY_VIOLATION) => Err(error.into()),
             _ => Ok(()),
         }
@@ -257,16 +259,16 @@ impl Copier {
         self.producer.queue(&target.topic, Some(target.partition), message).await
     }
 
-    /// Reads what has come, and sends it.
+    /// Fetches once, and sends the records.
     pub async fn copy(&mut self) -> Result<(), SessionError> {
         match self.reader.poll(POLL).await {
             Ok(found) => {
-                self.check_sources(found.iter().map(|(place, _)| place).collect()).await?;
-                for (place, fetched) in found {
-                    self.write(&place, fetched.records).await?;
+                self.check_sources(found.iter().map(|(source_tp, _)| source_tp).collect()).await?;
+                for (source_tp, fetched) in found {
+                    self.write(&source_tp, fetched.records).await?;
                 }
             }
-            // Retention has overtaken the mirror: what is gone is gone, and becomes a gap.
+            // Retention has overtaken the mirror, so the deleted records become a gap.
             Err(ClientError::OffsetOutOfRange { partition, offset, log_start, .. }) if offset < log_start => {
                 self.check_sources(vec![&partition]).await?;
                 report_loss(&partition, offset, log_start);
@@ -277,12 +279,12 @@ impl Copier {
         self.collect()
     }
 
-    /// Ends the session if one of these source topics is gone. Fetches go by name, so this stands between each fetch
-    /// and its write: records of a new topic must not follow those of the old one.
-    pub async fn check_sources(&self, places: Vec<&TopicPartition>) -> Result<(), SessionError> {
-        let ids = places
+    /// Ends the session if one of these source topics is gone. Fetches go by name, so this runs between each
+    /// fetch and its write: records of a new topic must not follow those of the old one.
+    pub async fn check_sources(&self, source_tps: Vec<&TopicPartition>) -> Result<(), SessionError> {
+        let ids = source_tps
             .into_iter()
-            .filter_map(|place| Some((place.topic.clone(), &self.partitions.get(place)?.ids)));
+            .filter_map(|source_tp| Some((source_tp.topic.clone(), &self.partitions.get(source_tp)?.ids)));
         let ids: BTreeMap<_, _> = ids.collect();
         if ids.is_empty() {
             return Ok(());
@@ -294,16 +296,16 @@ impl Copier {
         }
     }
 
-    async fn write(&mut self, place: &TopicPartition, records: Vec<Record>) -> Result<(), SessionError> {
+    async fn write(&mut self, source_tp: &TopicPartition, records: Vec<Record>) -> Result<(), SessionError> {
         for record in records {
-            let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
+            let Some(copy) = self.partitions.get_mut(source_tp) else { return Ok(()) };
             match step(copy.end, record.offset) {
                 Step::Write | Step::Fill(_) => {}
-                Step::Behind => continue,
+                Step::AlreadyCopied => continue,
                 Step::TooFar(_) if copy.rules.takes_gaps => {}
                 Step::TooFar(gap) => {
                     return Err(SessionError::Fatal(SourceError::GapTooLong {
-                        partition: place.clone(),
+                        partition: source_tp.clone(),
                         gap,
                         from: copy.end,
                     }));
@@ -314,7 +316,7 @@ impl Copier {
             for gap in strides(end, record.offset, rules.longest_gap()).filter(|gap| gap.end < record.offset)
             {
                 end = gap.end.next();
-                self.send(place, (&target, rules), filler(Some(&record), rules), gap).await?;
+                self.send(source_tp, (&target, rules), filler(Some(&record), rules), gap).await?;
             }
             let message = Message {
                 key: record.key,
@@ -322,14 +324,14 @@ impl Copier {
                 headers: record.headers,
                 timestamp: Some(record.timestamp),
             };
-            self.send(place, (&target, rules), message, end..record.offset).await?;
+            self.send(source_tp, (&target, rules), message, end..record.offset).await?;
         }
         Ok(())
     }
 
     async fn send(
         &mut self,
-        place: &TopicPartition,
+        source_tp: &TopicPartition,
         (target, rules): (&TopicPartition, TargetRules),
         message: Message,
         gap: Range<Offset>,
@@ -337,11 +339,11 @@ impl Copier {
         if self.sent.len() >= IN_FLIGHT {
             let sent = self.sent.pop_front().expect("it is full");
             let outcome = sent.delivery.await;
-            self.settled(&sent.place, sent.offset, outcome)?;
+            self.on_delivery(&sent.source_tp, sent.offset, outcome)?;
         }
         let offset = gap.end;
         let delivery = self.queue(target, rules, gap, message).await?;
-        self.sent.push_back(Sent { delivery, place: place.clone(), offset });
+        self.sent.push_back(Sent { delivery, source_tp: source_tp.clone(), offset });
         Ok(())
     }
 
@@ -349,19 +351,19 @@ impl Copier {
         while let Some(front) = self.sent.front_mut() {
             let Some(outcome) = front.delivery.try_outcome() else { break };
             let sent = self.sent.pop_front().expect("it was in front");
-            self.settled(&sent.place, sent.offset, outcome)?;
+            self.on_delivery(&sent.source_tp, sent.offset, outcome)?;
         }
         Ok(())
     }
 
-    fn settled(
+    fn on_delivery(
         &mut self,
-        place: &TopicPartition,
+        source_tp: &TopicPartition,
         offset: Offset,
         outcome: Result<RecordMeta, ClientError>,
     ) -> Result<(), SessionError> {
-        let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
-        let written = outcome.map_err(refused)?;
+        let Some(copy) = self.partitions.get_mut(source_tp) else { return Ok(()) };
+        let written = outcome.map_err(with_hint)?;
         if written.offset != offset {
             return Err(another_writer(&copy.target, offset, written.offset));
         }
@@ -371,70 +373,72 @@ impl Copier {
         Ok(())
     }
 
-    /// Waits for what is on its way: nothing of it may be written after somebody has looked where the target ends.
-    pub async fn settle(&mut self) -> Result<(), SessionError> {
-        let deadline = Instant::now() + SETTLE;
+    /// Waits for the records in flight, which must not be written after a mirror has read the target's end
+    /// offset.
+    pub async fn flush(&mut self) -> Result<(), SessionError> {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         let mut outcome = Ok(());
         while let Some(sent) = self.sent.pop_front() {
             let left = deadline.saturating_duration_since(Instant::now());
             match timeout(left, sent.delivery).await {
-                Ok(written) => outcome = outcome.and(self.settled(&sent.place, sent.offset, written)),
+                Ok(written) => outcome = outcome.and(self.on_delivery(&sent.source_tp, sent.offset, written)),
                 Err(_) => break,
             }
         }
         outcome
     }
 
-    /// Lets partitions go that are no longer this mirror's: what was sent of them stands when this returns.
-    pub async fn let_go(&mut self, kept: &BTreeSet<TopicPartition>) -> Result<(), SessionError> {
+    /// Releases the partitions that are no longer assigned, after their records in flight have completed.
+    pub async fn release(&mut self, kept: &BTreeSet<TopicPartition>) -> Result<(), SessionError> {
         let gone: Vec<TopicPartition> = self
             .partitions
             .iter()
             .filter(|(_, copy)| !kept.contains(&copy.target))
-            .map(|(place, _)| place.clone())
+            .map(|(source_tp, _)| source_tp.clone())
             .collect();
         if gone.is_empty() {
             return Ok(());
         }
-        self.settle().await?;
-        for place in &gone {
-            tracing::info!(%place, "partition handed over to another mirror");
-            self.reader.remove(place);
-            self.partitions.remove(place);
+        self.flush().await?;
+        for source_tp in &gone {
+            tracing::info!(partition = %source_tp, "partition handed over to another mirror");
+            self.reader.remove(source_tp);
+            self.partitions.remove(source_tp);
         }
         Ok(())
     }
 
-    /// Whether all records have been copied that were there when their partitions were begun.
+    /// Whether each partition is copied up to the end offset that it had at the start.
     pub fn are_done(&self) -> bool {
-        let there = |(place, copy): (&TopicPartition, &PartitionCopy)| {
-            self.reader.position(place).is_none_or(|position| position >= copy.goal)
+        let is_done = |(source_tp, copy): (&TopicPartition, &PartitionCopy)| {
+            self.reader.position(source_tp).is_none_or(|position| position >= copy.goal)
         };
-        self.sent.is_empty() && self.partitions.iter().all(there)
+        self.sent.is_empty() && self.partitions.iter().all(is_done)
     }
 
     /// For each partition, up to where it is mirrored and where the source ends.
     pub fn progress(&self) -> impl Iterator<Item = (&TopicPartition, Offset, Offset)> {
-        self.partitions.iter().map(|(place, copy)| {
-            (place, copy.acknowledged, self.reader.high_watermark(place).unwrap_or(copy.goal))
+        self.partitions.iter().map(|(source_tp, copy)| {
+            (source_tp, copy.acknowledged, self.reader.high_watermark(source_tp).unwrap_or(copy.goal))
         })
     }
 
-    /// A group's offsets under the target's names: never beyond what is mirrored, never back.
-    pub fn translated(&self, here: &CommittedOffsets, there: &CommittedOffsets) -> CommittedOffsets {
-        let translate = |(place, committed): (&TopicPartition, &OffsetAndMetadata)| {
-            let copy = self.partitions.get(place)?;
+    /// A group's offsets under the target's names: never beyond what is mirrored, and never backwards.
+    pub fn translated(&self, in_source: &CommittedOffsets, in_target: &CommittedOffsets) -> CommittedOffsets {
+        let translate = |(source_tp, committed): (&TopicPartition, &OffsetAndMetadata)| {
+            let copy = self.partitions.get(source_tp)?;
             let offset = committed.offset.min(copy.acknowledged);
-            let ahead = there.get(&copy.target).is_some_and(|known| known.offset >= offset);
+            let ahead = in_target.get(&copy.target).is_some_and(|known| known.offset >= offset);
             let metadata = committed.metadata.clone();
             (!ahead).then(|| (copy.target.clone(), OffsetAndMetadata { offset, metadata }))
         };
-        here.iter().filter_map(translate).collect()
+        in_source.iter().filter_map(translate).collect()
     }
 }
 
-/// Adds the usual cause to a refusal. The session ends, and the next one looks again where the target ends.
-fn refused(mut error: ClientError) -> SessionError {
+/// Adds the usual cause to a rejection. The session ends, and the next one reads the target's end offset
+/// again.
+fn with_hint(mut error: ClientError) -> SessionError {
     if let ClientError::Refused { code, message: message @ None, .. } = &mut error {
         let hint = match *code {
             ErrorCode::INVALID_RECORD => Some("another mirror may have written there first"),
@@ -447,15 +451,15 @@ fn refused(mut error: ClientError) -> SessionError {
     error.into()
 }
 
-fn report_loss(place: &TopicPartition, from: Offset, to: Offset) {
-    tracing::error!(%place, %from, %to, "the source deleted records before they were mirrored; the copy has a gap");
+fn report_loss(source_tp: &TopicPartition, from: Offset, to: Offset) {
+    tracing::error!(partition = %source_tp, %from, %to, "the source deleted records before they were mirrored; the copy has a gap");
 }
 
 fn another_writer(target: &TopicPartition, expected: Offset, found: Offset) -> SessionError {
     SessionError::Fatal(SourceError::OtherWriter { target: target.clone(), expected, found })
 }
 
-/// A record that stands for none, at the time of the one that follows.
+/// A placeholder for an offset without a record, with the timestamp of the next record.
 fn filler(before: Option<&Record>, rules: TargetRules) -> Message {
     let header = RecordHeader { key: GAP_HEADER.into(), value: None };
     let timestamp = before.map(|record| record.timestamp);

@@ -71,7 +71,7 @@ pub enum SourceError {
     )]
     GapTooLong { partition: TopicPartition, gap: i64, from: Offset },
     #[error(
-        "a record for offset {expected} of {target} was written at {found}: somebody else writes there, and from \
+        "a record for offset {expected} of {target} was written at {found}: another producer writes there, and from \
          {expected} on it is no mirror any more; delete the topic and let the mirror make it again"
     )]
     OtherWriter { target: TopicPartition, expected: Offset, found: Offset },

@@ -2,14 +2,14 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `plan` (P) | which topics, whose share, gaps, loops |
-//! | `recreated` (P) | source topics that were deleted and created again |
-//! | `source` | which partitions of a source are whose; what is carried beside the records |
+//! | `plan` (pure) | topic selection, gaps, loops |
+//! | `recreated` (pure) | source topics that were deleted and created again |
+//! | `source` | sessions with one source: discovery, assignment, group offsets |
 //! | `copier` | copies partitions, record by record |
 //! | `groups` | offsets of consumer groups, and where topics have come from |
 //! | `status`, `error` | progress; why a session ends |
 //!
-//! It is a client like any other, of Kafka's protocol on both sides. Called by `main`.
+//! It is an ordinary Kafka client of both clusters.
 
 mod copier;
 mod error;
@@ -43,8 +43,8 @@ use self::source::{Source, reading};
 use self::status::Status;
 
 /// The name of the source given on the command line.
-const ONLY: &str = "source";
-/// A mirror never gives a record up.
+const DEFAULT_SOURCE: &str = "source";
+/// The delivery timeout: a mirror never gives up on a record.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The largest record that is mirrored.
 const RECORD_LIMIT: usize = 64 * 1024 * 1024;
@@ -88,15 +88,15 @@ pub struct Options {
     #[arg(long, value_enum, value_name = "ACTION", default_value = "pause")]
     on_recreated: OnRecreated,
 
-    /// Mirror what is there, and end
+    /// Mirror the existing records, then exit
     #[arg(long)]
     once: bool,
 
-    /// Be one of several that divide the partitions: a member of this group in the target
+    /// Divide the partitions with other mirrors, as a member of this group in the target
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
 
-    /// Be one of several that divide the partitions by a fixed rule, as 2/3
+    /// Divide the partitions with other mirrors by a fixed rule, such as 2/3
     #[arg(long, value_name = "I/N", value_parser = Share::parse, conflicts_with = "group")]
     share: Option<Share>,
 
@@ -124,12 +124,12 @@ struct File {
     to: Option<String>,
     to_config: Option<PathBuf>,
     #[serde(rename = "source")]
-    sources: Vec<FromFile>,
+    sources: Vec<SourceConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct FromFile {
+struct SourceConfig {
     name: String,
     /// Required in a file.
     #[serde(deserialize_with = "config_file::addresses")]
@@ -146,7 +146,7 @@ struct FromFile {
     on_recreated: Option<OnRecreated>,
 }
 
-impl FromFile {
+impl SourceConfig {
     /// The source's cluster, which has no default address.
     fn cluster(&self) -> Result<Target, MirrorError> {
         let file = client_config::read(self.from_config.as_deref())?;
@@ -177,8 +177,8 @@ fn everything() -> String {
 }
 
 impl Options {
-    /// The sources and the target; the error is a sentence.
-    fn settle(&self) -> Result<(Vec<FromFile>, Target), MirrorError> {
+    /// The sources and the target.
+    fn resolve(&self) -> Result<(Vec<SourceConfig>, Target), MirrorError> {
         let (mut to, mut to_config) = (self.to.clone(), self.to_config.clone());
         let mut sources = Vec::new();
         if let Some(path) = &self.config {
@@ -188,8 +188,8 @@ impl Options {
             sources = file.sources;
         }
         if self.from.is_some() || self.from_config.is_some() {
-            sources.push(FromFile {
-                name: ONLY.to_owned(),
+            sources.push(SourceConfig {
+                name: DEFAULT_SOURCE.to_owned(),
                 from: self.from.clone(),
                 from_config: self.from_config.clone(),
                 topics: self.topics.clone(),
@@ -199,8 +199,8 @@ impl Options {
                 on_recreated: None,
             });
         }
-        for (place, one) in sources.iter().enumerate() {
-            let others = sources.iter().enumerate().filter(|(other, _)| *other != place);
+        for (index, one) in sources.iter().enumerate() {
+            let others = sources.iter().enumerate().filter(|(other, _)| *other != index);
             if let Some((_, other)) =
                 others.into_iter().find(|(_, other)| other.prefix.starts_with(&one.prefix))
             {
@@ -221,14 +221,18 @@ pub fn run(options: &Options) -> ExitCode {
 
 fn start(options: &Options) -> Result<ExitCode, MirrorError> {
     telemetry::start_for_server(&options.log)?;
-    let (sources, to) = options.settle()?;
+    let (sources, to) = options.resolve()?;
     let sources =
         sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, MirrorError>>()?;
     let work = async { mirror(options, sources, to).await.map_err(exit::Failure::failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
-async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target) -> Result<(), MirrorError> {
+async fn mirror(
+    options: &Options,
+    sources: Vec<(Target, SourceConfig)>,
+    to: Target,
+) -> Result<(), MirrorError> {
     let status = Arc::new(Status::default());
     let (stop, stopped) = watch::channel(false);
     if let Some(address) = options.http_listen {
@@ -271,13 +275,13 @@ async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target)
         stop.send_replace(true);
     });
     let drawing = tokio::spawn(status.draw_progress());
-    // One source that can't go on doesn't stop the others.
+    // One failed source doesn't stop the others.
     let mut first = Ok(());
     while let Some(ended) = running.join_next().await {
         let outcome = ended.map_err(MirrorError::Task).and_then(|outcome| outcome);
         if let Err(error) = &outcome {
             tracing::error!(
-                sentence = error.to_string(),
+                %error,
                 "mirroring of a source has failed for good; the others continue"
             );
         }
@@ -290,5 +294,5 @@ async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target)
 
 /// Each source of a file has a group of its own.
 fn group_of(group: &str, source: &str) -> String {
-    if source == ONLY { group.to_owned() } else { format!("{group}.{source}") }
+    if source == DEFAULT_SOURCE { group.to_owned() } else { format!("{group}.{source}") }
 }

@@ -1,5 +1,5 @@
-//! The mirroring rules: which topics, under which name, whose share a partition is, what a gap in the
-//! source asks for, whether a topic has come from where it would go. Called by `source` and `groups`. Pure.
+//! The mirroring rules: which topics are mirrored under which name, how a gap in the source is filled, and
+//! whether a topic would loop. Pure.
 
 use std::ops::Range;
 
@@ -12,11 +12,11 @@ use crate::recreated::TopicIds;
 
 /// The longest gap that is filled, record by record.
 pub const GAP_LIMIT: i64 = 10_000_000;
-/// The header of a record that stands for an offset that the source has no record at.
+/// The header of a placeholder for an offset that has no record in the source.
 pub const GAP_HEADER: &str = "loggos.mirror.gap";
-/// The config of Loggos under which a topic takes records at their own offsets only.
+/// The topic config under which Loggos accepts records only at the offsets that the producer gives.
 pub const GIVEN: (&str, &str) = ("loggos.append.offsets", "given");
-/// The group under which a cluster keeps where its mirrored topics have come from.
+/// The group whose offsets record where a cluster's mirrored topics have come from.
 pub const ORIGINS_GROUP: &str = "__loggos_mirror";
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Patterns match whole names; the error is a sentence.
+    /// Patterns match whole names.
     pub fn new(topics: &str, exclude: Option<&str>, prefix: &str) -> Result<Self, SelectionError> {
         if !prefix.is_empty() && !TopicName::is_valid(prefix) {
             return Err(SelectionError::Prefix(prefix.to_owned()));
@@ -45,18 +45,19 @@ impl Selection {
         Ok(Self { topics: whole("topics", &alternatives(topics))?, exclude, prefix: prefix.to_owned() })
     }
 
-    /// The name that a topic gets, if it is asked for. Topics that clusters keep for themselves never are.
+    /// A topic's name in the target, if it is selected. Internal topics never are.
     pub fn target(&self, topic: &TopicName) -> Option<TopicName> {
         let name = topic.as_str();
-        let asked = self.topics.is_match(name)
+        let is_selected = self.topics.is_match(name)
             && !self.exclude.as_ref().is_some_and(|exclude| exclude.is_match(name))
             && !name.starts_with("__");
         let target = format!("{}{name}", self.prefix);
-        (asked && TopicName::is_valid(&target)).then(|| TopicName::new(target))
+        (is_selected && TopicName::is_valid(&target)).then(|| TopicName::new(target))
     }
 }
 
-/// Reads MirrorMaker's `a, b` as `a|b`. No topic has a comma in its name; one in `{1,3}` or `[,]` is left alone.
+/// Reads MirrorMaker's `a, b` as `a|b`. No topic has a comma in its name; one in `{1,3}` or `[,]` is left
+/// alone.
 fn alternatives(pattern: &str) -> String {
     let mut depth = 0;
     let separates = |sign: char| {
@@ -66,7 +67,7 @@ fn alternatives(pattern: &str) -> String {
     pattern.split(separates).map(str::trim).collect::<Vec<_>>().join("|")
 }
 
-/// A pattern that matches names as a whole; the error is a sentence.
+/// Compiles a pattern that matches whole names.
 pub fn whole(option: &'static str, pattern: &str) -> Result<Regex, SelectionError> {
     Regex::new(&format!("^(?:{pattern})$")).map_err(|source| SelectionError::Regex { option, source })
 }
@@ -76,32 +77,33 @@ pub fn whole(option: &'static str, pattern: &str) -> Result<Regex, SelectionErro
 pub enum Step {
     /// It fits.
     Write,
-    /// So many offsets have no record: compaction, or a transaction's marker.
+    /// This many offsets have no record, because of compaction or transaction markers.
     Fill(i64),
-    /// Too many of them.
+    /// The gap is too long to fill.
     TooFar(i64),
     /// The target is ahead already: the record is there, or the target has another writer.
-    Behind,
+    AlreadyCopied,
 }
 
 /// Compares where the target ends with what comes next.
 pub fn step(end: Offset, next: Offset) -> Step {
     match next.raw() - end.raw() {
         0 => Step::Write,
-        gap if gap < 0 => Step::Behind,
+        gap if gap < 0 => Step::AlreadyCopied,
         gap if gap <= GAP_LIMIT => Step::Fill(gap),
         gap => Step::TooFar(gap),
     }
 }
 
-/// The fewest writes that take a target from its `end` to a record at `last`. Each skips a range of at most `longest`
-/// offsets and puts a record behind it.
+/// The fewest writes that take a target from its `end` to a record at `last`. Each skips a range of at most
+/// `longest` offsets and puts a record after it.
 pub fn strides(end: Offset, last: Offset, longest: i64) -> impl Iterator<Item = Range<Offset>> {
     let starts = (end.raw()..=last.raw()).step_by(longest as usize + 1).map(Offset::new);
     starts.map(move |start| start..start.plus(longest).min(last))
 }
 
-/// Where a mirrored topic has come from: kept as the metadata of an offset of [`ORIGINS_GROUP`] in the target.
+/// Where a mirrored topic has come from: kept as the metadata of an offset of [`ORIGINS_GROUP`] in the
+/// target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The clusters that it has passed, the first one first.
@@ -138,7 +140,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn patterns_match_whole_names_and_prefixes_tell_sources_apart() {
+    fn patterns_match_whole_names_and_prefixes_separate_sources() {
         let selection = Selection::new("orders|pay.*", Some("pay-test"), "eu.").expect("patterns");
         let target = |name: &str| selection.target(&TopicName::from(name)).map(|name| name.to_string());
         assert_eq!(target("orders").as_deref(), Some("eu.orders"));
@@ -158,7 +160,7 @@ mod tests {
         assert!(at_c.has_passed("a") && at_c.has_passed("b") && !at_c.has_passed("c"));
         let text = serde_json::to_string(&at_c).expect("JSON");
         assert_eq!(Origin::parse(&text), Some(at_c));
-        assert_eq!(Origin::parse("somebody's words"), None);
+        assert_eq!(Origin::parse("other metadata"), None);
     }
 
     #[test]
@@ -166,13 +168,13 @@ mod tests {
         let at = |end, next| step(Offset::new(end), Offset::new(next));
         assert_eq!(at(5, 5), Step::Write);
         assert_eq!(at(5, 8), Step::Fill(3));
-        assert_eq!(at(8, 5), Step::Behind);
+        assert_eq!(at(8, 5), Step::AlreadyCopied);
         assert_eq!(at(0, GAP_LIMIT + 1), Step::TooFar(GAP_LIMIT + 1));
     }
 
     proptest! {
         #[test]
-        fn every_partition_is_exactly_one_mirror_s(name in "[a-z]{1,8}", partition in 0i32..100, of in 1u32..8) {
+        fn every_partition_has_exactly_one_mirror(name in "[a-z]{1,8}", partition in 0i32..100, of in 1u32..8) {
             let topic = TopicName::from(name.as_str());
             let shares = (1..=of).map(|index| Share { index, count: of });
             prop_assert_eq!(shares.filter(|share| share.has(&topic, PartitionId::new(partition))).count(), 1);

@@ -1,5 +1,5 @@
 //! Source topics that were deleted and created again: how they are recognised, and what the user can do.
-//! Called by `source` and `copier`. Pure.
+//! Pure.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnRecreated {
-    /// Keep the old copy, leave the topic out until that copy is deleted, and go on with the others
+    /// Keep the old copy, skip the topic until that copy is deleted, and continue with the others
     Pause,
     /// Stop mirroring this source
     Stop,
@@ -21,7 +21,7 @@ pub enum OnRecreated {
     Replace,
 }
 
-/// The ids of a source topic and of its copy. An id is absent where brokers don't tell it.
+/// The ids of a source topic and of its copy. An id is absent where brokers don't report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicIds {
     /// In the source.

@@ -1,5 +1,5 @@
-//! One source into the target: which topics and partitions there are, whose they are, what is carried beside the
-//! records. Nothing is remembered: what the target holds is how far it is. Called by `mod`.
+//! Mirrors one source: discovers its topics and partitions, divides them among mirrors, and copies group
+//! offsets. It keeps no state, because the target's end offsets show the progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use loggos_runtime::share::Share;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::copier::{Copier, Fresh, PartitionCopy, TargetRules};
+use crate::copier::{Copier, NewPartition, PartitionCopy, TargetRules};
 use crate::error::{MirrorError, SessionError, SourceError, TopicDeleted};
 use crate::groups::Groups;
 use crate::plan::{GIVEN, ORIGINS_GROUP, Origin, Selection};
 use crate::recreated::{OnRecreated, Recreated, TopicIds, is_gone};
 use crate::status::Status;
 
-/// How often topics, groups and origins are looked at.
+/// How often topics, groups and origins are refreshed.
 const REFRESH: Duration = Duration::from_secs(5);
-/// Before the next attempt after something failed.
+/// The pause after a failed attempt.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The time-out of leaving the group.
+/// The timeout for leaving the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, attempts that copy nothing for so long end the run.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -41,7 +41,7 @@ pub struct Source {
     pub name: String,
     /// The topics.
     pub selection: Selection,
-    /// The groups whose offsets are carried.
+    /// The groups whose offsets are mirrored.
     pub groups: Option<regex::Regex>,
     /// Which partitions, if there are several mirrors with fixed shares.
     pub share: Option<Share>,
@@ -67,16 +67,17 @@ struct Session<'a> {
     copier: Copier,
     /// Topics that are left alone because they have come from the target.
     looped: Vec<TopicName>,
-    /// With `once`: up to where others have to copy what isn't ours.
+    /// With `once`: the offsets up to which other mirrors must copy their partitions.
     goals: BTreeMap<TopicPartition, Offset>,
-    /// Partitions of topics that were created again, with their end and the explanation. Outlives the session.
+    /// Partitions of topics that were created again, with their end and the explanation. Outlives the
+    /// session.
     paused: &'a mut BTreeMap<TopicPartition, (Offset, Recreated)>,
     /// Whether the session has worked for a whole `REFRESH`.
     healthy: bool,
 }
 
 impl Source {
-    /// Mirrors until it's told to stop, or with `once` to the end; the error is a sentence.
+    /// Mirrors until it is stopped, or with `once` to the end.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), MirrorError> {
         let target = || Cluster::with_security(self.to.cluster.clone(), self.to_security.clone());
         let join = |group: &String| Membership::new(target(), group.as_str());
@@ -104,11 +105,11 @@ impl Source {
             let mut session =
                 Session { source: self, member, copier, looped, goals, paused: &mut paused, healthy: false };
             let outcome = session.run(stop.clone()).await;
-            let settled = session.copier.settle().await;
+            let flushed = session.copier.flush().await;
             if session.healthy || session.copier.has_copied {
                 failing = None;
             }
-            match outcome.and(settled) {
+            match outcome.and(flushed) {
                 Ok(()) => {
                     let left_out = paused.values().next().filter(|_| self.once);
                     return left_out.map_or(Ok(()), |(_, why)| Err(SourceError::Recreated(why.clone())));
@@ -155,22 +156,23 @@ impl Session<'_> {
                 copied = self.copier.copy() => copied?,
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             }
-            let copied = self.copier.progress().map(|(place, mirrored, end)| (place, mirrored, end, None));
+            let copied =
+                self.copier.progress().map(|(source_tp, mirrored, end)| (source_tp, mirrored, end, None));
             let paused = self
                 .paused
                 .iter()
-                .map(|(place, (end, why))| (place, Offset::ZERO, *end, Some(why.to_string())));
+                .map(|(source_tp, (end, why))| (source_tp, Offset::ZERO, *end, Some(why.to_string())));
             self.source.status.show(&self.source.name, copied.chain(paused));
             let moved = assigned.as_mut().is_some_and(|assigned| assigned.has_changed().unwrap_or(true));
             if let Some(assigned) = assigned.as_mut().filter(|_| moved) {
                 let kept = assigned.borrow_and_update().clone();
-                self.carry().await?;
-                self.copier.let_go(&kept).await?;
+                self.sync_group_offsets().await?;
+                self.copier.release(&kept).await?;
             }
             let due = refreshed.elapsed() >= REFRESH;
             let ended = self.source.once && self.copier.are_done() && (due || self.member.is_none());
             if ended || due || moved {
-                self.carry().await?;
+                self.sync_group_offsets().await?;
                 if ended && self.others_are_done().await? {
                     return Ok(());
                 }
@@ -181,7 +183,7 @@ impl Session<'_> {
         }
     }
 
-    /// Whether what isn't ours is there too, so that nobody is left with a partition whose mirror died.
+    /// Whether the other mirrors' partitions are copied too, so that none is left over if its mirror dies.
     async fn others_are_done(&self) -> Result<bool, ClientError> {
         let ours = self.copier.targets();
         for (target, goal) in self.goals.iter().filter(|(target, _)| !ours.contains(target)) {
@@ -192,56 +194,58 @@ impl Session<'_> {
         Ok(true)
     }
 
-    /// Finds topics and partitions that are not mirrored yet, and begins with those that are this mirror's.
+    /// Finds topics and partitions that are not mirrored yet, and starts those that are assigned to this
+    /// mirror.
     async fn discover(&mut self) -> Result<(), SessionError> {
         let source = self.source;
         let from = Admin::new(source.from.cluster().clone());
         let to = Admin::new(self.copier.producer.cluster().clone());
         let topics = from.list_topics().await?;
-        let there = to.list_topics().await?;
-        let ours = to.describe_cluster().await?.cluster_id;
+        let in_target = to.list_topics().await?;
+        let target_cluster_id = to.describe_cluster().await?.cluster_id;
         let origins = self.origins(source.from.cluster()).await?;
         let copies = self.origins(self.copier.producer.cluster()).await?;
-        self.paused.retain(|place, _| topics.contains_key(&place.topic));
+        self.paused.retain(|source_tp, _| topics.contains_key(&source_tp.topic));
         let (mut fresh, mut targets) = (Vec::new(), BTreeSet::new());
         let assigned = self.member.map(Membership::assigned);
         for (topic, metadata) in &topics {
             let Some(target) = source.selection.target(topic).filter(|_| !metadata.internal) else {
                 continue;
             };
-            if origins.get(topic).is_some_and(|origin| origin.has_passed(&ours)) {
+            if origins.get(topic).is_some_and(|origin| origin.has_passed(&target_cluster_id)) {
                 if !self.looped.contains(topic) {
                     tracing::info!(%topic, "left alone: the topic has come from the target and would loop");
                     self.looped.push(topic.clone());
                 }
                 continue;
             }
-            if let Some((origin, copy)) = copies.get(&target).zip(there.get(&target))
+            if let Some((origin, copy)) = copies.get(&target).zip(in_target.get(&target))
                 && origin.ids.is_recreated(metadata, copy)
             {
                 self.handle_recreated(topic, metadata, &target, origin).await?;
                 continue;
             }
-            self.paused.retain(|place, _| place.topic != *topic);
-            let wanted = metadata.partitions.len();
-            match there.get(&target) {
-                None => create(&from, &to, topic, &target, wanted).await?,
-                Some(known) if known.partitions.len() < wanted => {
-                    to.create_partitions(&target, i32::try_from(wanted).unwrap_or(i32::MAX)).await?;
+            self.paused.retain(|source_tp, _| source_tp.topic != *topic);
+            let partition_count = metadata.partitions.len();
+            match in_target.get(&target) {
+                None => create(&from, &to, topic, &target, partition_count).await?,
+                Some(known) if known.partitions.len() < partition_count => {
+                    to.create_partitions(&target, i32::try_from(partition_count).unwrap_or(i32::MAX)).await?;
                 }
                 Some(_) => {}
             }
             targets.insert(target.clone());
             let mut rules = None;
             for partition in metadata.partitions.keys() {
-                let place = TopicPartition { topic: topic.clone(), partition: *partition };
+                let source_tp = TopicPartition { topic: topic.clone(), partition: *partition };
                 let target = TopicPartition { topic: target.clone(), partition: *partition };
                 if source.once && self.member.is_some() && !self.goals.contains_key(&target) {
-                    self.goals.insert(target.clone(), source.from.offset(&place, OffsetSpec::Latest).await?);
+                    self.goals
+                        .insert(target.clone(), source.from.offset(&source_tp, OffsetSpec::Latest).await?);
                 }
-                let mine = source.share.is_none_or(|share| share.has(topic, *partition))
+                let is_assigned = source.share.is_none_or(|share| share.has(topic, *partition))
                     && assigned.as_ref().is_none_or(|assigned| assigned.contains(&target));
-                if !mine || self.copier.has(&place) {
+                if !is_assigned || self.copier.has(&source_tp) {
                     continue;
                 }
                 let rules = match rules {
@@ -249,7 +253,7 @@ impl Session<'_> {
                     None => *rules.insert(target_rules(&to, &target.topic).await?),
                 };
                 let ids = TopicIds::of(metadata, &self.copier.producer.cluster().topic(&target.topic).await?);
-                fresh.push(Fresh { place, target, ids, rules });
+                fresh.push(NewPartition { source_tp, target, ids, rules });
             }
         }
         if !fresh.is_empty() {
@@ -264,7 +268,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Does what the user has chosen for a topic whose copy in the target is of another topic by that name.
+    /// Applies `--on-recreated` to a topic whose copy in the target is of another topic by that name.
     async fn handle_recreated(
         &mut self,
         topic: &TopicName,
@@ -284,23 +288,23 @@ impl Session<'_> {
             }
             OnRecreated::Pause | OnRecreated::Replace => {}
         }
-        if !self.paused.keys().any(|place| place.topic == *topic) {
+        if !self.paused.keys().any(|source_tp| source_tp.topic == *topic) {
             tracing::error!(source = source.name, "{why}");
         }
         for partition in metadata.partitions.keys() {
-            let place = TopicPartition { topic: topic.clone(), partition: *partition };
-            let end = source.from.offset(&place, OffsetSpec::Latest).await?;
-            self.paused.insert(place, (end, why.clone()));
+            let source_tp = TopicPartition { topic: topic.clone(), partition: *partition };
+            let end = source.from.offset(&source_tp, OffsetSpec::Latest).await?;
+            self.paused.insert(source_tp, (end, why.clone()));
         }
         Ok(())
     }
 
     /// Ends the session if a topic that it copies was deleted on either side.
     async fn check_topics(&self) -> Result<(), SessionError> {
-        self.copier.check_sources(self.copier.iter().map(|(place, _)| place).collect()).await?;
-        let there = self.copier.producer.cluster().refresh_all().await?;
+        self.copier.check_sources(self.copier.iter().map(|(source_tp, _)| source_tp).collect()).await?;
+        let in_target = self.copier.producer.cluster().refresh_all().await?;
         for (_, PartitionCopy { target, ids, .. }) in self.copier.iter() {
-            if is_gone(ids.target.as_deref(), there.topics.get(&target.topic)) {
+            if is_gone(ids.target.as_deref(), in_target.topics.get(&target.topic)) {
                 return Err(SessionError::Deleted(TopicDeleted::InTarget(target.topic.clone())));
             }
         }
@@ -310,20 +314,22 @@ impl Session<'_> {
     /// Where topics of a cluster have come from.
     async fn origins(&self, cluster: &Cluster) -> Result<BTreeMap<TopicName, Origin>, ClientError> {
         let kept = Groups::of(cluster.clone()).committed(ORIGINS_GROUP).await?;
-        let origin = |(place, committed): (TopicPartition, OffsetAndMetadata)| {
-            Origin::parse(&committed.metadata).map(|origin| (place.topic, origin))
+        let origin = |(source_tp, committed): (TopicPartition, OffsetAndMetadata)| {
+            Origin::parse(&committed.metadata).map(|origin| (source_tp.topic, origin))
         };
         Ok(kept.into_iter().filter_map(origin).collect())
     }
 
-    /// Says in the target where its topics have come from.
+    /// Records in the target where its topics have come from.
     async fn store_origins(&self) -> Result<(), SessionError> {
         let source = self.source;
-        let theirs = Admin::new(source.from.cluster().clone()).describe_cluster().await?.cluster_id;
+        let source_cluster_id =
+            Admin::new(source.from.cluster().clone()).describe_cluster().await?.cluster_id;
         let to = Groups::of(self.copier.producer.cluster().clone());
         let earlier = self.origins(source.from.cluster()).await?;
-        let origin = |(place, copy): (&TopicPartition, &PartitionCopy)| {
-            let origin = earlier.get(&place.topic).cloned().unwrap_or_default().through(&theirs);
+        let origin = |(source_tp, copy): (&TopicPartition, &PartitionCopy)| {
+            let origin =
+                earlier.get(&source_tp.topic).cloned().unwrap_or_default().through(&source_cluster_id);
             let metadata = serde_json::to_string(&Origin { ids: copy.ids.clone(), ..origin }).ok()?;
             Some((copy.target.clone(), OffsetAndMetadata { offset: copy.acknowledged, metadata }))
         };
@@ -334,8 +340,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Carries the offsets of groups, and renews the origins.
-    async fn carry(&self) -> Result<(), SessionError> {
+    /// Mirrors the offsets of groups, and renews the origins.
+    async fn sync_group_offsets(&self) -> Result<(), SessionError> {
         self.check_topics().await?;
         self.store_origins().await?;
         let (source, to) = (self.source, Groups::of(self.copier.producer.cluster().clone()));
@@ -345,10 +351,10 @@ impl Session<'_> {
             if group == ORIGINS_GROUP || source.member_group.as_ref() == Some(group) {
                 continue;
             }
-            let here = from.committed(group).await?;
-            let there = to.committed(group).await?;
-            let carried = self.copier.translated(&here, &there);
-            if !carried.is_empty() && !to.commit(group, &carried).await? {
+            let in_source = from.committed(group).await?;
+            let in_target = to.committed(group).await?;
+            let translated = self.copier.translated(&in_source, &in_target);
+            if !translated.is_empty() && !to.commit(group, &translated).await? {
                 tracing::debug!(group, "has members in the target and keeps its own offsets");
             }
         }
@@ -360,7 +366,7 @@ async fn target_rules(to: &Admin, target: &TopicName) -> Result<TargetRules, Cli
     let configs = to.describe_configs(&ConfigOwner::Topic(target.clone())).await?;
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
     let given_offsets = value(GIVEN.0) == Some(GIVEN.1);
-    // Loggos 0.1.0 refuses gaps, and is the only version without this API.
+    // Loggos 0.1.0 rejects gaps, and is the only version without this API.
     let is_current = to.cluster().any().await?.version_of(ApiKey::DescribeProducers).is_some();
     Ok(TargetRules {
         given_offsets,
@@ -369,7 +375,7 @@ async fn target_rules(to: &Admin, target: &TopicName) -> Result<TargetRules, Cli
     })
 }
 
-/// Makes a topic to mirror to; where the target can do it, one that takes records at their own offsets only.
+/// Creates a target topic; where the target supports it, one that accepts records only at given offsets.
 async fn create(
     from: &Admin,
     to: &Admin,
@@ -390,7 +396,7 @@ async fn create(
     new.configs.insert(GIVEN.0.to_owned(), GIVEN.1.to_owned());
     let mut created = to.create_topic(&new).await;
     if created.as_ref().err().and_then(ClientError::code) == Some(ErrorCode::INVALID_CONFIG) {
-        // Apache Kafka has nothing of the kind.
+        // Apache Kafka does not know this config.
         new.configs = plain;
         created = to.create_topic(&new).await;
     }

@@ -1,4 +1,4 @@
-//! How far each partition is, as JSON at `/status` and as Prometheus metrics. Written by `copier`.
+//! Each partition's progress, as JSON at `/status` and as Prometheus metrics.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,7 @@ struct Progress {
     paused: Option<String>,
 }
 
-/// Everything's progress.
+/// The progress of all sources.
 #[derive(Debug, Default)]
 pub struct Status {
     sources: Mutex<BTreeMap<String, BTreeMap<String, Progress>>>,
@@ -41,26 +41,26 @@ impl Status {
         RECORDS_TOTAL.increment(records);
     }
 
-    /// Where a source's partitions are: mirrored up to here, the source's end, and why one is paused. Those that aren't
-    /// named any more are another mirror's.
+    /// Updates a source's partitions: the mirrored offset, the source's end offset, and why one is paused.
+    /// Those that are no longer listed belong to another mirror.
     pub fn show<'a>(
         &self,
         source: &str,
         partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset, Option<String>)>,
     ) {
         let mut shown = BTreeMap::new();
-        for (place, mirrored, end, paused) in partitions {
+        for (partition, mirrored, end, paused) in partitions {
             let lag = (end.raw() - mirrored.raw()).max(0);
             let progress = Progress { mirrored_to: mirrored.raw(), source_end: end.raw(), lag, paused };
-            lag_of(source, &place.to_string(), lag);
-            shown.insert(place.to_string(), progress);
+            lag_of(source, &partition.to_string(), lag);
+            shown.insert(partition.to_string(), progress);
         }
         let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
         PAUSED_PARTITIONS.with([("source", source.to_owned())]).set(paused as f64);
         let mut sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let before = sources.insert(source.to_owned(), shown).unwrap_or_default();
         let shown = &sources[source];
-        for gone in before.keys().filter(|place| !shown.contains_key(*place)) {
+        for gone in before.keys().filter(|partition| !shown.contains_key(*partition)) {
             lag_of(source, gone, 0);
         }
     }
@@ -94,6 +94,6 @@ impl Status {
     }
 }
 
-fn lag_of(source: &str, place: &str, lag: i64) {
-    LAG_RECORDS.with([("source", source.to_owned()), ("partition", place.to_owned())]).set(lag as f64);
+fn lag_of(source: &str, partition: &str, lag: i64) {
+    LAG_RECORDS.with([("source", source.to_owned()), ("partition", partition.to_owned())]).set(lag as f64);
 }

@@ -1,10 +1,10 @@
-//! Starts a log, locates its files after a change, and forgets it when they have gone (P).
+//! Starts a log, locates its files after a change, and removes it when they have gone. Pure.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::log::{Cursor, Log, Place, Saved};
+use super::log::{Cursor, FileState, Log, Saved};
 use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
@@ -14,7 +14,7 @@ use crate::input::Input;
 use crate::pattern::split;
 use crate::unread::Reason;
 
-/// A log whose files were deleted is forgotten after this time.
+/// A log whose files were deleted is removed after this time.
 const DELETED_RETENTION: Duration = Duration::from_secs(60);
 /// The same if its directory has gone too, which may be a volume that isn't mounted.
 const UNMOUNTED_RETENTION: Duration = Duration::from_secs(24 * 3_600);
@@ -27,7 +27,7 @@ impl<D: Disk> Tail<D> {
         match self.claim(at, &input) {
             Claim::Taken => return Ok(()),
             Claim::Moved(print, framer) => {
-                cursor.add(at.clone(), print, Place::Live, self.now).framer = framer
+                cursor.add(at.clone(), print, FileState::Live, self.now).framer = framer
             }
             Claim::Free => {
                 let mut magic = [0; GZIP_MAGIC.len()];
@@ -40,9 +40,9 @@ impl<D: Disk> Tail<D> {
                 cursor.too_old = at.len > 0 && input.ignore_older.is_some_and(|limit| age > limit);
                 if cursor.too_old || (input.from_end && self.is_first_scan) {
                     let print = Fingerprint::take(at, at.len, &mut self.disk)?;
-                    cursor.add(at.clone(), print, Place::Live, self.now);
+                    cursor.add(at.clone(), print, FileState::Live, self.now);
                 } else {
-                    cursor.add(at.clone(), Fingerprint::default(), Place::Live, self.now);
+                    cursor.add(at.clone(), Fingerprint::default(), FileState::Live, self.now);
                     cursor.cutoff = Some(self.unseen_since);
                 }
             }
@@ -55,7 +55,8 @@ impl<D: Disk> Tail<D> {
         Ok(())
     }
 
-    /// Finds out where a log's files are. If they moved during the search, the log stays stale and is searched again.
+    /// Finds out where a log's files are. If they moved during the search, the log stays stale and is
+    /// searched again.
     pub(super) fn locate(&mut self, path: &Arc<str>) {
         let Some(input) = self.logs.get(path).and_then(|log| log.input.clone()) else { return };
         let seen = self.disk.stat(path);
@@ -108,7 +109,7 @@ impl<D: Disk> Tail<D> {
             match (self.claim(&at, input), self.logs.get_mut(&at.path)) {
                 (Claim::Taken, _) => return Ok(None),
                 (Claim::Moved(print, framer), Some(log)) => {
-                    log.cursor.add(at.clone(), print, Place::Rotated, self.now).framer = framer;
+                    log.cursor.add(at.clone(), print, FileState::Rotated, self.now).framer = framer;
                 }
                 _ => {}
             }
@@ -173,8 +174,8 @@ impl<D: Disk> Tail<D> {
         self.index(&path, true);
     }
 
-    /// Forgets the logs whose files have been gone for long enough.
-    pub fn forget_deleted(&mut self) {
+    /// Removes the logs whose files have been gone for long enough.
+    pub fn expire_deleted(&mut self) {
         let idle = self.logs.values().filter(|log| log.cursor.files.is_empty() || log.input.is_none());
         let paths: Vec<_> = idle.map(|log| Arc::clone(&log.path)).collect();
         for path in paths {

@@ -1,4 +1,4 @@
-//! The state of one log (P): the files that are being read under one path, and those that need no reading.
+//! The state of one log: the files that are being read under one path, and those that need no reading. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::text::{Assembler, Framer};
 /// An inode number that no file has.
 const NO_INODE: u64 = u64::MAX;
 
-/// A followed path and the files that have stood there.
+/// A followed path and the files that have been at it.
 #[derive(Clone, Debug)]
 pub struct Log {
     /// The path that its records carry.
@@ -61,7 +61,7 @@ pub struct Cursor {
 /// Where a file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Place {
+pub enum FileState {
     /// At the log's path.
     Live,
     /// Under another name, or deleted and still open.
@@ -76,9 +76,10 @@ pub struct Generation {
     pub serial: u32,
     pub at: FileStat,
     pub print: Fingerprint,
-    pub place: Place,
+    #[serde(rename = "place")]
+    pub state: FileState,
     pub framer: Framer,
-    /// When it last changed its place.
+    /// When its `state` last changed.
     #[serde(skip)]
     pub moved: Duration,
     /// When it last grew.
@@ -89,7 +90,8 @@ pub struct Generation {
     pub at_end: bool,
 }
 
-/// A file beside the log that needs no reading. A rotated file that isn't among these is new, whatever the clock says.
+/// A file beside the log that needs no reading. A rotated file that isn't among these is new, whatever the
+/// clock says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
     pub(super) at: FileStat,
@@ -122,7 +124,8 @@ pub struct Saved {
 }
 
 impl Saved {
-    /// Adds a file from the positions of the first release, which kept no list of rotated files. Call it oldest first.
+    /// Adds a file from the positions of the first release, which kept no list of rotated files. Call it
+    /// oldest first.
     pub fn import(&mut self, at: FileStat, print: Fingerprint, is_done: bool) {
         if self.cursor.files.is_empty() {
             self.cursor.cutoff = Some(at.mtime);
@@ -130,7 +133,7 @@ impl Saved {
         if is_done {
             self.archive.push(Archived { at, print, role: Role::Read, absent: false });
         } else {
-            self.cursor.add(at, print, Place::Rotated, Duration::ZERO);
+            self.cursor.add(at, print, FileState::Rotated, Duration::ZERO);
         }
     }
 }
@@ -143,15 +146,15 @@ impl Cursor {
 
     /// The file at the log's path.
     pub(super) fn live(&self) -> Option<&Generation> {
-        self.files.last().filter(|file| file.place == Place::Live)
+        self.files.last().filter(|file| file.state == FileState::Live)
     }
 
-    /// Adds a file behind all rotated ones.
+    /// Adds a file after all rotated ones.
     pub(super) fn add(
         &mut self,
         at: FileStat,
         print: Fingerprint,
-        place: Place,
+        state: FileState,
         now: Duration,
     ) -> &mut Generation {
         self.serial = self.serial.wrapping_add(1);
@@ -160,16 +163,18 @@ impl Cursor {
         self.files.reserve_exact(1);
         self.files.insert(
             index,
-            Generation { serial, at, print, place, framer, moved: now, grown: now, at_end: false },
+            Generation { serial, at, print, state, framer, moved: now, grown: now, at_end: false },
         );
         &mut self.files[index]
     }
 }
 
 impl Generation {
-    /// Records that the file at the path no longer holds this generation, and so isn't identified with it any more.
+    /// Records that the file at the path no longer holds this generation, and so isn't identified with it any
+    /// more.
     pub const fn truncate(&mut self, now: Duration) {
-        (self.at.id, self.place, self.moved) = (FileId { ino: NO_INODE, ..self.at.id }, Place::Missing, now);
+        (self.at.id, self.state, self.moved) =
+            (FileId { ino: NO_INODE, ..self.at.id }, FileState::Missing, now);
     }
 
     /// Whether it is missing because of a truncation.
@@ -178,10 +183,10 @@ impl Generation {
     }
 
     /// Records where the file is now.
-    pub fn move_to(&mut self, at: &FileStat, place: Place, now: Duration) {
+    pub fn move_to(&mut self, at: &FileStat, state: FileState, now: Duration) {
         self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
         self.at.clone_from(at);
-        if std::mem::replace(&mut self.place, place) != place {
+        if std::mem::replace(&mut self.state, state) != state {
             self.moved = now;
         }
     }
@@ -201,7 +206,7 @@ impl Log {
 
     /// Whether it is reading a file.
     pub fn reads(&self, id: FileId) -> bool {
-        self.cursor.files.iter().any(|file| file.place != Place::Missing && file.at.id.is(id))
+        self.cursor.files.iter().any(|file| file.state != FileState::Missing && file.at.id.is(id))
     }
 
     /// Whether a line waits for its end, and will be sent without it after a time.
@@ -211,9 +216,9 @@ impl Log {
                 || self.cursor.files.iter().any(|file| file.framer.is_pending()))
     }
 
-    /// Whether reading can't go on until a file has been located.
+    /// Whether reading is blocked until a file has been located.
     pub fn is_searching(&self) -> bool {
-        self.is_stale || self.cursor.files.iter().any(|file| file.place == Place::Missing)
+        self.is_stale || self.cursor.files.iter().any(|file| file.state == FileState::Missing)
     }
 
     /// Whether something will happen to it even if its path doesn't change.
@@ -221,6 +226,6 @@ impl Log {
         self.is_stale
             || self.awaits_newline()
             || self.cursor.assembler.holds_record()
-            || self.cursor.files.iter().any(|file| file.place != Place::Live)
+            || self.cursor.files.iter().any(|file| file.state != FileState::Live)
     }
 }

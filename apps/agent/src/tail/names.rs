@@ -1,5 +1,5 @@
-//! The names that rotation gives to files (P). A name says where to look for a log's files and in which order they were
-//! written; it never says what a file is.
+//! The names that rotation gives to files. A name says where to look for a log's files and in which order
+//! they were written; it never identifies a file. Pure.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub enum Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheme {
     pub stamp: Stamp,
-    /// The stamp stands before the extension.
+    /// The stamp precedes the extension.
     pub infix: bool,
 }
 
@@ -63,7 +63,7 @@ impl RotatedName {
         }
         if let Some(added) = name.strip_prefix(log) {
             let stamp = added.strip_prefix(SEPARATORS)?;
-            // logrotate's `addextension` puts an extension behind the stamp.
+            // logrotate's `addextension` puts an extension after the stamp.
             let is_counter = added.starts_with('.') || !split_extension(log).1.is_empty();
             return Some(Self::from_stamp(
                 split_extension(stamp.trim_end_matches(".backup")).0,
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rotated_names_are_told_from_others() {
+    fn rotated_names_are_recognized() {
         for (log, name, stamp) in [
             ("app.log", "app.log.12.gz", Some(Stamp::Counter)),
             ("app.log", "app.1.log", Some(Stamp::Counter)),

@@ -1,5 +1,5 @@
-//! Decides which log reads a file (P). A file can appear under several selected names, through links, renames and
-//! copies; only one log reads it.
+//! Decides which log reads a file. A file can appear under several selected names, through links, renames and
+//! copies; only one log reads it. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub enum Claim {
 }
 
 impl<D: Disk> Tail<D> {
-    /// Settles whose the file `at` is, which `input` has found.
+    /// Decides which log owns the file `at`, which `input` has found.
     pub(super) fn claim(&mut self, at: &FileStat, input: &Arc<Input>) -> Claim {
         let held_since = self.held.remove(&at.path);
         let owner = self.owner(at, &at.path);
@@ -40,7 +40,7 @@ impl<D: Disk> Tail<D> {
         }
         let Some((path, id)) = owner.or_else(|| self.departed_original(at)) else { return Claim::Free };
         let Some(log) = self.logs.get_mut(&path) else { return Claim::Free };
-        if let Some(theirs) = &log.input {
+        if let Some(owner_input) = &log.input {
             let there = self.disk.stat(&path).ok();
             if there.as_ref().is_some_and(|there| there.id == at.id) {
                 self.report(&at.path, Reason::Duplicate, format!("it is read as {path}"));
@@ -50,9 +50,9 @@ impl<D: Disk> Tail<D> {
             let (base, name) = (split(&path).1, split(&at.path).1);
             let is_draining = log.cursor.files.iter().any(|file| file.at.id == id);
             let is_rotated = (base != name && RotatedName::parse(base, name).is_some())
-                || (is_draining && (there.is_some() || !Arc::ptr_eq(theirs, input)));
+                || (is_draining && (there.is_some() || !Arc::ptr_eq(owner_input, input)));
             if is_rotated && id.is(at.id) {
-                self.point_out(&path, at);
+                self.update_rotated_path(&path, at);
                 return Claim::Taken;
             }
         }
@@ -91,29 +91,29 @@ impl<D: Disk> Tail<D> {
         })
     }
 
-    /// Tells a log where one of its rotated files is, and wakes it if that is news.
-    pub(super) fn point_out(&mut self, path: &Arc<str>, at: &FileStat) {
+    /// Updates the path of one of a log's rotated files, and queues the log if anything changed.
+    pub(super) fn update_rotated_path(&mut self, path: &Arc<str>, at: &FileStat) {
         let Some(log) = self.logs.get_mut(path).filter(|log| log.input.is_some()) else { return };
-        let mut is_news = false;
+        let mut has_changed = false;
         for file in log.cursor.files.iter_mut().filter(|file| file.at.id.is(at.id)) {
             if file.at.is_compressed() == at.is_compressed()
                 && !self.disk.stat(&file.at.path).is_ok_and(|there| there.id == at.id)
             {
                 file.at.path = Arc::clone(&at.path);
-                is_news = true;
+                has_changed = true;
             }
         }
         for old in log.archive.iter_mut().filter(|old| old.at.id.is(at.id)) {
-            is_news |= old.at.len != at.len;
+            has_changed |= old.at.len != at.len;
             old.at.path = Arc::clone(&at.path);
         }
-        if is_news {
+        if has_changed {
             log.is_stale = true;
             self.enqueue(path);
         }
     }
 
-    /// Asks the logs from whose names this name is derived whether the file is theirs.
+    /// Whether the file belongs to one of the logs from whose names its name is derived.
     fn is_rotated_copy(&mut self, at: &FileStat, held_since: Option<Duration>) -> bool {
         for (path, name) in self.origins_of(&at.path) {
             let is_blank = matches!(self.disk.next_data(at, 0), Ok(None));

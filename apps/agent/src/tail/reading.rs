@@ -1,9 +1,9 @@
-//! Reads a log's files in the order in which they were written, and retires those that are finished (P).
+//! Reads a log's files in the order in which they were written, and retires those that are finished. Pure.
 
 use std::io;
 use std::time::Duration;
 
-use super::log::{Archived, Cursor, Generation, Place, Role};
+use super::log::{Archived, Cursor, FileState, Generation, Role};
 use crate::file_identity::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
 use crate::input::Input;
 use crate::text::Records;
@@ -42,21 +42,21 @@ pub struct Turn<'a> {
 impl Turn<'_> {
     /// Reads one chunk from the oldest file that has one.
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Outcome> {
-        // Lengths are taken newest first, and nothing beyond them is read. So the last lines that a writer adds to an old
-        // file are always read before its first lines in the new one.
+        // Lengths are taken newest first, and nothing beyond them is read. So the last lines that a writer
+        // adds to an old file are always read before its first lines in the new one.
         for file in self.cursor.files.iter_mut().rev() {
-            if file.place == Place::Rotated && !file.at.is_compressed() {
-                // Asking by name first keeps idle rotated files from taking the descriptors of growing ones.
+            if file.state == FileState::Rotated && !file.at.is_compressed() {
+                // Trying the path first keeps idle rotated files from taking the descriptors of growing ones.
                 let named = self.disk.stat(&file.at.path).ok().filter(|at| *at == file.at);
                 let Some(at) = named.or_else(|| self.disk.restat(&file.at).ok()) else {
                     return Ok(Outcome::Changed);
                 };
-                file.move_to(&at, Place::Rotated, self.now);
+                file.move_to(&at, FileState::Rotated, self.now);
             }
         }
         let count = self.cursor.files.len();
         for index in 0..count {
-            if self.cursor.files[index].place == Place::Missing {
+            if self.cursor.files[index].state == FileState::Missing {
                 return Ok(Outcome::Blocked);
             }
             if !self.cursor.files[index].at_end {
@@ -89,7 +89,8 @@ impl Turn<'_> {
     fn read_chunk(&mut self, index: usize, buffer: &mut [u8]) -> io::Result<bool> {
         let file = &mut self.cursor.files[index];
         if file.print.is_blank() {
-            // A search takes the fingerprint first, because the file may have been copied and truncated since it was empty.
+            // A search takes the fingerprint first, because the file may have been copied and truncated since
+            // it was empty.
             file.at_end = file.at.len == 0 || self.disk.next_data(&file.at, 0)?.is_none();
             return Ok(file.at_end);
         }
@@ -98,11 +99,11 @@ impl Turn<'_> {
         let overlap = if is_compressed { 0 } else { file.print.mark.len() };
         let start = position - overlap as u64;
         let left = if is_compressed { u64::MAX } else { file.at.len.saturating_sub(start) };
-        let wanted = left.min(buffer.len() as u64) as usize;
+        let length = left.min(buffer.len() as u64) as usize;
         if is_compressed && !file.framer.is_prepared() && !check_head(file, self.input, self.disk)? {
             return Ok(false);
         }
-        let count = self.disk.read(&file.at, start, &mut buffer[..wanted])?;
+        let count = self.disk.read(&file.at, start, &mut buffer[..length])?;
         let is_intact = is_compressed
             || (file.at.len >= position
                 && file.print.mark.begins(&buffer[..count])
@@ -154,18 +155,19 @@ impl Turn<'_> {
         }
     }
 
-    /// Removes a file that is finished or can't be found. Returns its archive entry, and whether lines may be lost.
+    /// Removes a file that is finished or can't be found. Returns its archive entry, and whether lines may be
+    /// lost.
     pub fn retire(&mut self, rotated_wait: Duration) -> Option<(Archived, bool)> {
         let mut files = self.cursor.files.iter();
-        let index = files.position(|file| match file.place {
-            Place::Live => false,
-            Place::Rotated => {
+        let index = files.position(|file| match file.state {
+            FileState::Live => false,
+            FileState::Rotated => {
                 let is_quiet = self.now >= file.moved.max(file.grown) + rotated_wait;
                 file.at_end
                     && is_quiet
                     && (!file.framer.is_pending() || self.input.rules.newline_wait.is_none())
             }
-            Place::Missing => {
+            FileState::Missing => {
                 let is_rewritten = self.cursor.live().is_some_and(|live| {
                     live.print.head == file.print.head
                         && live.at.len < file.print.position()
@@ -175,11 +177,11 @@ impl Turn<'_> {
             }
         })?;
         self.flush_line(index);
-        let Generation { at, print, place, at_end, .. } = self.cursor.files.remove(index);
+        let Generation { at, print, state, at_end, .. } = self.cursor.files.remove(index);
         if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, Duration::MAX, &mut self.records);
         }
-        Some((Archived { at, print, role: Role::Read, absent: place == Place::Missing }, !at_end))
+        Some((Archived { at, print, role: Role::Read, absent: state == FileState::Missing }, !at_end))
     }
 }
 
@@ -195,10 +197,11 @@ fn check_head(file: &mut Generation, input: &Input, disk: &mut dyn Disk) -> io::
     Ok(is_intact)
 }
 
-/// Moves the position to the data behind a run of zeros. It stays before zeros at the end, which may yet be overwritten.
+/// Moves the position to the data after a run of zeros. It stays before zeros at the end, which may yet be
+/// overwritten.
 fn skip_hole(file: &mut Generation, disk: &mut dyn Disk) -> io::Result<()> {
     let position = file.print.position();
-    // The second search sees what a writer has filled in behind the first.
+    // The second search sees what a writer has filled in since the first.
     let data = match disk.next_data(&file.at, position)? {
         Some(_) => disk.next_data(&file.at, position)?,
         None => None,

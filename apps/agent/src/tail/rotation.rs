@@ -1,5 +1,6 @@
-//! Works out what has happened to a log's files (P), by matching what is known against what a survey found: first by
-//! identity, then by contents. A rotated file that matches nothing was written and rotated unseen, and is queued.
+//! Works out what has happened to a log's files, by matching what is known against what a survey found: first
+//! by identity, then by contents. A rotated file that matches nothing was written and rotated unseen, and is
+//! queued. Pure.
 
 mod archive;
 
@@ -8,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::log::{Archived, Generation, Log, Place, Role};
+use super::log::{Archived, FileState, Generation, Log, Role};
 use super::names::{RotatedName, Stamp};
 use super::survey::{Sibling, sort_oldest_first};
 use crate::file_identity::{Disk, FileStat, Fingerprint, Span};
@@ -90,14 +91,15 @@ impl Search<'_> {
         let mut files = std::mem::take(&mut self.log.cursor.files);
         let mut has_live = false;
         for file in files.iter_mut().rev() {
-            // Without a birth time, the inode of an unread file that has left the path may be another file's by now.
+            // Without a birth time, the inode of an unread file that has left the path may be another file's
+            // by now.
             let may_be_reused =
-                file.at.id.birth == 0 && file.place != Place::Live && file.print.position() == 0;
+                file.at.id.birth == 0 && file.state != FileState::Live && file.print.position() == 0;
             let found = match self.live.filter(|(live, _)| live.id.is(file.at.id)) {
                 Some(_) if may_be_reused => None,
                 Some((live, _)) if !has_live && file.print.is_in(live, self.disk)? => {
                     has_live = true;
-                    Some((live.clone(), Place::Live))
+                    Some((live.clone(), FileState::Live))
                 }
                 Some(_) => {
                     file.truncate(self.now);
@@ -105,17 +107,17 @@ impl Search<'_> {
                     None
                 }
                 None if file.is_truncated() => None,
-                None => self.find_renamed(file, siblings).map(|at| (at, Place::Rotated)),
+                None => self.find_renamed(file, siblings).map(|at| (at, FileState::Rotated)),
             };
-            let (at, place) = found.unwrap_or_else(|| (file.at.clone(), Place::Missing));
-            file.move_to(&at, place, self.now);
-            if file.print.is_blank() && place == Place::Rotated {
+            let (at, state) = found.unwrap_or_else(|| (file.at.clone(), FileState::Missing));
+            file.move_to(&at, state, self.now);
+            if file.print.is_blank() && state == FileState::Rotated {
                 file.print = Fingerprint::take(&at, 0, self.disk).unwrap_or_default();
             }
         }
         // If a file that was empty has gone, whatever it held later is found as an unseen generation.
-        files.retain(|file| file.place != Place::Missing || !file.print.is_blank());
-        files.sort_by_key(|file| file.place == Place::Live);
+        files.retain(|file| file.state != FileState::Missing || !file.print.is_blank());
+        files.sort_by_key(|file| file.state == FileState::Live);
         self.log.cursor.files = files;
         Ok(())
     }
@@ -123,9 +125,10 @@ impl Search<'_> {
     fn find_renamed(&mut self, file: &Generation, siblings: &[Sibling]) -> Option<FileStat> {
         let id = file.at.id;
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
-        // Without a birth time the inode may have been reused, and a short fingerprint can't tell. The order of names can.
-        let is_doubtful = id.birth == 0 && file.place == Place::Live && !file.print.is_distinctive();
-        if is_doubtful
+        // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
+        // order of names can.
+        let is_ambiguous = id.birth == 0 && file.state == FileState::Live && !file.print.is_distinctive();
+        if is_ambiguous
             && siblings.iter().any(|sibling| {
                 sibling.at.id == id && sibling.at.len > file.at.len && self.has_rotated_name(sibling)
             })
@@ -143,17 +146,18 @@ impl Search<'_> {
         (is_unchanged || file.print.matches(&at, self.disk)).then_some(at)
     }
 
-    /// Takes out the copies of rotated generations, so that a newer one with the same banner isn't located in them.
+    /// Takes out the copies of rotated generations, so that a newer one with the same banner isn't located in
+    /// them.
     fn set_copies_aside(&mut self, candidates: &mut Vec<Candidate>) {
         for candidate in std::mem::take(candidates) {
             let original = self.original_of(&candidate);
             let files = &self.log.cursor.files;
             let is_sought = files.iter().any(|file| {
-                file.place == Place::Missing
+                file.state == FileState::Missing
                     && file.at.len == candidate.whole.position()
                     && file.print.head == candidate.whole.head
             });
-            if !is_sought && original.is_some_and(|index| files[index].place == Place::Rotated) {
+            if !is_sought && original.is_some_and(|index| files[index].state == FileState::Rotated) {
                 self.classify(candidate);
             } else {
                 candidates.push(candidate);
@@ -182,7 +186,7 @@ impl Search<'_> {
         let mut index = 0;
         while let Some(mut file) = self.log.cursor.files.get(index).cloned() {
             index += 1;
-            if file.place != Place::Missing {
+            if file.state != FileState::Missing {
                 continue;
             }
             let at_path = self.replacement(&file.at, &file.print, file.moved < self.now);
@@ -197,11 +201,11 @@ impl Search<'_> {
                         .is_some_and(|live| file.print.is_distinctive() && whole.matches(live, self.disk))
             });
             if let (None, Some(live)) = (copy, at_path) {
-                file.move_to(&live, Place::Live, self.now);
+                file.move_to(&live, FileState::Live, self.now);
                 index -= 1;
                 let files = &mut self.log.cursor.files;
                 files.remove(index);
-                files.retain(|other| other.place != Place::Live);
+                files.retain(|other| other.state != FileState::Live);
                 files.push(file);
                 continue;
             }
@@ -210,22 +214,22 @@ impl Search<'_> {
                 let mark =
                     if whole.position() < file.print.position() { whole.mark } else { file.print.mark };
                 file.print = Fingerprint { mark, ..whole };
-                file.move_to(&sibling.at, Place::Rotated, self.now);
+                file.move_to(&sibling.at, FileState::Rotated, self.now);
                 self.log.cursor.files[index - 1] = file;
             }
         }
     }
 
-    /// The file at the path, if it is a copy of `old` and nothing has been read from it. A short file that was deleted
-    /// and then written again is new, even with the same lines.
+    /// The file at the path, if it is a copy of `old` and nothing has been read from it. A short file that
+    /// was deleted and then written again is new, even with the same lines.
     fn replacement(&mut self, old: &FileStat, print: &Fingerprint, was_gone: bool) -> Option<FileStat> {
         let (live, _) = self.live?;
         let is_unread = self.log.cursor.live().is_none_or(|file| file.print.position() == 0);
-        let is_reborn = live.id.ino == old.id.ino
+        let is_recreated = live.id.ino == old.id.ino
             && live.id.dev == old.id.dev
             && !live.id.is(old.id)
             && live.len == old.len;
-        let is_plausible = print.is_distinctive() || live.mtime == old.mtime || !(was_gone || is_reborn);
+        let is_plausible = print.is_distinctive() || live.mtime == old.mtime || !(was_gone || is_recreated);
         (is_unread && is_plausible && !print.is_blank() && print.matches(live, self.disk))
             .then(|| live.clone())
     }
@@ -245,17 +249,18 @@ impl Search<'_> {
         if self.log.cursor.live().is_some_and(|file| !file.print.is_blank()) {
             return;
         }
-        // A file that a copy was renamed over is still open, but has no name of its own. An editor keeps it as `NAME~`.
-        let previous = self.log.cursor.files.iter().rfind(|file| file.place != Place::Live).cloned();
+        // A file that a copy was renamed over is still open, but has no name of its own. An editor keeps it
+        // as `NAME~`.
+        let previous = self.log.cursor.files.iter().rfind(|file| file.state != FileState::Live).cloned();
         let replaced = previous.filter(|file| {
-            file.place == Place::Rotated
+            file.state == FileState::Rotated
                 && *file.at.path.trim_end_matches('~') == *self.log.path
                 && self.replacement(&file.at, &file.print, has_rotated || file.moved < self.now).is_some()
                 && Fingerprint::take(&file.at, file.at.len, self.disk)
                     .is_ok_and(|all| all.matches(live, self.disk))
         });
         if replaced.is_some() {
-            self.log.cursor.files.retain(|file| file.place != Place::Live);
+            self.log.cursor.files.retain(|file| file.state != FileState::Live);
         }
         let returned = vanished.iter().rposition(|old| {
             old.role == Role::Read
@@ -264,9 +269,9 @@ impl Search<'_> {
         let print =
             returned.map_or(Fingerprint { mark: Span::default(), ..*whole }, |at| vanished.remove(at).print);
         match self.log.cursor.files.last_mut() {
-            Some(file) if replaced.is_some() => file.move_to(live, Place::Live, self.now),
-            Some(file) if file.place == Place::Live => (file.print, file.at_end) = (print, false),
-            _ => _ = self.log.cursor.add(live.clone(), print, Place::Live, self.now),
+            Some(file) if replaced.is_some() => file.move_to(live, FileState::Live, self.now),
+            Some(file) if file.state == FileState::Live => (file.print, file.at_end) = (print, false),
+            _ => _ = self.log.cursor.add(live.clone(), print, FileState::Live, self.now),
         }
     }
 
@@ -278,7 +283,7 @@ impl Search<'_> {
             .cursor
             .files
             .iter()
-            .take_while(|file| file.place == Place::Rotated)
+            .take_while(|file| file.state == FileState::Rotated)
             .map(|file| file.at.id);
         read.chain(rotated).filter_map(|id| Some(&siblings.iter().find(|sibling| sibling.at.id == id)?.name))
     }
@@ -288,7 +293,7 @@ impl Search<'_> {
         sort_oldest_first(candidates, |candidate| &candidate.sibling, older);
     }
 
-    /// Whether a name is evidence enough that the file once stood at the log's path.
+    /// Whether a name is evidence enough that the file was once at the log's path.
     fn has_rotated_name(&self, sibling: &Sibling) -> bool {
         let (scheme, known) = (sibling.name.scheme, self.log.cursor.scheme);
         match scheme.stamp {
@@ -305,10 +310,11 @@ impl Search<'_> {
         let Candidate { sibling, whole, copy_of } = candidate;
         if let Some(file) = original.map(|index| &mut self.log.cursor.files[index]) {
             let role = Role::CopyOf(file.serial);
-            if file.place == Place::Rotated && !file.at.is_compressed() && whole.position() > file.at.len {
+            if file.state == FileState::Rotated && !file.at.is_compressed() && whole.position() > file.at.len
+            {
                 // Of two copies, the longer one is read.
                 let shorter = file.at.clone();
-                file.move_to(&sibling.at, Place::Rotated, self.now);
+                file.move_to(&sibling.at, FileState::Rotated, self.now);
                 let print = Fingerprint::take(&shorter, shorter.len, self.disk).unwrap_or_default();
                 return self.archive(shorter, print, role);
             }
@@ -320,7 +326,7 @@ impl Search<'_> {
         }) {
             return self.archive(sibling.at, whole, Role::CopyOf(serial));
         }
-        // A file that was born after the one that is being read at the path can't have stood there.
+        // A file created after the one that is being read at the path can't have been there.
         let has_rotated = self.log.cursor.live().is_none_or(|file| {
             file.print.position() == 0
                 || (sibling.at.id.birth < file.at.id.birth && sibling.at.mtime >= file.at.id.birth)
@@ -328,7 +334,7 @@ impl Search<'_> {
         let is_old = self.log.cursor.cutoff.is_some_and(|cutoff| sibling.at.mtime < cutoff);
         if has_rotated && !is_old && self.has_rotated_name(&sibling) {
             let print = Fingerprint { mark: Span::default(), ..whole };
-            self.log.cursor.add(sibling.at, print, Place::Rotated, self.now);
+            self.log.cursor.add(sibling.at, print, FileState::Rotated, self.now);
         } else {
             self.archive(sibling.at, whole, Role::Foreign);
         }
@@ -339,27 +345,28 @@ impl Search<'_> {
         let files = &self.log.cursor.files;
         let mut indexes: Vec<_> = (0..files.len()).collect();
         indexes.sort_by_key(|index| {
-            (files[*index].place == Place::Live, files[*index].at.len != candidate.whole.position())
+            (files[*index].state == FileState::Live, files[*index].at.len != candidate.whole.position())
         });
         indexes.into_iter().find(|index| self.is_copy(*index, candidate))
     }
 
-    /// Whether a candidate is a copy of the generation at `index`. Short files need more evidence than equal bytes.
+    /// Whether a candidate is a copy of the generation at `index`. Short files need more evidence than equal
+    /// bytes.
     fn is_copy(&mut self, index: usize, Candidate { sibling, whole, .. }: &Candidate) -> bool {
         let file = &self.log.cursor.files[index];
-        let is_plausible = match file.place {
-            Place::Missing => return false,
+        let is_plausible = match file.state {
+            FileState::Missing => return false,
             _ if whole.is_distinctive()
                 || matches!(sibling.name.scheme.stamp, Stamp::Backup | Stamp::Other) =>
             {
                 true
             }
-            Place::Live => {
+            FileState::Live => {
                 let is_older = sibling.at.id.birth != 0 && sibling.at.id.birth <= file.at.id.birth;
                 file.print.position() > 0
                     || !(sibling.at.is_compressed() || (is_older && !self.findings.is_same_file))
             }
-            Place::Rotated => {
+            FileState::Rotated => {
                 (sibling.at.is_compressed() || sibling.at.len == file.at.len)
                     && !self.disk.stat(&file.at.path).is_ok_and(|at| at.id == file.at.id)
             }

@@ -1,5 +1,5 @@
-//! Lists the files at and around a log's path (P). Rotation may run at the same time, so conclusions from a survey count
-//! only if a second one finds the same.
+//! Lists the files at and around a log's path. Rotation may run at the same time, so conclusions from a
+//! survey count only if a second one finds the same. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,8 +69,8 @@ pub fn agree(first: &[Sibling], second: &[Sibling]) -> bool {
         && first.iter().zip(second).all(|(a, b)| a.at.id == b.at.id && a.at.path == b.at.path)
 }
 
-/// Sorts siblings oldest first. Names decide where they can, because the clock may have jumped. `older` is the counter
-/// of a file that was written before all of them, which shows the direction of counting.
+/// Sorts siblings oldest first. Names decide where they can, because the clock may have jumped. `older` is
+/// the counter of a file that was written before all of them, which shows the direction of counting.
 pub fn sort_oldest_first<T>(items: &mut [T], sibling: impl Fn(&T) -> &Sibling, older: Option<u64>) {
     items.sort_by_key(|item| (sibling(item).at.mtime, sibling(item).at.id.birth));
     let counters: Option<Vec<u64>> = items.iter().map(|item| sibling(item).name.counter()).collect();

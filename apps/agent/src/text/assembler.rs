@@ -1,5 +1,5 @@
-//! Joins fragments into lines and lines into records, within the size limit (P). A container's stdout and stderr are
-//! interleaved in one file, so each is assembled separately.
+//! Joins fragments into lines and lines into records, within the size limit. A container's stdout and stderr
+//! are interleaved in one file, so each is assembled separately. Pure.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ struct Buffer {
     /// A line that has no end yet.
     line: Option<Draft>,
     /// Why a part of the present line has been passed on already.
-    cut: Option<Cut>,
+    #[serde(rename = "cut")]
+    split: Option<SplitReason>,
     /// Whole lines of a record that may go on.
     record: Option<Draft>,
     #[serde(skip)]
@@ -36,7 +37,7 @@ struct Buffer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Cut {
+enum SplitReason {
     TooLong,
     TimedOut,
 }
@@ -109,7 +110,10 @@ impl Assembler {
     pub fn next_file(&mut self, rules: &Rules, out: &mut Records) {
         self.flush_line(rules, out);
         let stream = self.entry.take().map(|(envelope, _)| envelope.stream);
-        self.streams.iter_mut().filter(|buffer| buffer.stream == stream).for_each(|buffer| buffer.cut = None);
+        self.streams
+            .iter_mut()
+            .filter(|buffer| buffer.stream == stream)
+            .for_each(|buffer| buffer.split = None);
     }
 
     /// Passes on what has waited long enough; everything if `now` is `Duration::MAX`.
@@ -145,19 +149,19 @@ impl Assembler {
 
 impl Buffer {
     const fn is_in_use(&self) -> bool {
-        self.line.is_some() || self.cut.is_some() || self.record.is_some()
+        self.line.is_some() || self.split.is_some() || self.record.is_some()
     }
 
     fn push(&mut self, rules: &Rules, part: Record, ends_line: bool, out: &mut Records) {
-        if self.cut != Some(Cut::TooLong) || rules.long_lines == LongLines::Split {
+        if self.split != Some(SplitReason::TooLong) || rules.long_lines == LongLines::Split {
             match &mut self.line {
                 Some(line) => line.text.extend_from_slice(&part.text),
-                None => self.line = Some(Draft { flag: self.cut.map(|_| Flag::Piece), ..part.into() }),
+                None => self.line = Some(Draft { flag: self.split.map(|_| Flag::Piece), ..part.into() }),
             }
             self.enforce_limit(rules, out);
         }
         if ends_line {
-            match (self.line.take(), self.cut.take()) {
+            match (self.line.take(), self.split.take()) {
                 (Some(line), None) => self.add_line(rules, line, out),
                 (Some(rest), Some(_)) if !rest.text.is_empty() => {
                     self.flush_record(out);
@@ -171,7 +175,7 @@ impl Buffer {
     fn enforce_limit(&mut self, rules: &Rules, out: &mut Records) {
         let Some(line) = self.line.take_if(|line| line.text.len() > rules.limit) else { return };
         self.flush_record(out);
-        out.too_long += u64::from(self.cut.replace(Cut::TooLong) != Some(Cut::TooLong));
+        out.too_long += u64::from(self.split.replace(SplitReason::TooLong) != Some(SplitReason::TooLong));
         let mut rest = Record::from(line);
         match rules.long_lines {
             LongLines::Skip => {}
@@ -212,7 +216,7 @@ impl Buffer {
     fn flush_line(&mut self, rules: &Rules, out: &mut Records) {
         if let Some(mut line) = self.line.take().filter(|line| !line.text.is_empty()) {
             line.flag.get_or_insert(Flag::Unterminated);
-            self.cut.get_or_insert(Cut::TimedOut);
+            self.split.get_or_insert(SplitReason::TimedOut);
             self.add_line(rules, line, out);
         }
     }
@@ -222,7 +226,7 @@ impl Buffer {
     }
 }
 
-/// The last place up to `limit` that isn't inside a UTF-8 character. `text` is longer than `limit`.
+/// The last offset up to `limit` that isn't inside a UTF-8 character. `text` is longer than `limit`.
 fn char_boundary(text: &[u8], limit: usize) -> usize {
     (1..=limit).rev().take(4).find(|at| text[*at] & 0xc0 != 0x80).unwrap_or(limit)
 }

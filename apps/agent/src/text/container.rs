@@ -1,4 +1,4 @@
-//! Parses what container runtimes write around each line (P): the CRI format and Docker's `json-file`.
+//! Parses what container runtimes write around each line: the CRI format and Docker's `json-file`. Pure.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Finds the line ends in the bytes of one file and converts the lines to UTF-8 (P). Lines are found before they are
-//! converted, so offsets are those of the file.
+//! Finds the line ends in the bytes of one file and converts the lines to UTF-8. Lines are found before they
+//! are converted, so offsets are those of the file. Pure.
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
@@ -126,7 +126,7 @@ impl Framer {
         self.complete_length(&self.pending) > 0
     }
 
-    /// Takes the bytes that stand at `position`.
+    /// Takes the bytes at `position`.
     pub fn push(&mut self, position: u64, bytes: &[u8], mut emit: impl FnMut(Fragment)) {
         let (encoding, width) = (self.encoding, self.encoding.width());
         let end = position + bytes.len() as u64;
@@ -163,7 +163,8 @@ impl Framer {
         Some(self.fragment(line.into(), offset, false)).filter(|fragment| !fragment.text.is_empty())
     }
 
-    /// The length of `bytes` without an end that depends on what follows: half a unit, a high surrogate, or a CR.
+    /// The length of `bytes` without an end that depends on what follows: half a unit, a high surrogate, or a
+    /// CR.
     fn complete_length(&self, bytes: &[u8]) -> usize {
         let width = self.encoding.width();
         let is_open = matches!(self.encoding.units(bytes).next_back(), Some(0x0d | 0xd800..0xdc00));

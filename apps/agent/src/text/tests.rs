@@ -1,4 +1,4 @@
-//! Both stages together, with the bytes cut anywhere and the state saved and restored in between.
+//! Both stages together, with the bytes split anywhere and the state saved and restored in between.
 
 use proptest::prelude::*;
 

@@ -89,7 +89,7 @@ pub fn slope(points: &[(Timestamp, f64)], span_min_ms: i64) -> Option<f64> {
     (elapsed_ms(start, end) >= span_min_ms && variance > 0.0).then(|| covariance / variance)
 }
 
-/// A broker's answer to DescribeLogDirs.
+/// A broker's DescribeLogDirs response.
 pub struct LogDirs {
     /// The fullest of its disks.
     pub disk: Option<Disk>,

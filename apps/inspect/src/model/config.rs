@@ -48,7 +48,7 @@ impl Config {
         configs
     }
 
-    /// Whether nobody has set it.
+    /// Whether it has its default value.
     pub fn is_default(&self) -> bool {
         self.source == "default"
     }

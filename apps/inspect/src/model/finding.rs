@@ -9,7 +9,7 @@ use serde::Serialize;
 pub enum Severity {
     /// Records can't be written or read, or are being lost.
     Critical,
-    /// Somebody should look at it.
+    /// It needs attention.
     Warning,
     /// It may be intended.
     Info,

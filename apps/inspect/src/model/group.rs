@@ -121,7 +121,8 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// The lag of those with a committed offset; `None` if any is unknown, because a partial sum would hide lag.
+    /// The lag of those with a committed offset; `None` if any is unknown, because a partial sum would hide
+    /// lag.
     fn of(rows: &[PartitionLag]) -> Option<Self> {
         let mut committed = rows.iter().filter(|row| row.committed.is_some()).peekable();
         committed.peek()?;
@@ -238,13 +239,13 @@ impl PartitionLag {
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
     }
 
-    /// What to ask the leader, if there is lag.
+    /// The probe for the leader, if there is lag.
     pub fn probe(&self) -> Option<Probe> {
         let offset = self.committed.max(self.first).filter(|_| self.lag > Some(0))?;
         Some(Probe { partition: self.id.clone(), offset, client: self.client.clone() })
     }
 
-    /// Sets the leader's answer, and with it the lag in seconds.
+    /// Sets the leader's result, and with it the lag in seconds.
     pub fn set_probed(&mut self, result: &ProbeResult, now: Timestamp) {
         (self.next, self.fetchers) = (result.next, result.fetchers.clone());
         self.position = if let [only] = self.fetchers[..] { Some(only.position) } else { None };

@@ -104,18 +104,19 @@ pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Fi
 
 /// The findings about replicas that are out of sync.
 pub fn replication_findings(metadata: &Metadata, min_isr: &BTreeMap<TopicName, usize>) -> Vec<Finding> {
-    let (mut refusing, mut degraded, mut behind) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut below_min_isr, mut degraded, mut out_of_sync) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (id, partition) in partitions(metadata).filter(|(_, partition)| is_under_replicated(partition)) {
-        behind.extend(partition.replicas.iter().filter(|broker| !partition.isr.contains(broker)).copied());
-        let refuses = min_isr.get(&id.topic).is_some_and(|least| partition.isr.len() < *least);
-        if refuses { &mut refusing } else { &mut degraded }.push(id);
+        out_of_sync
+            .extend(partition.replicas.iter().filter(|broker| !partition.isr.contains(broker)).copied());
+        let is_below_min_isr = min_isr.get(&id.topic).is_some_and(|min| partition.isr.len() < *min);
+        if is_below_min_isr { &mut below_min_isr } else { &mut degraded }.push(id);
     }
     let remedy = format!(
         "Check broker {}, or let it catch up after a restart or a move.",
-        some_of(&Vec::from_iter(behind))
+        some_of(&Vec::from_iter(out_of_sync))
     );
     let kinds = [
-        (refusing, Critical, "under_min_isr", "Too few replicas are in sync for writes with acks=all"),
+        (below_min_isr, Critical, "under_min_isr", "Too few replicas are in sync for writes with acks=all"),
         (degraded, Warning, "under_replicated", "Replicas are out of sync"),
     ];
     let findings =
@@ -130,8 +131,8 @@ pub fn replication_findings(metadata: &Metadata, min_isr: &BTreeMap<TopicName, u
     findings.collect()
 }
 
-/// The finding about a broker that has stepped aside.
-fn sick_disk(broker: &BrokerSummary) -> Finding {
+/// The finding about a broker with an unhealthy disk.
+fn unhealthy_disk(broker: &BrokerSummary) -> Finding {
     let DiskHealth { state, cause } = &broker.disk_health;
     let (reason, what, remedy) = match state {
         DiskState::Full => ("disk_full", "is full", "Delete records or topics, or add space"),
@@ -158,7 +159,7 @@ pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding>
             "Check its process, and that its address can be reached.",
         )
     } else if broker.disk_health.state.is_sick() {
-        sick_disk(broker)
+        unhealthy_disk(broker)
     } else {
         let disk = broker.disk?;
         let soon = disk.full_at.filter(|at| elapsed_ms(now, *at) < DISK_WARNING_MS);

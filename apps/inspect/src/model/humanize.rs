@@ -2,7 +2,7 @@
 
 use loggos_protocol::ids::Timestamp;
 
-/// Items that a sentence names.
+/// Items that a message names.
 const NAMED_MAX: usize = 5;
 
 /// `1,234,567`.

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::broker::slope;
 use super::humanize::elapsed_ms;
 
-/// The rate is that of so long a past.
+/// The rate is measured over this window.
 const WINDOW_MS: i64 = 60_000;
 /// The least time between two samples.
 const SAMPLE_INTERVAL_MS: i64 = 1000;

@@ -1,5 +1,5 @@
-//! Why a consumer group makes no progress. Each rule is a function. Of the rules about a partition, the first that
-//! applies explains it. docs/guides/console.md lists them for users.
+//! Why a consumer group makes no progress. Each rule is a function. Of the rules about a partition, the first
+//! that applies explains it. docs/guides/console.md lists them for users.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i
     // New members get time to start, unless they keep being replaced.
     let rebalanced = group.facts.as_ref().and_then(|facts| facts.rebalanced_at);
     let rebalanced = rebalanced.filter(|_| !group.members.is_empty() && churn(group, now).is_none());
-    // Without facts, a commit's time is when we first saw it, which matters only if somebody might commit.
+    // Without facts, a commit's time is when we first saw it, which matters only if a consumer might commit.
     let commit =
         row.commit.filter(|one| group.facts.is_some() || !group.members.is_empty() || one.interval_ms > 0);
     let waited = elapsed_ms(written.max(rebalanced).max(commit.map(|commit| commit.since))?, now);
@@ -81,7 +81,7 @@ pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i
     (waited >= stall_ms(group).max(2 * interval.unwrap_or(0))).then_some(waited)
 }
 
-/// How often the consumer commits. The pause before its last commit tells, unless members changed since it began.
+/// How often the consumer commits: the pause before its last commit, unless members changed since it began.
 fn commit_interval_ms(group: &Group, commit: Commit) -> Option<i64> {
     let max = if group.members.is_empty() { CHECKPOINT_INTERVAL_MAX_MS } else { COMMIT_INTERVAL_MAX_MS };
     let rebalanced = group.facts.as_ref().and_then(|facts| facts.rebalanced_at);

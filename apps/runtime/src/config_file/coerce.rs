@@ -1,5 +1,5 @@
 //! A serde deserializer over the parsed file. It converts a value to the type that the option has wherever that
-//! is unambiguous, and gives each error the location of the value. Called by `mod`. Pure.
+//! is unambiguous, and gives each error the location of the value. Pure.
 
 use std::fmt::Display;
 
@@ -14,7 +14,7 @@ const SIMILAR: f64 = 0.85;
 
 impl de::Error for Error {
     fn custom<T: Display>(message: T) -> Self {
-        Self { message: message.to_string(), place: None }
+        Self { message: message.to_string(), location: None }
     }
 
     fn missing_field(field: &'static str) -> Self {
@@ -67,7 +67,7 @@ impl Node {
 
     /// Gives an error this value's location, unless it has a more exact one.
     pub fn locate<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
-        outcome.map_err(|error| if error.place.is_some() { error } else { self.error(error.message) })
+        outcome.map_err(|error| if error.location.is_some() { error } else { self.error(error.message) })
     }
 
     fn text(&self) -> Result<&str, Error> {

@@ -3,8 +3,8 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `parse` (P) | bytes into a tree of values that know their key and line |
-//! | `coerce` (P) | that tree into typed options: numbers in quotes, one value for a list, `_` for `-` |
+//! | `parse` (pure) | bytes into a tree of values that know their key and line |
+//! | `coerce` (pure) | that tree into typed options: numbers in quotes, one value for a list, `_` for `-` |
 
 mod coerce;
 mod parse;
@@ -24,12 +24,12 @@ pub use self::parse::{Node, Value};
 pub struct Error {
     message: String,
     /// The line and the key.
-    place: Option<(usize, String)>,
+    location: Option<(usize, String)>,
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
+        match &self.location {
             Some((line, key)) if key.is_empty() => write!(out, "line {line}: {}", self.message),
             Some((line, key)) => write!(out, "line {line}: {key}: {}", self.message),
             None => out.write_str(&self.message),

@@ -1,4 +1,4 @@
-//! The bytes of a TOML file into a tree of values that know their key and line. Called by `mod`. Pure.
+//! The bytes of a TOML file into a tree of values that know their key and line. Pure.
 
 use std::fmt::Display;
 
@@ -43,7 +43,7 @@ impl Node {
             [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
                 return Err(Error {
                     message: "the file is UTF-32; save it as UTF-8".to_owned(),
-                    place: None,
+                    location: None,
                 });
             }
             [1..=0xff, 0, ..] => UTF_16LE,
@@ -63,7 +63,7 @@ impl Node {
 
     /// An error about this value.
     pub fn error(&self, message: impl Display) -> Error {
-        Error { message: message.to_string(), place: Some((self.line, self.key.clone())) }
+        Error { message: message.to_string(), location: Some((self.line, self.key.clone())) }
     }
 
     /// The values in this table and in the tables below it, which is where bare dotted keys put them.
@@ -123,7 +123,7 @@ impl Source<'_> {
         let value = match value.get_ref() {
             DeValue::String(text) if self.lossy && text.contains(char::REPLACEMENT_CHARACTER) => {
                 let message = "this value is not UTF-8; save the file as UTF-8".to_owned();
-                return Err(Error { message, place: Some((line, key.to_owned())) });
+                return Err(Error { message, location: Some((line, key.to_owned())) });
             }
             DeValue::String(text) => Value::Text(text.to_string()),
             DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
@@ -158,6 +158,6 @@ impl Source<'_> {
             ""
         };
         let key = key.trim().chars().take(QUOTED_CHARACTERS).collect();
-        Error { message: format!("this is not TOML: {}{hint}", error.message()), place: Some((line, key)) }
+        Error { message: format!("this is not TOML: {}{hint}", error.message()), location: Some((line, key)) }
     }
 }

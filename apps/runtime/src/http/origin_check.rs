@@ -22,9 +22,9 @@ pub struct Names {
 
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
-    #[error("'{0}' is no name of this server; ask it by its address, or add --http-host NAME")]
+    #[error("'{0}' is no name of this server; use its address, or add --http-host NAME")]
     UnknownHost(String),
-    #[error("pages of '{0}' may not ask this server")]
+    #[error("pages of '{0}' may not call this server")]
     ForeignOrigin(String),
     #[error("the headers Host and Origin can't be read")]
     InvalidHeaders,

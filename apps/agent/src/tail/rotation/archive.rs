@@ -1,14 +1,16 @@
-//! Recognises the siblings that need no reading (P): files in a log's archive, also after compression or a restore.
+//! Recognises the siblings that need no reading: files in a log's archive, also after compression or a
+//! restore. Pure.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use super::{Candidate, Search};
 use crate::file_identity::{FileStat, Fingerprint};
-use crate::tail::log::{Archived, Place, Role};
+use crate::tail::log::{Archived, FileState, Role};
 use crate::tail::survey::Sibling;
 
-/// From this size on, a compressed file is recognised by its first bytes and its time, without decompressing it all.
+/// From this size on, a compressed file is recognised by its first bytes and its time, without decompressing
+/// it all.
 const LARGE: u64 = 16 << 20;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
@@ -54,7 +56,8 @@ impl Search<'_> {
     /// Whether a generation is missing, or is so short that it may have been truncated without a trace.
     fn may_need_copy(&self, serial: u32) -> bool {
         self.log.cursor.files.iter().filter(|file| file.serial == serial).any(|file| {
-            file.place == Place::Missing || (file.place == Place::Live && !file.print.is_distinctive())
+            file.state == FileState::Missing
+                || (file.state == FileState::Live && !file.print.is_distinctive())
         })
     }
 
@@ -63,7 +66,7 @@ impl Search<'_> {
         let has_grown =
             !at.is_compressed() && at.len > old.print.position() && (old.absent || at.len != old.at.len);
         if has_grown && old.role == Role::Read {
-            self.log.cursor.add(at, old.print, Place::Rotated, self.now);
+            self.log.cursor.add(at, old.print, FileState::Rotated, self.now);
             return;
         }
         if has_grown {
@@ -120,7 +123,7 @@ impl Search<'_> {
             match old.role {
                 Role::CopyOf(serial) if self.may_need_copy(serial) => copy_of = Some(serial),
                 Role::Read if whole.position() > old.print.position() => {
-                    self.log.cursor.add(at, old.print, Place::Rotated, self.now);
+                    self.log.cursor.add(at, old.print, FileState::Rotated, self.now);
                     return Ok(None);
                 }
                 _ => {
@@ -132,7 +135,8 @@ impl Search<'_> {
         Ok((!whole.is_blank()).then_some(Candidate { sibling, whole, copy_of }))
     }
 
-    /// Whether `new` is `old` compressed, decompressed or restored, where comparing their ends is impossible or slow.
+    /// Whether `new` is `old` compressed, decompressed or restored, where comparing their ends is impossible
+    /// or slow.
     fn is_repacked(&mut self, old: &FileStat, print: &Fingerprint, new: &FileStat) -> bool {
         let is_plausible = if old.is_compressed() && print.position() == 0 {
             old.mtime == new.mtime || old.len == new.len
