@@ -18,7 +18,7 @@ use loggos_protocol::kafka::messages::{
     DescribeAclsResponse,
 };
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, numbered_failures};
 use super::guard::{Check, Verdict};
 use super::{Context, RequestContext, code_and_message, invalid_request, names};
 use crate::controller::AdminError;
@@ -64,8 +64,8 @@ pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequ
     let resources = patterns.map(described).collect();
     let (code, message) = code_and_message(selected.map(drop));
     DescribeAclsResponse::default()
-        .with_error_code(code.raw())
-        .with_error_message(names::optional(message))
+        .with_error_code(code)
+        .with_error_message(message)
         .with_resources(resources)
 }
 
@@ -105,12 +105,7 @@ impl Audited for CreateAclsRequest {
     }
 
     fn errors(response: &CreateAclsResponse) -> Vec<String> {
-        response
-            .results
-            .iter()
-            .zip(1..)
-            .filter_map(|(result, number)| failure(&format!("action {number}"), result.error_code))
-            .collect()
+        numbered_failures(response.results.iter().map(|result| result.error_code))
     }
 }
 
@@ -127,7 +122,7 @@ pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest)
     let results = acls.into_iter().map(|acl| {
         let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
         let (code, message) = code_and_message(acl.map_err(invalid_request).and_then(stored));
-        AclCreationResult::default().with_error_code(code.raw()).with_error_message(names::optional(message))
+        AclCreationResult::default().with_error_code(code).with_error_message(message)
     });
     CreateAclsResponse::default().with_results(results.collect())
 }
@@ -154,12 +149,7 @@ impl Audited for DeleteAclsRequest {
     }
 
     fn errors(response: &DeleteAclsResponse) -> Vec<String> {
-        response
-            .filter_results
-            .iter()
-            .zip(1..)
-            .filter_map(|(result, number)| failure(&format!("action {number}"), result.error_code))
-            .collect()
+        numbered_failures(response.filter_results.iter().map(|result| result.error_code))
     }
 }
 
@@ -189,8 +179,8 @@ pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
         let failure = selected.as_ref().err().or_else(|| acls().find_map(|acl| failures.get(&acl.pattern)));
         let (code, message) = code_and_message(failure.cloned().map_or(Ok(()), Err));
         DeleteAclsFilterResult::default()
-            .with_error_code(code.raw())
-            .with_error_message(names::optional(message))
+            .with_error_code(code)
+            .with_error_message(message)
             .with_matching_acls(matching)
     });
     DeleteAclsResponse::default().with_filter_results(results.collect())

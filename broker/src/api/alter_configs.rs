@@ -9,7 +9,7 @@ use super::audit::{Audited, failure};
 use super::describe_configs::{config_owner, protected_by};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::incremental_alter_configs::{check_names, check_once, entity};
-use super::{Context, RequestContext, code_and_message, names};
+use super::{Context, RequestContext, code_and_message};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
@@ -30,25 +30,17 @@ pub(super) fn guard(
 
 impl Audited for AlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
-        let resources = self.resources.iter().filter(|_| !self.validate_only);
-        resources
-            .map(|resource| {
-                let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
-                format!(
-                    "replace configs of {}: {}",
-                    config_owner(resource.resource_type, &resource.resource_name),
-                    names.join(", ")
-                )
-            })
-            .collect()
+        let actions = self.resources.iter().filter(|_| !self.validate_only).map(|resource| {
+            let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
+            let owner = config_owner(resource.resource_type, &resource.resource_name);
+            format!("replace configs of {owner}: {}", names.join(", "))
+        });
+        actions.collect()
     }
 
     fn errors(response: &AlterConfigsResponse) -> Vec<String> {
-        response
-            .responses
-            .iter()
-            .filter_map(|result| failure(&result.resource_name, result.error_code))
-            .collect()
+        let results = response.responses.iter();
+        results.filter_map(|result| failure(&result.resource_name, result.error_code)).collect()
     }
 }
 
@@ -63,8 +55,8 @@ pub(super) async fn handle(context: &RequestContext, request: AlterConfigsReques
         let (code, message) = code_and_message(done);
         responses.push(
             AlterConfigsResourceResponse::default()
-                .with_error_code(code.raw())
-                .with_error_message(names::optional(message))
+                .with_error_code(code)
+                .with_error_message(message)
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone()),
         );

@@ -82,8 +82,8 @@ pub(super) async fn handle(
             let (code, message) = code_and_message(result);
             ReassignablePartitionResponse::default()
                 .with_partition_index(id.raw())
-                .with_error_code(code.raw())
-                .with_error_message(names::optional(message))
+                .with_error_code(code)
+                .with_error_message(message)
         });
         responses.push(
             ReassignableTopicResponse::default()

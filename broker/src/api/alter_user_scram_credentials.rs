@@ -78,7 +78,7 @@ pub(super) async fn handle(
         let (code, message) =
             code_and_message(alter(context, user, &alterations).await.map(|until| wait = wait.max(until)));
         let result = AlterUserScramCredentialsResult::default().with_user(names::text(user));
-        results.push(result.with_error_code(code.raw()).with_error_message(names::optional(message)));
+        results.push(result.with_error_code(code).with_error_message(message));
     }
     // A certificate that is issued after the response is valid.
     tokio::time::sleep(wait).await;

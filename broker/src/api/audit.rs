@@ -14,3 +14,8 @@ pub(super) trait Audited: KafkaRequest {
 pub(super) fn failure(subject: &str, code: i16) -> Option<String> {
     (code != 0).then(|| format!("{subject}: {}", ErrorCode::new(code)))
 }
+
+/// For results that have no name, only a position in the request.
+pub(super) fn numbered_failures(codes: impl Iterator<Item = i16>) -> Vec<String> {
+    codes.zip(1..).filter_map(|(code, number)| failure(&format!("action {number}"), code)).collect()
+}

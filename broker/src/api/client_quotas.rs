@@ -17,7 +17,7 @@ use loggos_protocol::quota::{
     CLIENT_ID, ClientEntity, EntityName, IP, InvalidEntity, QuotaType, Throttled, USER,
 };
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, numbered_failures};
 use super::guard::{Check, Verdict};
 use super::{RequestContext, code_and_message, invalid_request, names};
 use crate::config::Configs;
@@ -60,10 +60,9 @@ pub(super) async fn describe(
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let (code, message) = code_and_message(validate_filter(&request.components));
-    let mut response = DescribeClientQuotasResponse::default()
-        .with_error_code(code.raw())
-        .with_error_message(names::optional(message));
-    if !code.is_none() {
+    let mut response =
+        DescribeClientQuotasResponse::default().with_error_code(code).with_error_message(message);
+    if code != 0 {
         return response.with_entries(None);
     }
     if request.unknown_tagged_fields.contains_key(&Throttled::TAG) {
@@ -147,12 +146,7 @@ impl Audited for AlterClientQuotasRequest {
     }
 
     fn errors(response: &AlterClientQuotasResponse) -> Vec<String> {
-        response
-            .entries
-            .iter()
-            .zip(1..)
-            .filter_map(|(result, number)| failure(&format!("action {number}"), result.error_code))
-            .collect()
+        numbered_failures(response.entries.iter().map(|result| result.error_code))
     }
 }
 
@@ -163,8 +157,7 @@ pub(super) async fn alter(
     let mut results = Vec::new();
     for entry in &request.entries {
         let (code, message) = code_and_message(alter_entity(context, entry, request.validate_only).await);
-        results
-            .push(result_for(entry).with_error_code(code.raw()).with_error_message(names::optional(message)));
+        results.push(result_for(entry).with_error_code(code).with_error_message(message));
     }
     AlterClientQuotasResponse::default().with_entries(results)
 }

@@ -63,7 +63,7 @@ pub(super) async fn handle(
             context.admin.create_partitions(&name, topic.count, assigned, request.validate_only).await
         };
         let (code, message) = code_and_message(done);
-        if code.is_none() && !request.validate_only {
+        if code == 0 && !request.validate_only {
             let count = usize::try_from(topic.count).unwrap_or(0);
             context.charge_mutations(count.saturating_sub(before));
             grown.push((name, count));
@@ -71,8 +71,8 @@ pub(super) async fn handle(
         results.push(
             CreatePartitionsTopicResult::default()
                 .with_name(topic.name.clone())
-                .with_error_code(code.raw())
-                .with_error_message(names::optional(message)),
+                .with_error_code(code)
+                .with_error_message(message),
         );
     }
     if !grown.is_empty() {

@@ -66,7 +66,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     let mut deleted = Vec::new();
     for (name, id) in requested {
         let (code, message) = match &name {
-            None => (ErrorCode::UNKNOWN_TOPIC_ID, None),
+            None => (ErrorCode::UNKNOWN_TOPIC_ID.raw(), None),
             Some(name) => code_and_message(delete(context, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
@@ -74,10 +74,10 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
             DeletableTopicResult::default()
                 .with_name(name.as_ref().map(names::wire_topic))
                 .with_topic_id(known.raw())
-                .with_error_code(code.raw())
-                .with_error_message(names::optional(message)),
+                .with_error_code(code)
+                .with_error_message(message),
         );
-        deleted.extend(name.filter(|_| code.is_none()));
+        deleted.extend(name.filter(|_| code == 0));
     }
     if !deleted.is_empty() {
         let all_deleted =

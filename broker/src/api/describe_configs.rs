@@ -10,15 +10,15 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use crate::listeners::address::shown;
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, names, no_topic, LocalEndpoint};
+use super::{LocalEndpoint, RequestContext, names, no_topic};
 use crate::config::{
     BROKER_KEYS, BrokerConfig, ConfigSources, Configs, IGNORED_KEYS, Key, LISTENER_KEYS, OPTION_KEYS,
     STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive, keys, scope,
 };
 use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
+use crate::listeners::address::shown;
 
 /// Kafka's config resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -65,13 +65,13 @@ pub(super) async fn handle(
             _ => describe(context, resource),
         };
         results.push(match entries {
-            Ok(told) => {
-                let is_requested = |told: &ConfigEntry| match &resource.configuration_keys {
-                    Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == told.name),
+            Ok(entries) => {
+                let is_requested = |entry: &ConfigEntry| match &resource.configuration_keys {
+                    Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == entry.name),
                     _ => true,
                 };
-                let told = told.into_iter().filter(is_requested).map(|told| told.result(&request));
-                result.with_configs(told.collect())
+                let configs = entries.into_iter().filter(is_requested).map(|entry| entry.result(&request));
+                result.with_configs(configs.collect())
             }
             Err(error) => {
                 result.with_error_code(error.code.raw()).with_error_message(Some(names::text(&error.message)))
@@ -105,16 +105,12 @@ fn describe(
             Ok(of_topic(own, &brokers))
         }
         BROKER if name.is_empty() => {
-            let said = |key| {
-                let said = brokers
-                    .sources()
-                    .broker_synonyms(key)
-                    .into_iter()
-                    .filter(|said| said.source == Source::ClusterDefault);
-                ConfigEntry::of_broker(key, said.collect())
-            };
-            let told = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(said);
-            Ok(told.filter(|told| !told.synonyms.is_empty()).collect())
+            let entries = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(|key| {
+                let mut synonyms = brokers.sources().broker_synonyms(key);
+                synonyms.retain(|synonym| synonym.source == Source::ClusterDefault);
+                ConfigEntry::of_broker(key, synonyms)
+            });
+            Ok(entries.filter(|entry| !entry.synonyms.is_empty()).collect())
         }
         BROKER | BROKER_LOGGER if name.parse() != Ok(context.me.raw()) => invalid(format!(
             "Unexpected broker id, expected {} or empty string, but received {name}",
@@ -130,19 +126,19 @@ fn describe(
                     STANDARD_AUTHORIZER.to_owned(),
                 );
             }
-            let told = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
+            let entry = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
             let known =
-                OPTION_KEYS.iter().chain(IGNORED_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
-            Ok(BROKER_KEYS.iter().map(told).chain(known).chain(of_listeners(&sources.startup)).collect())
+                OPTION_KEYS.iter().chain(IGNORED_KEYS).map(entry).filter(|entry| !entry.synonyms.is_empty());
+            Ok(BROKER_KEYS.iter().map(entry).chain(known).chain(of_listeners(&sources.startup)).collect())
         }
         GROUP if name.is_empty() => invalid("Group name must not be empty".to_owned()),
         GROUP => {
-            let told = GROUP_CONFIGS.iter().map(|&(name, key)| ConfigEntry {
+            let entries = GROUP_CONFIGS.iter().map(|&(name, key)| ConfigEntry {
                 name: name.to_owned(),
                 read_only: true,
                 ..ConfigEntry::of_broker(key, brokers.sources().broker_synonyms(key))
             });
-            Ok(told.collect())
+            Ok(entries.collect())
         }
         other => invalid(without_configs(other)),
     }
@@ -174,20 +170,20 @@ fn of_subscription(start: Configs) -> Vec<ConfigEntry> {
 
 fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
     let flush_messages = TopicConfig::new(own, brokers).flush_messages.to_string();
-    let told = TOPIC_KEYS.iter().map(|key| {
-        let said = brokers.sources().topic_synonyms(own, key);
+    let entries = TOPIC_KEYS.iter().map(|key| {
+        let all = brokers.sources().topic_synonyms(own, key);
         // Setting `flush.ms` alone changes the count: report the effective value.
         let is_count = key.name == keys::topic::flush_messages.name;
-        let value =
-            if is_count { Some(flush_messages.clone()) } else { said.first().map(Synonym::converted) };
+        let value = if is_count { Some(flush_messages.clone()) } else { all.first().map(Synonym::converted) };
         // As in Kafka, a value set only under a secondary name (`log.retention.hours`) is not listed as a
         // synonym.
         let first = key.synonyms.first().map(|synonym| synonym.name);
-        let is_lesser = |said: &Synonym| said.source != Source::Topic && said.name != first;
-        let synonyms = said.into_iter().skip_while(is_lesser).filter(|said| said.name.is_some()).collect();
+        let is_secondary = |synonym: &Synonym| synonym.source != Source::Topic && synonym.name != first;
+        let synonyms =
+            all.into_iter().skip_while(is_secondary).filter(|synonym| synonym.name.is_some()).collect();
         ConfigEntry { name: key.name.to_owned(), key, value, read_only: false, synonyms }
     });
-    told.collect()
+    entries.collect()
 }
 
 /// The listener configs that this broker was started with, with and without a listener's prefix.
@@ -257,11 +253,11 @@ impl ConfigEntry {
             .with_config_source(source.wire())
             .with_config_type(if is_secret { PASSWORD } else { self.key.kind.wire() });
         if request.include_synonyms {
-            let synonyms = self.synonyms.into_iter().map(|said| {
+            let synonyms = self.synonyms.into_iter().map(|synonym| {
                 DescribeConfigsSynonym::default()
-                    .with_name(names::text(said.name.unwrap_or(&self.name)))
-                    .with_value((!is_secret).then(|| names::text(&said.value)))
-                    .with_source(said.source.wire())
+                    .with_name(names::text(synonym.name.unwrap_or(&self.name)))
+                    .with_value((!is_secret).then(|| names::text(&synonym.value)))
+                    .with_source(synonym.source.wire())
             });
             result.synonyms = synonyms.collect();
         }

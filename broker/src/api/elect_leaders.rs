@@ -77,8 +77,8 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
         topics.entry(name).or_default().push(
             PartitionResult::default()
                 .with_partition_id(partition.raw())
-                .with_error_code(code.raw())
-                .with_error_message(names::optional(message)),
+                .with_error_code(code)
+                .with_error_message(message),
         );
     }
     let results = topics.into_iter().map(|(name, partitions)| {

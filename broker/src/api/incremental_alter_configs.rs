@@ -12,7 +12,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use super::audit::{Audited, failure};
 use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, config_owner, protected_by, without_configs};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{Context, RequestContext, code_and_message, invalid_request, names};
+use super::{Context, RequestContext, code_and_message, invalid_request};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
 
@@ -35,25 +35,17 @@ pub(super) fn guard(
 
 impl Audited for IncrementalAlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
-        let resources = self.resources.iter().filter(|_| !self.validate_only);
-        resources
-            .map(|resource| {
-                let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
-                format!(
-                    "alter configs of {}: {}",
-                    config_owner(resource.resource_type, &resource.resource_name),
-                    names.join(", ")
-                )
-            })
-            .collect()
+        let actions = self.resources.iter().filter(|_| !self.validate_only).map(|resource| {
+            let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
+            let owner = config_owner(resource.resource_type, &resource.resource_name);
+            format!("alter configs of {owner}: {}", names.join(", "))
+        });
+        actions.collect()
     }
 
     fn errors(response: &IncrementalAlterConfigsResponse) -> Vec<String> {
-        response
-            .responses
-            .iter()
-            .filter_map(|result| failure(&result.resource_name, result.error_code))
-            .collect()
+        let results = response.responses.iter();
+        results.filter_map(|result| failure(&result.resource_name, result.error_code)).collect()
     }
 }
 
@@ -71,8 +63,8 @@ pub(super) async fn handle(
         let (code, message) = code_and_message(done);
         responses.push(
             AlterConfigsResourceResponse::default()
-                .with_error_code(code.raw())
-                .with_error_message(names::optional(message))
+                .with_error_code(code)
+                .with_error_message(message)
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone()),
         );

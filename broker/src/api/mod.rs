@@ -80,8 +80,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::TopicName;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::api::{APIS, Api};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use crate::controller::AdminError;
 
@@ -176,10 +176,10 @@ pub(crate) fn local_markers(context: Arc<Context>) -> crate::transaction::LocalM
 }
 
 /// The error fields of an admin response.
-fn code_and_message(result: Result<(), AdminError>) -> (ErrorCode, Option<String>) {
+fn code_and_message(result: Result<(), AdminError>) -> (i16, Option<StrBytes>) {
     match result {
-        Ok(()) => (ErrorCode::NONE, None),
-        Err(error) => (error.code, Some(error.message)),
+        Ok(()) => (0, None),
+        Err(error) => (error.code.raw(), Some(error.message.into())),
     }
 }
 

@@ -251,7 +251,9 @@ impl Connection {
 
     fn agreed<T: KafkaRequest>(&self) -> Result<i16, ClientError> {
         let api = api::find(T::KEY);
-        let version = api.and_then(|api| self.version_of(api.key));
+        // A struct taken directly from `kafka-protocol` may lack the newest version.
+        let version =
+            api.and_then(|api| self.version_of(api.key)).map(|version| version.min(T::VERSIONS.max));
         version.ok_or_else(|| ClientError::Unsupported {
             address: self.shared.address.clone(),
             api: api.map_or("this request", |api| api.name),
