@@ -39,8 +39,7 @@ integer_id! {
     Offset(i64)
 }
 integer_id! {
-    /// Counts the leaders that a partition has had; each batch carries the epoch of the leader that took it
-    /// (KIP-101).
+    /// Counts a partition's leaders. Each batch carries the epoch of the leader that appended it (KIP-101).
     LeaderEpoch(i32)
 }
 integer_id! {
@@ -48,8 +47,7 @@ integer_id! {
     BrokerId(i32)
 }
 integer_id! {
-    /// One incarnation of a broker: the czxid of its registration. A later incarnation has a greater one
-    /// (KIP-380).
+    /// A broker's incarnation: the czxid of its registration, which grows with each one (KIP-380).
     BrokerEpoch(i64)
 }
 integer_id! {
@@ -161,8 +159,7 @@ impl TopicId {
         Self(uuid::Uuid::from_bytes(bytes))
     }
 
-    /// Reads the 22 characters (URL-safe base64 without padding) that `Display` writes and Kafka's tools
-    /// show.
+    /// Parses the 22 characters of unpadded URL-safe base64 that `Display` and Kafka's tools show.
     pub fn parse(text: &str) -> Option<Self> {
         use base64::Engine as _;
         let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(text).ok()?;
@@ -192,8 +189,7 @@ macro_rules! name_id {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Wraps a name without checking it; the wire and the tree carry names that were checked when
-            /// made.
+            /// Wraps a name without validating it; names are validated when they are created.
             pub fn new(name: impl Into<Arc<str>>) -> Self {
                 Self(name.into())
             }

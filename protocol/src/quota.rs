@@ -169,8 +169,7 @@ pub struct Throttled {
 }
 
 impl Throttled {
-    /// A tagged field of our own in DescribeClientQuotas. If the request has it, the response has a list of
-    /// these in it.
+    /// Our own tagged field in DescribeClientQuotas, which requests and returns a list of these.
     pub const TAG: i32 = 10_048;
 
     /// The field's bytes: JSON.

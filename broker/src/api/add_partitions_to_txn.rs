@@ -26,8 +26,7 @@ use crate::transaction::{Participant, Producer, is_valid_name};
 const FENCED: i16 = 2;
 /// The first version that brokers send.
 const BROKERS: i16 = 4;
-/// How long a transaction that waits for markers may delay the others in a broker's request. That broker
-/// retries.
+/// How long a transaction that awaits markers may delay the others in a broker's request, which is retried.
 const BROKER_WAIT: Duration = Duration::from_millis(10);
 
 /// Partitions are added all or none.

@@ -40,8 +40,7 @@ impl Context {
         Some((local.ip().to_canonical().to_string(), local.port()))
     }
 
-    /// The address of a broker to advertise to this client; `None` if that broker lacks the client's
-    /// listener.
+    /// A broker's address for this client; `None` if that broker lacks the client's listener.
     pub(super) fn advertised(
         &self,
         client: LocalEndpoint,
@@ -49,8 +48,7 @@ impl Context {
         broker: &BrokerView,
     ) -> Option<Advertised> {
         let listener = self.listeners.get(client.listener)?;
-        // While brokers migrate to named listeners, clients of the default listener fall back to a plaintext
-        // one.
+        // During a migration to named listeners, the default listener's clients fall back to a plaintext one.
         let plain = || {
             broker
                 .endpoints

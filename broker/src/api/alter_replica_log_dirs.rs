@@ -1,5 +1,4 @@
-//! AlterReplicaLogDirs (KIP-113). A broker has one log directory, so a replica is either there or can't be
-//! moved.
+//! AlterReplicaLogDirs (KIP-113). A broker has one log directory, so no replica ever moves.
 
 use std::path::Path;
 

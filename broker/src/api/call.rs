@@ -1,5 +1,4 @@
-//! A request's path from its connection to its handler and back: quotas, decoding, authorization and
-//! auditing.
+//! What surrounds every handler: quotas, decoding, authorization, auditing and encoding.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -196,8 +195,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The audit event of a change in progress. It is recorded when dropped, so a client can't avoid it by
-/// disconnecting.
+/// The audit event of a change in progress. It is recorded on drop, so a disconnect can't avoid it.
 struct PendingChange {
     access: Access,
     event: Event,

@@ -1,5 +1,4 @@
-//! ConsumerGroupHeartbeat: a member reports its subscription and owned partitions, and gets its assignment
-//! (KIP-848).
+//! ConsumerGroupHeartbeat: a member reports its state, and gets its assignment (KIP-848).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -69,8 +69,7 @@ impl Context {
         self.metadata.view().brokers.get(&self.me).is_some_and(|broker| broker.rack.is_some())
     }
 
-    /// The preferred read replica for a consumer in `rack`: an in-sync follower in that rack with all records
-    /// before `offset` (KIP-392).
+    /// The preferred read replica (KIP-392): an in-sync follower in `rack` with all records before `offset`.
     pub(super) fn preferred_replica(
         &self,
         partition: &Partition,
@@ -90,8 +89,7 @@ impl Context {
         partition.replicas_with(offset).into_iter().find(is_near)
     }
 
-    /// Waits until the view meets `condition` and the local partitions reflect it. Returns false on a
-    /// timeout.
+    /// Waits until the view meets `condition` and the local partitions reflect it; false on a timeout.
     pub(super) async fn wait_for_view(
         &self,
         deadline: Duration,

@@ -1,5 +1,4 @@
-//! CreateTopics: writes topics to the registry, and responds once this broker's view and partitions have
-//! them.
+//! CreateTopics: writes topics to the registry, and responds once this broker has applied them.
 
 use std::collections::BTreeMap;
 

@@ -175,8 +175,7 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
         // Setting `flush.ms` alone changes the count: report the effective value.
         let is_count = key.name == keys::topic::flush_messages.name;
         let value = if is_count { Some(flush_messages.clone()) } else { all.first().map(Synonym::converted) };
-        // As in Kafka, a value set only under a secondary name (`log.retention.hours`) is not listed as a
-        // synonym.
+        // As in Kafka, a value set only under a secondary name (`log.retention.hours`) isn't listed.
         let first = key.synonyms.first().map(|synonym| synonym.name);
         let is_secondary = |synonym: &Synonym| synonym.source != Source::Topic && synonym.name != first;
         let synonyms =

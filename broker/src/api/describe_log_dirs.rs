@@ -1,5 +1,4 @@
-//! DescribeLogDirs: each replica's size, compaction status and missing offsets, and the disk's space and
-//! health.
+//! DescribeLogDirs: replica sizes, compaction status and missing offsets, and the disk's space and health.
 
 use std::collections::BTreeMap;
 

@@ -19,8 +19,7 @@ use crate::security::audit;
 /// The most partitions in one response: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
-/// The handler leaves denied topics out itself, because they must not count towards a page or become its
-/// cursor.
+/// The handler omits denied topics itself, because they must not count towards a page or be its cursor.
 pub(super) fn guard(
     request: &DescribeTopicPartitionsRequest,
     check: &mut Check<'_>,

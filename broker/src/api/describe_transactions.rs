@@ -1,5 +1,4 @@
-//! DescribeTransactions: the state of transactional ids, with the partitions that have no marker yet
-//! (KIP-664).
+//! DescribeTransactions: the state of transactional ids, with the partitions that await a marker (KIP-664).
 
 use futures::StreamExt;
 use loggos_protocol::acl::Operation::Describe;

@@ -1,5 +1,4 @@
-//! Fetch: updates the client's session, applies its quota and builds the response. Walk 2 of
-//! docs/ARCHITECTURE.md.
+//! Fetch: updates the session, applies the quota and builds the response. Walk 2 of docs/ARCHITECTURE.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,12 +46,10 @@ const TOP_LEVEL_ERROR: i16 = 7;
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// A response keeps its segment files open, so it may use only this fraction of the limit on open files.
 const OPEN_FILES_SHARE: usize = 4;
-/// The most partitions with records in a response to a follower, which acknowledges none before it has
-/// written all.
+/// The most partitions with records for a follower, which acknowledges none before it has written all.
 const FOLLOWER_SLICES_MAX: usize = 1000;
 
-/// Only reports denials. A session outlives the request that names its topics, so each read is authorized
-/// separately.
+/// Only reports denials. A session outlives the request that names its topics, so each read is checked.
 pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<FetchResponse> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         check.deny(ClusterAction, Resource::CLUSTER);
@@ -118,8 +115,7 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
         .unwrap_or(0)
         .min(allowance.unwrap_or(0))
         .min(context.table.configs().fetch_max_bytes);
-    // A consumer that closes its session names no partition. A follower does so while it flushes, and needs
-    // the wait.
+    // A closing consumer names no partition. So does a flushing follower, which needs the wait.
     let is_empty = session.partitions.is_empty() && !session.is_follower;
     let files = context.table.dir().open_files_limit().div_ceil(OPEN_FILES_SHARE);
     let limits = Limits {

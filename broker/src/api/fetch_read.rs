@@ -39,8 +39,7 @@ pub(super) struct Limits {
     pub read_committed: bool,
     /// The consumer's rack, for fetching from the nearest replica (KIP-392).
     pub rack: Option<String>,
-    /// Whether a new high watermark ends a follower's wait, because consumers that fetch from it wait for
-    /// that.
+    /// Whether a new high watermark ends a follower's wait, because its own consumers wait for that.
     pub sends_high_watermark: bool,
     /// Whether the response has every partition, or only those that changed.
     pub is_full: bool,
@@ -136,8 +135,7 @@ fn read_due(
                 session.due.insert(key);
                 continue;
             }
-            // The response is still too small and this partition has grown, so a longer slice replaces this
-            // one.
+            // The response is still too small and this partition has grown, so read a longer slice.
             *bytes -= slice.len();
             *slices -= 1;
         }

@@ -182,8 +182,7 @@ impl Session {
         self.round_start = Bound::Included(first);
     }
 
-    /// Starts the next round after the first partition that had data, so that a busy one can't fill every
-    /// response.
+    /// Starts the next round after the first partition with data, so that it can't fill every response.
     pub(super) fn served_first(&mut self, first: PartitionKey) {
         self.round_start = Bound::Excluded(first);
     }

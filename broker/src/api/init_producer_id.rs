@@ -1,5 +1,4 @@
-//! InitProducerId: an id for an idempotent producer, or the next epoch of a transactional one (KIP-98,
-//! KIP-360).
+//! InitProducerId: an idempotent producer's id, or a transactional one's next epoch (KIP-98, KIP-360).
 
 use loggos_protocol::acl::Operation::{IdempotentWrite, Write};
 use loggos_protocol::acl::Resource;

@@ -1,5 +1,4 @@
-//! A partition's current leader and its address. They come with an error, and save the client a Metadata
-//! request (KIP-951).
+//! A partition's current leader and its address, sent with an error to save a Metadata request (KIP-951).
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! ListOffsets: the earliest offset, the latest, the first at or after a timestamp, or that of the largest
-//! timestamp.
+//! ListOffsets: the earliest or latest offset, or the offset of a timestamp.
 
 use std::sync::Arc;
 

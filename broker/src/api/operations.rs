@@ -1,5 +1,4 @@
-//! All operations of each resource type, as `authorized_operations` (KIP-430). Guards restrict them to the
-//! client's.
+//! Each resource type's `authorized_operations` (KIP-430), before a guard restricts them to the client's.
 
 use loggos_protocol::acl::ResourceType;
 

@@ -1,5 +1,4 @@
-//! The transactional part of Produce: which batches a request may carry, and how the coordinator's errors are
-//! mapped.
+//! The transactional part of Produce: which batches a request may carry, and the coordinator's errors.
 
 use std::sync::Arc;
 

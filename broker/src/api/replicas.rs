@@ -39,8 +39,7 @@ impl Context {
         found.ok_or_else(|| self.absent(topic, id))
     }
 
-    /// Clients treat an unknown partition as final, but refresh their metadata for one that is on another
-    /// broker.
+    /// Clients treat an unknown partition as final, but refresh their metadata for one on another broker.
     pub(super) fn absent(&self, topic: Topic<'_>, id: PartitionId) -> Absent {
         let view = self.metadata.view();
         let known = match topic {

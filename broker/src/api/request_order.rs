@@ -44,23 +44,20 @@ impl RequestOrder {
         Turn { previous: self.newest.lock().replace(newest), ended }
     }
 
-    /// Polls a commit once, so that it takes its turn. Any other request gets a turn that later commits wait
-    /// for.
+    /// Polls a commit once, so that it takes its turn. Other requests get turns that later commits await.
     pub(super) fn schedule(&self, key: ApiKey, progress: Progress) -> Progress {
         match (key, progress) {
             (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ Progress::Complete(_)) => progress,
             (ApiKey::OffsetCommit, Progress::Pending(commit)) => self.start(commit),
             (_, Progress::Pending(request)) => {
-                // The connection polls it only after all earlier requests, so it needn't wait for their
-                // turns.
+                // The connection polls it only after all earlier requests, so it needn't await their turns.
                 let Turn { ended, .. } = self.take_turn();
                 Progress::pending(request.inspect(|_| ended.send(()).unwrap_or_default()))
             }
         }
     }
 
-    /// Most commits are accepted at the first poll. The others continue in a task that ends with their
-    /// response's future.
+    /// Most commits are accepted at the first poll. The rest continue in a task that ends with the request.
     fn start(&self, mut commit: PendingOutcome) -> Progress {
         if let Some(outcome) = commit.as_mut().now_or_never() {
             return Progress::Complete(outcome);

@@ -73,8 +73,7 @@ pub(super) fn timed_progress(throttle: Throttle, progress: Progress) -> Progress
     }
 }
 
-/// Holds a throttled fetch, and returns how many bytes it may read: a second's worth, or `None` while it is
-/// throttled.
+/// Holds a throttled fetch. Returns the bytes that it may read: a second's worth, or `None` if throttled.
 pub(super) async fn fetch_allowance(throttle: &Throttle) -> Option<usize> {
     let Some(rate) = throttle.limit(QuotaType::Fetch) else { return Some(usize::MAX) };
     let wait = throttle.remaining(QuotaType::Fetch);

@@ -24,8 +24,7 @@ use super::replicas::Topic;
 use super::{Context, names};
 use crate::log::MarkerSource;
 
-/// How long a coordinator's marker is awaited. The coordinator retries, so a slow partition holds up no
-/// other.
+/// How long a coordinator's marker is awaited. It is retried, so a slow partition holds up no other.
 const COORDINATOR_WAIT: Duration = Duration::from_millis(50);
 /// How long an administrator's marker is awaited; tools don't retry.
 const ADMINISTRATOR_WAIT: Duration = Duration::from_secs(10);
@@ -99,8 +98,7 @@ pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -
     WriteTxnMarkersResponse::default().with_markers(results)
 }
 
-/// Writes one transaction's markers. Returns its result without error codes, which `written` will give in
-/// that order.
+/// Writes one transaction's markers. The result lacks error codes, which `written` yields in order.
 fn begin(
     context: &Context,
     entry: &WritableTxnMarker,

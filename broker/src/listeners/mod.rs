@@ -1,5 +1,4 @@
-//! A broker's listeners: the default one of `--listen`, or those of Kafka's `listeners` and its companion
-//! configs.
+//! A broker's listeners: the default one of `--listen`, or those of Kafka's listener configs.
 
 pub mod address;
 
@@ -124,8 +123,7 @@ pub enum Problem {
     Duplicate(String),
 }
 
-/// The listeners that the configs describe, at least one. A lone `PLAINTEXT` is another spelling of
-/// `default`.
+/// The configured listeners, at least one. A lone `PLAINTEXT` is another spelling of `default`.
 pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, ListenerError> {
     let protocols = entries(configs, PROTOCOLS, ":")?.into_iter().collect();
     let named = entries(configs, LISTENERS, "://")?

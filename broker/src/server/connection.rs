@@ -25,8 +25,7 @@ use crate::security::Principal;
 
 /// The idle time after which the kernel probes the peer.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How long a client that must log in may take for each step: its first byte, the wait for its handshake, its
-/// login.
+/// The timeout of each step before a required login: the first byte, the wait for a handshake, the login.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
 /// The same for a connection over a limit, which stays only if it is a server's.
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);

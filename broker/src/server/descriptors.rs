@@ -6,8 +6,7 @@ use crate::options::BrokerOptions;
 
 /// The most open segment files, however many the system allows.
 const SEGMENTS_MAX: usize = 128 << 10;
-/// For journals, indexes, the coordinator's files and peers, HTTP, other brokers and connections on
-/// probation.
+/// For journals, indexes, the coordinator's files and peers, HTTP, brokers and connections on probation.
 const RESERVE_MAX: usize = 1024;
 
 /// The process's limit of open files, less those of its coordination server's clients.

@@ -106,8 +106,7 @@ pub(super) fn failed_login(code: ErrorCode, mechanism: Option<Mechanism>) -> &'s
     }
 }
 
-/// Whether a frame is ZooKeeper's connect request: version 0, zxid, timeout, session, and a password of 16
-/// bytes.
+/// Whether a frame is ZooKeeper's connect request: version 0, zxid, timeout, session, 16-byte password.
 fn is_zookeeper(frame: &[u8]) -> bool {
     (44..=45).contains(&frame.len()) && frame[..4] == [0; 4] && frame[24..28] == [0, 0, 0, 16]
 }

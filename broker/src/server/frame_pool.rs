@@ -13,8 +13,7 @@ const FREE_BYTES_MAX: usize = 8 << 20;
 /// The most recently used buffer is the last.
 static FREE: Mutex<VecDeque<MmapMut>> = Mutex::new(VecDeque::new());
 
-/// A frame that is being received. Only the filled part can be read, because the rest holds an earlier
-/// request.
+/// A frame being received. Only the filled part is readable, because the rest holds an earlier request.
 pub(super) struct PooledFrame {
     /// `None` only while it is dropped.
     memory: Option<MmapMut>,

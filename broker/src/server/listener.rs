@@ -28,8 +28,7 @@ loggos_metrics::declare! {
     CONNECTIONS: Gauge(Count) = "loggos_connections", "Connected Kafka clients";
 }
 
-/// The accept backlog, capped by `net.core.somaxconn`. A client beyond it waits a second for its next
-/// attempt.
+/// The accept backlog, capped by `net.core.somaxconn`. A client beyond it waits a second to retry.
 const BACKLOG: i32 = 16 << 10;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -31,8 +31,7 @@ const IN_FLIGHT_MAX: usize = 64;
 const IN_FLIGHT_KIB_MAX: u32 = 8 << 10;
 /// Small responses that are ready together share a send, up to about this size.
 const JOINED_BYTES: usize = 16 << 10;
-/// How long a rejected client has to close first. kafka-python drops a response that arrives together with
-/// the close.
+/// How long a rejected client has to close first. kafka-python drops a response that comes with the close.
 const LINGER: Duration = Duration::from_millis(500);
 
 struct InFlight {
@@ -73,8 +72,7 @@ pub(super) async fn run(
         memory: Arc::new(Semaphore::new(IN_FLIGHT_KIB_MAX as usize)),
     };
     let mut writing = std::pin::pin!(write(stream, queue));
-    // After the last request, the remaining responses are still sent. After a failed send, no more requests
-    // are read.
+    // The end of the requests lets the remaining responses go out, but a failed send ends both halves.
     tokio::select! {
         // `next_in_flight` relies on this order.
         biased;

@@ -1,5 +1,4 @@
-//! Reads frames from a socket: one read for a small request, no copy of a large one, and no memory for an
-//! idle connection.
+//! Reads frames: one read for a small request, no copy of a large one, and no memory while idle.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -80,8 +79,7 @@ impl Received {
     }
 }
 
-/// Like [`Stream::try_read`], but a short read marks the socket as drained, which saves the read that finds
-/// it empty.
+/// Like [`Stream::try_read`], but a short read marks the socket as drained, which saves an empty read.
 fn try_read(stream: &Stream, buffer: &mut [u8]) -> io::Result<usize> {
     if stream.is_tls() {
         return stream.try_read(buffer);

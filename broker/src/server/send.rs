@@ -85,8 +85,7 @@ async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
         offset += if is_cached(&slice, offset, count) || load(&slice, offset, count).await {
             send_file(stream, &slice, offset, count).await?
         } else {
-            // The bytes are unwritten, unreadable or not known to be cached, and a network thread must not
-            // block.
+            // The bytes may be unwritten or uncached, and a network thread must not block.
             let (file, theirs) = (Arc::clone(slice.file()), slice.clone());
             let read = move || {
                 let mut bytes = vec![0; count];

@@ -18,8 +18,7 @@ pub struct BatchProducer {
     pub base_sequence: Sequence,
 }
 
-/// The properties of a batch, apart from its records. The default is an uncompressed batch of a plain
-/// producer.
+/// A batch's properties. The default is an uncompressed batch of a non-idempotent producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchOptions {
     /// The codec.

@@ -191,8 +191,7 @@ impl Attributes {
     }
 }
 
-/// A batch's header as values. Stamping is setting `base_offset` and `leader_epoch`: both are outside the
-/// CRC.
+/// A decoded batch header. The leader sets `base_offset` and `leader_epoch`, which are outside the CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The first record's offset.

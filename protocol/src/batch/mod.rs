@@ -104,8 +104,8 @@ impl Batch {
         records(self)?.try_fold(Timestamp::NONE, |greatest, record| Ok(greatest.max(record?.timestamp)))
     }
 
-    /// Has the header name the greatest time of the records, where a client left that out, and computes the
-    /// CRC anew.
+    /// Sets the header's max timestamp from the records if the client omitted it, and recomputes the
+    /// CRC.
     ///
     /// # Errors
     /// As [`records`].
@@ -127,8 +127,7 @@ impl Batch {
         self.seal();
     }
 
-    /// The batch as one piece of memory. The broker never needs it: it writes header and payload side by
-    /// side.
+    /// Copies the batch into one buffer. The broker avoids this by writing header and payload separately.
     pub fn to_bytes(&self) -> Bytes {
         let mut whole = Vec::with_capacity(self.len());
         whole.extend_from_slice(&self.header.encode());

@@ -160,8 +160,7 @@ impl Records {
     fn take_bytes(&self, fields: &mut &[u8]) -> Option<Option<Bytes>> {
         let length = varint::take_i32(fields)?;
         if length < 0 {
-            // Only -1 means null; the Java client takes any negative number for it, and so must a reader of
-            // logs.
+            // Null is -1, but the Java client accepts any negative length, and so must a reader of logs.
             return Some(None);
         }
         let (bytes, rest) = fields.split_at_checked(length as usize)?;

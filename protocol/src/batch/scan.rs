@@ -73,8 +73,7 @@ impl<'a> Iterator for Scan<'a> {
     }
 }
 
-/// Takes the batches in `bytes` apart; the same walk as [`scan`], giving batches that share the memory of
-/// `bytes`.
+/// Like [`scan`], but yields owned batches that share the memory of `bytes`.
 pub const fn split(bytes: Bytes) -> Split {
     Split { rest: bytes }
 }

@@ -25,8 +25,7 @@ pub struct Limits {
     /// Whether the sender is a leader whose log we copy: many batches, any base offset, control batches, gaps
     /// that compaction left, and no limit on size or time, for these were checked when the leader took them.
     pub replicated: bool,
-    /// Whether a producer's batch says at which offset it goes, and may skip offsets; otherwise its base
-    /// offset is 0.
+    /// Whether producers choose their batches' offsets, and may skip some. Otherwise the base offset is 0.
     pub offsets_given: bool,
 }
 
@@ -114,8 +113,7 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     if header.record_count <= 0 {
         return Err(InvalidBatch::Empty.into());
     }
-    // The count is one more than the last delta: the subtraction can't overflow, as the count is positive
-    // here.
+    // The count is one more than the last delta. It is positive here, so the subtraction can't overflow.
     let skips_offsets =
         limits.offsets_given && (header.record_count..i32::MAX).contains(&header.last_offset_delta);
     if header.record_count - 1 != header.last_offset_delta && !skips_offsets {

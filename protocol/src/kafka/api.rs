@@ -32,8 +32,7 @@ pub struct Api {
     pub versions: VersionRange,
     /// The first advertised version, which may be below the first that can be decoded.
     pub advertised_min: i16,
-    /// The first version with compact lengths and tagged fields (KIP-482); above the range when there is
-    /// none.
+    /// The first version with compact lengths and tagged fields (KIP-482); above the range if none has.
     pub flexible_from: i16,
 }
 

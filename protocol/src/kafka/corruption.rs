@@ -4,11 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Offset, PartitionId, TopicName};
 
-/// In a broker's Fetch with replica id -2: it repairs its log, and wants all flushed batches whatever the
-/// replica's role is.
+/// In a Fetch with replica id -2: a broker repairs its log, and reads all flushed batches of any replica.
 pub const REPAIR_TAG: i32 = 10_030;
-/// In a DescribeLogDirs request, and in each directory of its response: the [`MissingOffsets`], as a JSON
-/// list.
+/// In a DescribeLogDirs request, and in each directory of its response: the [`MissingOffsets`] as JSON.
 pub const MISSING_TAG: i32 = 10_031;
 
 /// Offsets whose records are corrupt or missing in one replica.

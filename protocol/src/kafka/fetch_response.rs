@@ -144,8 +144,7 @@ pub fn encode_fetch<R: Records>(header: &RequestHeader, response: FetchAnswer<R>
     encode_fetch_with_transactions(header, response, Vec::new())
 }
 
-/// As [`encode_fetch`], with the `transactions` of the partitions in their order. Partitions beyond the list
-/// have none.
+/// As [`encode_fetch`], with the partitions' `transactions` in order. Those beyond the list have none.
 pub fn encode_fetch_with_transactions<R: Records>(
     header: &RequestHeader,
     response: FetchAnswer<R>,

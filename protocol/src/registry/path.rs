@@ -92,8 +92,7 @@ pub fn topic(topic: &TopicName) -> String {
     format!("{TOPICS}/{topic}")
 }
 
-/// A node that lives exactly as long as this topic. Node versions start over with the next topic of the same
-/// name.
+/// A node that exists exactly as long as this topic. Node versions restart when a topic is recreated.
 pub fn identity(topic: &TopicName, id: TopicId) -> String {
     format!("{TOPICS}/{topic}/{id}")
 }

@@ -8,8 +8,7 @@ pub const POLICY: &str = "/cluster/security";
 pub const POLICY_IN_FORCE: &str = "/zookeeper/loggos/policy";
 /// The parent of the registry users.
 pub const REGISTRY_USERS: &str = "/cluster/security/registry-users";
-/// By name: when a deleted or replaced registry user was given an unmarked certificate, in seconds since
-/// 1970.
+/// By name: when a deleted or replaced registry user got an unmarked certificate, in seconds since 1970.
 pub const FORMER_REGISTRY_USERS: &str = "/cluster/security/former-registry-users";
 /// By their SHA-256: the users' certificates that are known, in DER.
 pub const CERTIFICATES: &str = "/cluster/security/certificates";

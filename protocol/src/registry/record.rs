@@ -1,5 +1,4 @@
-//! Every node's value as JSON, with the fields and versions of Kafka 3.9. Fields that we don't know are
-//! ignored.
+//! Every node's value as JSON, with the fields and versions of Kafka 3.9. Unknown fields are ignored.
 
 use std::collections::BTreeMap;
 

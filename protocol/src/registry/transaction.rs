@@ -210,8 +210,7 @@ pub struct TransactionRecord {
     pub timeout_ms: i32,
     /// The number of the latest transaction. It distinguishes transactions of one epoch.
     pub number: i32,
-    /// The number from which on all decisions were commits; `None` if the last one was an abort, or is not
-    /// known.
+    /// The number since which all decisions were commits; `None` if the last was an abort or is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits_since: Option<i32>,
     /// The state of that transaction.

@@ -151,8 +151,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Reads one frame's payload. The outer error: not even a header is there; the inner one: the body isn't
-    /// what the header says.
+    /// Reads one frame's payload. The outer error is for a malformed header, the inner for a malformed body.
     pub fn decode(payload: Bytes) -> Result<(RequestHeader, Result<Self, JuteError>), JuteError> {
         let mut reader = Reader::new(payload);
         let header = RequestHeader { xid: reader.int()?, op: reader.int()? };

@@ -38,8 +38,7 @@ impl Format {
         Ok(Self { version, is_flexible: version >= flexible_from })
     }
 
-    /// Whether this version has a field, and has it under the tag `at`; `None` stands for the untagged
-    /// fields.
+    /// Whether this version has a field under the tag `at`; `None` stands for the untagged fields.
     pub(super) fn has(self, versions: &impl RangeBounds<i16>, tag: Option<i32>, at: Option<i32>) -> bool {
         tag == at && versions.contains(&self.version)
     }
