@@ -2,7 +2,8 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked --bin loggos && packaging/image-root target/dist/loggos /image
+RUN cargo build --profile dist --locked --bin loggos --features cloud \
+    && packaging/image-root target/dist/loggos /image
 
 FROM scratch
 COPY --from=build /image /

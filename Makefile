@@ -15,6 +15,7 @@ fmt:
 
 lint:
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy -p loggos-load --all-targets --features cloud -- -D warnings
 
 # The test programs in other languages.
 .PHONY: lint-programs
@@ -53,9 +54,9 @@ fix:
 build:
 	$(CARGO) build --release
 
-# The binary for packages and images, with link-time optimisation: target/dist/loggos.
+# The binary for packages and images, with link-time optimisation and object stores: target/dist/loggos.
 dist:
-	$(CARGO) build --profile dist --locked --bin loggos
+	$(CARGO) build --profile dist --locked --bin loggos --features cloud
 
 # The Debian package, in target/debian.
 .PHONY: deb packages
