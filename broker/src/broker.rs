@@ -118,7 +118,7 @@ impl Broker {
 async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, BrokerError> {
     let configs = BrokerConfig::from_startup(options.configs.clone())?;
     for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
-        tracing::info!(config = %key.name, "config is accepted but has no effect: {}", key.doc);
+        tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
     }
     let mut listeners = options.listeners()?;
     let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();

@@ -9,8 +9,16 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos::mirror", "loggos_mirror"),
     ("loggos::systemd", "loggos_runtime::systemd"),
     ("loggos::tools", "loggos_tools"),
-    ("loggos_broker::handover", "loggos_broker::lifecycle::handover"),
+    ("loggos_broker::duplicate_id", "loggos_broker::lifecycle::duplicate_id"),
+    ("loggos_broker::group::ownership::upkeep", "loggos_broker::group::ownership::maintenance"),
+    ("loggos_broker::handover", "loggos_broker::lifecycle::controlled_shutdown"),
+    ("loggos_broker::identity", "loggos_broker::lifecycle::identity"),
+    ("loggos_broker::joining", "loggos_broker::lifecycle::join"),
+    ("loggos_broker::last_life", "loggos_broker::lifecycle::previous_session"),
     ("loggos_broker::log", "loggos_log"),
+    ("loggos_broker::refusal_log", "loggos_broker::rejection_log"),
+    ("loggos_broker::registration", "loggos_broker::lifecycle::registration"),
+    ("loggos_broker::replaced_directory", "loggos_broker::lifecycle::replaced_directory"),
 ];
 
 /// Joins `directives` into a filter, with a copy of each for the present paths of the modules that it selected.
