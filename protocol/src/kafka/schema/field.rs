@@ -220,7 +220,7 @@ macro_rules! byte_strings {
             }
 
             fn write_content(&self, out: &mut impl BufMut, _: Format) -> Result<()> {
-                out.put_slice(self[..].as_ref());
+                out.put_slice(AsRef::<[u8]>::as_ref(&self[..]));
                 Ok(())
             }
 
