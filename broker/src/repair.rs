@@ -102,14 +102,14 @@ impl Scrubber {
                 log.scrub(at, CHUNK_BYTES).and_then(|found| log.survey().map(|()| found))
             });
             match scrubbed.await {
-                Ok(Ok(Scrubbed::Whole { next, bytes })) => {
+                Ok(Ok(Scrubbed::Intact { next, bytes })) => {
                     at = next;
                     SCRUBBED_BYTES.increment(bytes as u64);
                     let cost = bytes.max(READ_COST_BYTES) as f64;
                     tokio::time::sleep(Duration::from_secs_f64(cost / rate as f64)).await;
                 }
                 // The survey has found the hole, which the next read passes over.
-                Ok(Ok(Scrubbed::Damaged(offset))) if surveyed.replace(offset) != Some(offset) => {}
+                Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
                 // It may have been truncated or deleted meanwhile; the next pass checks again.
                 Ok(Ok(_) | Err(LogError::OutOfRange { .. } | LogError::Closed)) | Err(_) => return,
                 Ok(Err(error)) => {

@@ -1,9 +1,10 @@
-//! Records that another log hasn't, put aside before they are cut: `<log directory>/aside/<topic>-<partition>/<first
-//! offset>-<next offset>-<time>/<offset>.log`, files that read like a log's own. Nobody reads them again by themselves.
+//! Keeps a copy of truncated records that the leader lacks, in `<log
+//! directory>/aside/<topic>-<partition>/<first offset>-<next offset>-<time>/<offset>.log`. The files have the
+//! format of segments, and the broker never reads them again.
 //!
-//! It goes from the end to the front, a segment at a time: what is in the folder is durable before the log gives it up, and
-//! no more room is taken than one segment needs. A crash leaves each record in the log, in the folder, or in both.
-//! Corrupt bytes that recovery or a repair gives up go there too. Called by `partition`, `repair` and `restore`.
+//! The truncation proceeds from the end, a segment at a time: each copy is durable before the log drops it,
+//! and needs no more space than one segment. A crash leaves each record in the log, in the copy, or in both.
+//! Corrupt bytes that recovery or a repair discards go there too.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -15,89 +16,91 @@ use loggos_storage::disk::{Disk, OpenMode};
 use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name};
 use crate::{Log, LogError};
 
-/// The folder in the log directory.
-const FOLDER: &str = "aside";
-/// So many cuts of one partition are kept; the smallest goes first.
-const KEPT: usize = 16;
+/// The subdirectory of the log directory.
+const ASIDE_DIR: &str = "aside";
+/// The most truncations of one partition that are kept; the smallest is removed first.
+const COPIES_MAX: usize = 16;
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
 
 impl Log {
-    /// Cuts everything from `offset` on, as `truncate_to` does, and keeps it aside; gives the folder. Waits for the disk.
+    /// Like [`Log::truncate_to`], but keeps a copy, whose directory it returns. Waits for the disk.
     ///
     /// # Errors
-    /// `Full` when there is no room for a copy, and then the rest is still in the log; errors that take the directory offline.
+    ///
+    /// `Full` if there is no space for a copy, and then the rest is still in the log; errors that take the
+    /// directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
         let all = aside_of(&self.dir);
-        let folder = all.join(format!("{offset}-{}-{now}", self.log_end()));
-        let failed = |error| LogError::io("put records aside in", &folder, error);
+        let target = all.join(format!("{offset}-{}-{now}", self.log_end()));
+        let failed = |error| LogError::io("put records aside in", &target, error);
         let disk = self.files.disk();
-        disk.create_dir_all(&folder).map_err(failed)?;
+        disk.create_dir_all(&target).map_err(failed)?;
         while self.log_end() > offset {
             self.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
             let Some(last) = last else { break };
-            let (end, segment, position) = self.place_of_cut(offset.max(last.base))?;
+            let (end, segment, position) = self.truncation_point(offset.max(last.base))?;
             if segment != last.base || position >= last.len() {
                 break;
             }
-            copy(&last, position..last.len(), &folder, end).map_err(failed)?;
+            copy(&last, position..last.len(), &target, end).map_err(failed)?;
             self.truncate_to(end)?;
         }
         self.truncate_to(offset)?;
-        if let Err(error) = forget(disk.as_ref(), &all) {
-            tracing::debug!(%error, "older records that were put aside stay");
+        if let Err(error) = remove_excess(disk.as_ref(), &all) {
+            tracing::debug!(%error, "can't remove older copies of truncated records");
         }
-        Ok(disk.real_path(&folder).unwrap_or(folder))
+        Ok(disk.real_path(&target).unwrap_or(target))
     }
 }
 
-/// Where the replica in `dir` puts records aside.
+/// The directory for the copies of the replica in `dir`.
 fn aside_of(dir: &Path) -> PathBuf {
-    dir.parent().unwrap_or(dir).join(FOLDER).join(dir.file_name().unwrap_or_default())
+    dir.parent().unwrap_or(dir).join(ASIDE_DIR).join(dir.file_name().unwrap_or_default())
 }
 
-/// Keeps the bytes of a hole, in a segment of the replica in `dir`.
+/// Keeps a copy of a hole's bytes, from a segment of the replica in `dir`.
 pub(super) fn keep_hole(dir: &Path, segment: &Segment, hole: &Hole, now: Timestamp) -> Result<(), LogError> {
     if hole.bytes.is_empty() {
         return Ok(());
     }
-    let folder = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
-    let made = segment.disk().create_dir_all(&folder);
-    made.and_then(|()| copy(segment, hole.bytes.clone(), &folder, hole.offsets.start))
-        .map_err(|error| LogError::io("put corrupt bytes aside in", &folder, error))
+    let target = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
+    let made = segment.disk().create_dir_all(&target);
+    made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start))
+        .map_err(|error| LogError::io("put corrupt bytes aside in", &target, error))
 }
 
-/// Copies bytes durably into the file of `folder` that is named after `first`.
-fn copy(from: &Segment, bytes: Range<u64>, folder: &Path, first: Offset) -> io::Result<()> {
+/// Copies bytes durably into the file of `target` that is named after `first`.
+fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::Result<()> {
     let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-    let copy = from.disk().open(&folder.join(file_name(first, LOG_SUFFIX)), mode)?;
+    let copy = from.disk().open(&target.join(file_name(first, LOG_SUFFIX)), mode)?;
     let mut scanner = Scanner::new(from, bytes.end);
     for position in bytes.clone().step_by(PIECE as usize) {
         let piece = scanner.bytes(position, PIECE.min(bytes.end - position) as usize)?.unwrap_or_default();
         copy.write_all_at(&[IoSlice::new(&piece)], position - bytes.start)?;
     }
     copy.sync_data()?;
-    sync_names(from.disk(), folder)
+    sync_names(from.disk(), target)
 }
 
-/// Makes the names of the folder's files durable, and its own.
-fn sync_names(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
-    // The folder, the partition's, all that is put aside, the log directory.
-    folder.ancestors().take(4).try_for_each(|folder| disk.sync_dir(folder))
+/// Makes the names of the directory's files durable, and its own.
+fn sync_names(disk: &dyn Disk, target: &Path) -> io::Result<()> {
+    // This directory, the partition's, `aside`, and the log directory.
+    target.ancestors().take(4).try_for_each(|target| disk.sync_dir(target))
 }
 
-/// Removes the smallest cuts beyond the limit: a crash loop leaves many small ones.
-fn forget(disk: &dyn Disk, all: &Path) -> io::Result<()> {
-    let mut cuts = Vec::new();
+/// Removes the smallest copies beyond the limit: a crash loop leaves many small ones.
+fn remove_excess(disk: &dyn Disk, all: &Path) -> io::Result<()> {
+    let mut copies = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {
-        let folder = all.join(&entry.name);
-        let bytes: u64 = disk.list(&folder)?.iter().map(|file| file.len).sum();
-        cuts.push((bytes, folder));
+        let target = all.join(&entry.name);
+        let bytes: u64 = disk.list(&target)?.iter().map(|file| file.len).sum();
+        copies.push((bytes, target));
     }
-    cuts.sort();
-    let gone = cuts.len().saturating_sub(KEPT);
-    cuts.iter().take(gone).try_for_each(|(_, folder)| disk.remove_dir_all(folder))
+    copies.sort();
+    let excess = copies.len().saturating_sub(COPIES_MAX);
+    copies.iter().take(excess).try_for_each(|(_, target)| disk.remove_dir_all(target))
 }
 
 #[cfg(test)]
@@ -129,10 +132,10 @@ mod tests {
 
     /// A log of several segments.
     fn filled(disk: &SimDisk) -> Option<(LogDir, Arc<Log>)> {
-        let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let requested = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
         let config = TopicConfig { segment_bytes: 500, ..TopicConfig::default() };
         let dir = open(disk)?;
-        let log = dir.create(&wanted, &config).ok()?.remove(0);
+        let log = dir.create(&requested, &config).ok()?.remove(0);
         for _ in 0..BATCHES {
             log.append_as_leader(records(), LeaderEpoch::new(0), NOW).ok()?;
         }
@@ -140,13 +143,13 @@ mod tests {
         Some((dir, log))
     }
 
-    /// The first offsets of all batches that were put aside and are whole.
+    /// The base offsets of all intact batches in the copies.
     fn aside(disk: &SimDisk) -> BTreeSet<i64> {
         let mut found = BTreeSet::new();
         let all = Path::new("/data/aside/t-0");
-        for cut in disk.list(all).unwrap_or_default() {
-            for file in disk.list(&all.join(&cut.name)).unwrap_or_default() {
-                let path = all.join(&cut.name).join(&file.name);
+        for copy in disk.list(all).unwrap_or_default() {
+            for file in disk.list(&all.join(&copy.name)).unwrap_or_default() {
+                let path = all.join(&copy.name).join(&file.name);
                 let file = disk.open(&path, OpenMode::default()).expect("it is there");
                 let mut bytes = vec![0; file.len().expect("a length") as usize];
                 file.read_exact_at(&mut bytes, 0).expect("bytes");
@@ -160,7 +163,7 @@ mod tests {
     #[test]
     fn at_no_step_does_a_crash_lose_what_is_put_aside() {
         let disk = SimDisk::new(0, Faults::default());
-        let (_dir, log) = filled(&disk).expect("a whole disk");
+        let (_dir, log) = filled(&disk).expect("a healthy disk");
         assert!(log.segments.read().len() > 2);
         let before = disk.steps();
         log.move_aside(Offset::new(30), NOW).expect("moved");
@@ -180,15 +183,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_largest_cuts_are_kept() {
+    fn only_the_largest_truncations_are_kept() {
         let disk = SimDisk::new(0, Faults::default());
-        let (_dir, log) = filled(&disk).expect("a whole disk");
+        let (_dir, log) = filled(&disk).expect("a healthy disk");
         log.move_aside(Offset::ZERO, NOW).expect("moved");
-        for at in 0..2 * KEPT as i64 {
+        for at in 0..2 * COPIES_MAX as i64 {
             log.append_as_leader(records(), LeaderEpoch::new(0), NOW).expect("appended");
             log.move_aside(Offset::ZERO, Timestamp::new(2 + at)).expect("moved");
         }
-        let kept = disk.list(Path::new("/data/aside/t-0")).expect("a folder");
-        assert!(kept.len() == KEPT && kept.iter().any(|cut| cut.name == "0-120-1"));
+        let kept = disk.list(Path::new("/data/aside/t-0")).expect("a directory");
+        assert!(kept.len() == COPIES_MAX && kept.iter().any(|copy| copy.name == "0-120-1"));
     }
 }

@@ -1,8 +1,6 @@
-//! The backlog from which a log bypasses the journal. Journalling writes its bytes a second time; bypassing costs a sync
-//! of its own. The two are equal at the disk's bandwidth-delay product. The latency is measured soon after the
-//! start, when the disk is most likely idle, and both again while large appends come.
-//!
-//! Asked by `commit`, and kept current by the upkeep in `dir`.
+//! The backlog from which a log bypasses the journal. Journalling writes its bytes a second time; bypassing
+//! costs a sync of its own. The two are equal at the disk's bandwidth-delay product. The latency is measured
+//! soon after the start, when the disk is most likely idle, and both again while large appends come.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,8 +28,8 @@ const FILE: &str = "probe";
 
 pub(super) struct BreakEven {
     bytes: AtomicUsize,
-    /// Whether a backlog has come for which the answer depends on the disk.
-    is_wanted: AtomicBool,
+    /// Whether a backlog was large enough for the measurement to matter.
+    is_needed: AtomicBool,
     /// `None` if the size is fixed.
     history: Option<Mutex<History>>,
 }
@@ -47,14 +45,14 @@ impl BreakEven {
     pub(super) fn new(fixed: Option<usize>) -> Self {
         Self {
             bytes: AtomicUsize::new(fixed.unwrap_or(BYTES_ASSUMED)),
-            is_wanted: AtomicBool::new(false),
+            is_needed: AtomicBool::new(false),
             history: fixed.is_none().then(Mutex::default),
         }
     }
 
     pub(super) fn is_reached_by(&self, backlog: usize) -> bool {
         if backlog >= BYTES_MIN {
-            self.is_wanted.store(true, Ordering::Relaxed);
+            self.is_needed.store(true, Ordering::Relaxed);
         }
         backlog >= self.bytes.load(Ordering::Relaxed)
     }
@@ -66,13 +64,13 @@ impl BreakEven {
         if last.is_some_and(|last| last.elapsed() < *pause) {
             return;
         }
-        let is_wanted = self.is_wanted.swap(false, Ordering::Relaxed);
-        if last.is_some() && !is_wanted {
+        let is_needed = self.is_needed.swap(false, Ordering::Relaxed);
+        if last.is_some() && !is_needed {
             return;
         }
         let path = dir.join(FILE);
         let mut measured = cost.measure_latency(disk, &path);
-        if is_wanted && measured.is_ok() {
+        if is_needed && measured.is_ok() {
             measured = cost.measure_bandwidth(disk, &path);
         }
         if let Err(error) = measured {

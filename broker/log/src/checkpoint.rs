@@ -1,7 +1,6 @@
-//! The checkpoint of a log directory: up to where the journal is no longer needed, and what every log was then.
-//! One file for all logs, written aside, synced and renamed: one line of JSON and one with its checksum.
-//!
-//! Called by `commit` and `recovery`.
+//! The checkpoint of a log directory: the position from which the journal is still needed, and each log's
+//! state there. It is one file for all logs, replaced atomically: a line of JSON and a line with its
+//! checksum.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -26,13 +25,13 @@ const VERSION: u32 = 1;
 pub(super) struct Checkpoint {
     version: u32,
     /// Where replay begins.
-    #[serde(with = "place")]
+    #[serde(with = "hex_lsn")]
     pub lsn: Lsn,
     /// Every log of the directory.
     pub logs: Vec<LogRecord>,
 }
 
-/// One log, as it was: everything before `end` is durable in its segments.
+/// One log's state: everything before `end` is durable in its segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LogRecord {
     pub topic: String,
@@ -41,9 +40,9 @@ pub(super) struct LogRecord {
     pub incarnation: u64,
     pub start: Offset,
     pub end: Offset,
-    /// Everything that the journal says of this log before that place is in here already, if that is behind the place
-    /// where replay begins: a truncation among it must not be done again, nor what it cut be looked for.
-    #[serde(with = "place", default, skip_serializing_if = "is_nowhere")]
+    /// This record includes the log's journal entries before this position, if that is after the start of
+    /// replay. Replay must not repeat a truncation among them, nor look for what it removed.
+    #[serde(with = "hex_lsn", default, skip_serializing_if = "is_unset")]
     pub since: Lsn,
     /// The active segment's base, and its length with everything before `end`.
     pub active: Offset,
@@ -52,8 +51,8 @@ pub(super) struct LogRecord {
     pub compaction: Progress,
     /// Times of the segments' records: base, first, greatest.
     pub times: Vec<(Offset, Option<Timestamp>, Timestamp)>,
-    /// The segments among them whose times an older version took from the batches' headers alone, and whose records were
-    /// not looked at yet. Absent in a checkpoint of that version: all of them.
+    /// The segments among them whose times an older version took from the batches' headers alone, and whose
+    /// records were not scanned yet. Absent in a checkpoint of that version: all of them.
     #[serde(default)]
     pub untimed: Option<Vec<Offset>>,
     /// The length of each segment in `times`. Absent in a checkpoint of an earlier version.
@@ -72,8 +71,8 @@ pub(super) struct LogRecord {
 }
 
 impl LogRecord {
-    /// The first and the greatest time of the segment that covers `offsets`, and whether they are its records'.
-    /// Compaction may have merged it from several since this checkpoint.
+    /// The first and the greatest time of the segment that covers `offsets`, and whether they are its
+    /// records'. Compaction may have merged it from several since this checkpoint.
     pub(super) fn times_of(&self, offsets: Range<Offset>) -> (Option<Timestamp>, Timestamp, bool) {
         let index = |offset| self.times.partition_point(|(base, ..)| *base < offset);
         let parts = &self.times[index(offsets.start)..index(offsets.end)];
@@ -96,18 +95,18 @@ impl LogRecord {
     }
 }
 
-fn is_nowhere(place: &Lsn) -> bool {
-    *place == Lsn::default()
+fn is_unset(lsn: &Lsn) -> bool {
+    *lsn == Lsn::default()
 }
 
-/// A place in the journal, as 32 hexadecimal digits.
-mod place {
+/// A position in the journal, as 32 hexadecimal digits.
+mod hex_lsn {
     use loggos_storage::journal::Lsn;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(place: &Lsn, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&format!("{:032x}", u128::from_be_bytes(place.to_bytes())))
+    pub fn serialize<S: Serializer>(lsn: &Lsn, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&format!("{:032x}", u128::from_be_bytes(lsn.to_bytes())))
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Lsn, D::Error> {
@@ -130,15 +129,15 @@ impl Checkpoint {
         let mut text = serde_json::to_vec(self)?;
         text.push(b'\n');
         let crc = format!("{:08x}\n", crc32fast::hash(&text));
-        let aside = dir.join("checkpoint.new");
-        let file = disk.open(&aside, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        let temporary = dir.join("checkpoint.new");
+        let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], 0)?;
         file.sync_data()?;
-        disk.rename(&aside, &dir.join(FILE))?;
+        disk.rename(&temporary, &dir.join(FILE))?;
         disk.sync_dir(dir)
     }
 
-    /// Reads it; `None` when there is none. `InvalidData` when it is damaged.
+    /// Reads it; `None` if there is none. `InvalidData` if it is corrupt.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE);
         if !disk.exists(&path)? {
@@ -147,14 +146,14 @@ impl Checkpoint {
         let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
         let mut bytes = vec![0; file.len()? as usize];
         file.read_exact_at(&mut bytes, 0)?;
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the checkpoint is damaged");
-        let (text, crc) = bytes.split_at_checked(bytes.len().saturating_sub(9)).ok_or_else(damaged)?;
+        let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the checkpoint is corrupt");
+        let (text, crc) = bytes.split_at_checked(bytes.len().saturating_sub(9)).ok_or_else(corrupt)?;
         if format!("{:08x}\n", crc32fast::hash(text)).as_bytes() != crc {
-            return Err(damaged());
+            return Err(corrupt());
         }
         let checkpoint: Self = serde_json::from_slice(text)?;
         if checkpoint.version != VERSION {
-            return Err(damaged());
+            return Err(corrupt());
         }
         Ok(Some(checkpoint))
     }

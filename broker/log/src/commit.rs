@@ -1,5 +1,5 @@
-//! A log directory's way to the disk: the journal, the syncs that bypass it, and the logs that wait for their
-//! time to flush. Called by `flush` and `dir`.
+//! How a log directory commits to disk: the journal, the syncs that bypass it, and the logs that wait for a
+//! timed flush.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -33,19 +33,19 @@ pub enum JournalMode {
     None,
 }
 
-/// The way to the disk.
+/// The state that all logs of a directory share for their writes.
 pub(super) struct Commit {
     journal: Journal,
     syncs: Arc<SyncPool>,
     pub break_even: BreakEven,
     pub erasure: JournalErasure,
-    /// No replay undoes anything by an entry before this place.
+    /// The replay fence: no replay applies an entry before it to the segments.
     fence: Mutex<Lsn>,
     /// Bytes that have bypassed the journal since the last checkpoint.
     bypassed: AtomicUsize,
     journalled_total: loggos_metrics::Counter,
     bypassed_total: loggos_metrics::Counter,
-    /// Logs that hold something back for a time.
+    /// Logs that wait for a timed flush.
     watched: Mutex<Vec<Weak<Log>>>,
     /// Logs that wait for a writeback. Both lists have a log at most once.
     dirty: Mutex<Vec<Weak<Log>>>,
@@ -62,7 +62,7 @@ pub struct Backpressure(pub(super) Arc<Commit>);
 impl Backpressure {
     /// Returns when the directory takes more appends.
     pub async fn wait(&self) {
-        self.0.syncs.room().await;
+        self.0.syncs.wait_for_capacity().await;
         if !self.0.journal.has_capacity() {
             let (wake, woken) = futures::channel::oneshot::channel::<()>();
             self.0.journal.on_capacity(Box::new(move || drop(wake)));
@@ -96,12 +96,12 @@ impl Commit {
         })
     }
 
-    /// Has a checkpoint made soon.
+    /// Requests a checkpoint.
     pub(super) fn want_checkpoint(&self) {
         self.wants_checkpoint.store(true, Ordering::Release);
     }
 
-    /// Whether one was asked for since the last call.
+    /// Whether one was requested since the last call.
     pub(super) fn take_checkpoint_request(&self) -> bool {
         self.wants_checkpoint.swap(false, Ordering::AcqRel)
     }
@@ -115,7 +115,7 @@ impl Commit {
     }
 
     /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments
-    /// instead of journalling. Asks for a checkpoint if only that is missing.
+    /// instead of journalling. Requests a checkpoint if only that is missing.
     pub(super) fn may_bypass(&self, backlog: usize, reset_at: Lsn) -> bool {
         if !self.break_even.is_reached_by(backlog) {
             return false;
@@ -164,7 +164,7 @@ impl Commit {
 
     /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
     fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
-        // A journal that has failed refuses by itself.
+        // A journal that has failed rejects the append by itself.
         let failed = self.failed.lock().clone();
         if let Some(error) = failed {
             return core.fail(&error);
@@ -197,24 +197,24 @@ impl Commit {
         if let Some(failed) = self.failed.lock().clone() {
             return Err(failed);
         }
-        let (sender, answer) = mpsc::sync_channel(1);
+        let (sender, receiver) = mpsc::sync_channel(1);
         let done: journal::Done = Box::new(move |result| {
             let _ = sender.send(result);
         });
         self.journal.append(entries, done)?;
         self.journal.write_queued(false);
-        match answer.recv() {
+        match receiver.recv() {
             Ok(result) => result.map_err(LogError::from),
             Err(_) => Err(LogError::Closed),
         }
     }
 
-    /// Has `log` asked now and then whether it has waited for long enough.
+    /// Registers `log` for timed flushes.
     pub(super) fn watch(&self, log: Weak<Log>) {
         self.watched.lock().push(log);
     }
 
-    /// Flushes the logs that have waited for long enough; says whether any still waits.
+    /// Performs the timed flushes that are due; returns whether any log still waits.
     pub(super) fn tick(&self, now: Timestamp) -> bool {
         let mut waiting = std::mem::take(&mut *self.watched.lock());
         waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick(now)));
@@ -228,7 +228,7 @@ impl Commit {
         self.dirty.lock().push(log);
     }
 
-    /// Starts those writebacks, so that a checkpoint finds little to do; says whether there were any.
+    /// Starts those writebacks, so that a checkpoint finds little to do; returns whether there were any.
     pub(super) fn write_back(&self) -> bool {
         let dirty = std::mem::take(&mut *self.dirty.lock());
         dirty.iter().filter_map(Weak::upgrade).for_each(|log| log.write_back());
@@ -249,7 +249,7 @@ impl Commit {
         failed.or_else(|| self.journal.failure().map(LogError::from))
     }
 
-    /// Ends the threads, after what was asked of them.
+    /// Finishes the queued work and stops the threads.
     pub(super) fn close(&self) {
         self.syncs.close();
         self.journal.close();
@@ -262,7 +262,7 @@ impl Drop for Commit {
     }
 }
 
-/// The offset behind these batches, and their bytes.
+/// The offset after these batches, and their bytes.
 fn extent(batches: &[Written]) -> Option<(Offset, usize)> {
     Some((
         batches.last()?.batch.header.next_offset(),

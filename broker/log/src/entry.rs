@@ -5,11 +5,10 @@
 //! ```text
 //! kind u8 | topic id 16 | partition i32 | incarnation u64 | a i64 | b u64 | then, for an append: the batch
 //! ```
-//! An append has a = its segment's base offset and b = its position in the file; so has a truncation, for the place
-//! of its cut, and the log's new end behind it; a moved log start has a = the offset. A reference is an append with the
-//! batch's header and greatest time (i64) in place of the batch. A fragment is an append of a part of a batch.
-//!
-//! Called by `flush` and `recovery`.
+//! An append has a = its segment's base offset and b = its position in the file; so has a truncation, for its
+//! truncation point, followed by the new log end; a moved log start has a = the offset. A reference is an
+//! append with the batch's header and greatest time (i64) in place of the batch. A fragment is an append of a
+//! part of a batch.
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
@@ -31,16 +30,16 @@ const FRAGMENT: u8 = 7;
 /// A change to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Bytes of one batch went to this place.
+    /// A batch was written at this position.
     Append {
         /// The segment.
         segment: Offset,
         /// The position in its file.
         position: u64,
-        /// The batch as it stands there.
+        /// The batch as it is stored.
         batch: Bytes,
     },
-    /// A batch stands at this place: its segment was synced, or its fragments came before.
+    /// A batch is at this position: its segment was synced, or its fragments came before.
     Reference {
         /// The segment.
         segment: Offset,
@@ -51,7 +50,7 @@ pub(super) enum Change {
         /// The greatest time of its records.
         time: Timestamp,
     },
-    /// A part of a batch that is too large for one entry went to this place.
+    /// A part of a batch that is too large for one entry was written at this position.
     Fragment {
         /// The segment.
         segment: Offset,
@@ -60,7 +59,7 @@ pub(super) enum Change {
         /// The part.
         bytes: Bytes,
     },
-    /// Everything from this place on was cut.
+    /// The log was truncated at this position.
     Truncate {
         /// The log's end since then.
         end: Offset,
@@ -69,7 +68,7 @@ pub(super) enum Change {
         /// Its length since then.
         position: u64,
     },
-    /// Everything before this offset was given up.
+    /// The log start moved to this offset.
     LogStart(Offset),
     /// It was created; the topic's name follows.
     Create(String),
@@ -172,7 +171,7 @@ pub(super) struct Replica {
     pub topic_id: TopicId,
     /// The partition.
     pub partition: PartitionId,
-    /// Which life of the replica.
+    /// Distinguishes replicas of the same partition over time.
     pub incarnation: u64,
 }
 

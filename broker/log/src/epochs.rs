@@ -1,5 +1,5 @@
-//! Which offsets each leader epoch began at (KIP-101), so that a follower whose log has gone another way finds the
-//! place where it did. Pure. Kept in the checkpoint and brought along by appends and truncations.
+//! The leader epoch cache (KIP-101): the start offset of each leader epoch, from which a follower finds where
+//! its log diverged. It is stored in the checkpoint. Pure.
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
@@ -8,8 +8,8 @@ use loggos_protocol::ids::{LeaderEpoch, Offset};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
     starts: Vec<(LeaderEpoch, Offset)>,
-    /// From here on each batch has exactly the epoch that `starts` gives. Earlier ones can have a lower one after a restore
-    /// of the registry, and a hole can hide where an epoch began.
+    /// From here on each batch has exactly the epoch that `starts` gives. Earlier ones can have a lower one
+    /// after a restore of the registry, and a hole can hide where an epoch began.
     exact_from: Offset,
 }
 
@@ -33,19 +33,20 @@ impl Epochs {
         self.starts.last().map(|(epoch, _)| *epoch)
     }
 
-    /// Notes that a batch of `epoch` begins at `start`; only an epoch above the latest is news.
+    /// Notes that a batch of `epoch` begins at `start`. Only an epoch above the latest is added.
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         if epoch.raw() < 0 || self.latest().is_some_and(|latest| epoch <= latest) {
             return;
         }
-        // An epoch that got no record before the next one began is forgotten.
+        // An epoch that got no record before the next one began is removed.
         self.starts.pop_if(|(_, last)| *last >= start);
         self.starts.push((epoch, start));
     }
 
     /// Notes an appended batch.
     pub(super) fn appended(&mut self, header: &BatchHeader) {
-        // A checkpoint can hold an epoch in which this replica led without an append, and then followed an older one.
+        // A checkpoint can hold an epoch in which this replica led without an append, and then followed an
+        // older one.
         self.starts.pop_if(|(epoch, start)| *epoch > header.leader_epoch && *start >= header.base_offset);
         self.assign(header.leader_epoch, header.base_offset);
         if self.latest() != Some(header.leader_epoch) {
@@ -70,8 +71,8 @@ impl Epochs {
         })
     }
 
-    /// Whether another replica's batch is the one that this log had in a hole that ends at `hole_end`. One leader writes each
-    /// offset once, so it is if the epochs are the same.
+    /// Whether another replica's batch is the one that this log had in a hole that ends at `hole_end`. One
+    /// leader writes each offset once, so it is if the epochs are the same.
     pub(super) fn identifies(&self, header: &BatchHeader, hole_end: Offset) -> bool {
         let epoch = Some(header.leader_epoch);
         let is_exact = header.base_offset >= self.exact_from;
@@ -100,13 +101,13 @@ impl Epochs {
         self.starts.get(after.checked_sub(1)?).map(|(epoch, _)| *epoch)
     }
 
-    /// Forgets what lies at and behind `end`.
+    /// Removes the epochs that start at or after `end`.
     pub fn truncate(&mut self, end: Offset) {
         self.exact_from = self.exact_from.min(end);
         while self.starts.pop_if(|(_, start)| *start >= end).is_some() {}
     }
 
-    /// Forgets epochs that end before `start`; the one that holds it begins there now.
+    /// Removes the epochs that end before `start`; the one that contains it begins there now.
     pub fn start_from(&mut self, start: Offset) {
         let holding = self.starts.partition_point(|(_, first)| *first <= start);
         if let Some(gone) = holding.checked_sub(1) {

@@ -1,4 +1,4 @@
-//! Erases deleted records from a first segment that starts before the log does. Called by `cleaner`.
+//! Erases deleted records from a first segment that starts before the log does.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 
 use crate::compaction::{Output, Swap};
-use crate::reader::walked;
+use crate::reader::scan_error;
 use crate::segment::{Scanner, Segment};
 use crate::{Log, LogError};
 
@@ -23,20 +23,21 @@ impl Log {
         (first.erased_before.load(Ordering::Relaxed) < start.raw()).then_some(first.base)
     }
 
-    /// Rewrites the first segment without the records before the log start; `throttle` gets the size of each read. Returns
-    /// false if it has to be called again after a checkpoint, which it requests. Waits for the disk.
+    /// Rewrites the first segment without the records before the log start; `throttle` gets the size of each
+    /// read. Returns false if it has to be called again after a checkpoint, which it requests. Waits for the
+    /// disk.
     ///
     /// # Errors
     /// The disk's, and `Closed` after a truncation. The log stays usable.
     pub fn erase_deleted(&self, throttle: &mut dyn FnMut(usize)) -> Result<bool, LogError> {
         self.core.check()?;
         let Some(_rewriting) = self.compaction.rewriting.try_lock() else { return Ok(false) };
-        let (start, every) = (self.log_start(), self.config().index_interval_bytes);
+        let (start, interval) = (self.log_start(), self.config().index_interval_bytes);
         let Some(segment) = self.segments.read().first().cloned() else { return Ok(true) };
         if let Some(hole) = segment.holes().pop() {
             return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
         }
-        let first = segment.find_records(segment.base, every).map_err(|error| walked(&segment, error));
+        let first = segment.find_records(segment.base, interval).map_err(|error| scan_error(&segment, error));
         if first
             .inspect_err(|error| self.report(error))?
             .is_none_or(|first| first.header.base_offset >= start)

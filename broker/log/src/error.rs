@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use crate::producers::SequenceError;
 
-/// Why a log refuses.
+/// Why an operation on a log failed.
 #[derive(Clone, Debug, Error)]
 pub enum LogError {
     /// There is no space. Nothing was appended; try again when there is.
@@ -20,7 +20,8 @@ pub enum LogError {
         /// The file that could not grow.
         path: PathBuf,
     },
-    /// The disk failed, and the log directory is offline until its next recovery; or no file descriptor was left.
+    /// The disk failed, and the log directory is offline until its next recovery; or no file descriptor was
+    /// left.
     #[error("can't {what} {}: {source}", path.display())]
     Io {
         /// The operation.
@@ -50,7 +51,7 @@ pub enum LogError {
         /// The offset after the last.
         next: Offset,
     },
-    /// The offset is before the log's start or behind its end.
+    /// The offset is before the log start or after the log end.
     #[error("offset {offset} is outside {start} to {end}")]
     OutOfRange {
         /// The requested offset.
@@ -71,7 +72,7 @@ pub enum LogError {
         /// The batch's offset.
         found: Offset,
     },
-    /// A produced batch names another offset than the one that comes next, where offsets are given by producers.
+    /// With `loggos.append.offsets=given`, a produced batch doesn't start at the log end.
     #[error("a batch for offset {given} can't go to {next}")]
     NotNext {
         /// The log's end.

@@ -4,12 +4,10 @@
 //! |---|---|---|
 //! | journal | small appends | the batches |
 //! | bypass | a backlog above the disk's break-even size | references, after a sync of the segments |
-//! | checkpoint | topics that never ask for a flush | nothing |
+//! | checkpoint | topics that never flush | nothing |
 //!
-//! A log takes one route at a time, and holds later batches back meanwhile. So its journal entries have no gaps, and
-//! replay never has to scan a segment between two of them.
-//!
-//! Called by `log` after an append, by `sync_pool`, and by `dir` for its checkpoints.
+//! A log takes one route at a time, and holds later batches back meanwhile. So its journal entries have no
+//! gaps, and replay never has to scan a segment between two of them.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -38,12 +36,12 @@ const RESERVED_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Unflushed {
     held: Vec<Written>,
     bytes: usize,
-    /// The records for which no flush was asked yet, and when the first of them came.
+    /// The records for which no flush was requested yet, and when the first of them came.
     records: u64,
     since: Timestamp,
-    /// Whether a flush was asked for and has not begun.
+    /// Whether a flush was requested and has not begun.
     is_due: bool,
-    /// Whether the upkeep asks it for timed flushes.
+    /// Whether it is registered for timed flushes.
     is_watched: bool,
     /// Bytes journalled since the last writeback.
     dirty_bytes: usize,
@@ -54,8 +52,8 @@ pub(super) struct Unflushed {
     pub is_direct: bool,
     /// Its share of the sync pool's backlog.
     charged: usize,
-    /// Where the journal has the log's creation or last truncation. Replaying either discards all that follows in the
-    /// segments, so nothing bypasses the journal before a checkpoint has passed this place.
+    /// Where the journal has the log's creation or last truncation. Replaying either discards all that
+    /// follows in the segments, so nothing bypasses the journal before a checkpoint has passed this position.
     pub reset_at: Lsn,
 }
 
@@ -96,7 +94,7 @@ impl Unflushed {
 }
 
 impl Log {
-    /// Notes that a consumer or follower reads this log, so that appends are worth their place in the page cache.
+    /// Notes that a consumer or follower reads this log, so that appends are worth caching.
     #[inline]
     pub fn note_fetch(&self) {
         self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
@@ -143,12 +141,12 @@ impl Log {
         }
     }
 
-    /// Sends everything on its way to the disk now.
+    /// Starts flushing everything now.
     pub fn flush(&self) {
         self.start_flush(&mut self.writer.lock().unflushed);
     }
 
-    /// Flushes if it has waited for long enough; says whether it still waits.
+    /// Flushes if that is due; returns whether it still waits.
     pub(super) fn tick(&self, now: Timestamp) -> bool {
         let config = self.config();
         let unflushed = &mut self.writer.lock().unflushed;
@@ -238,7 +236,7 @@ impl Log {
                 self.commit.journal_references(&self.core, std::mem::replace(&mut unflushed.held, later));
             }
             (Ok(()), _) => {}
-            // It was deleted, and its folder is gone.
+            // It was deleted, with its directory.
             (Err(LogError::Io { source, .. }), _)
                 if self.is_closed() && source.kind() == ErrorKind::NotFound =>
             {
@@ -246,7 +244,8 @@ impl Log {
             }
             (Err(error), _) => {
                 self.note_failure(&error);
-                // The journal needs no new space, and a checkpoint restores from it what a full disk has lost.
+                // The journal needs no new space, and a checkpoint restores from it what a full disk has
+                // lost.
                 self.journal_held(unflushed);
             }
         }
@@ -283,7 +282,7 @@ impl Log {
         self.segments.read().last().cloned()
     }
 
-    /// Has the system begin to write what was appended.
+    /// Starts the writeback of what was appended.
     pub(super) fn write_back(&self) {
         self.writer.lock().unflushed.dirty_bytes = 0;
         for segment in self.dirty_segments() {

@@ -1,14 +1,13 @@
 //! A segment's sparse index: one entry per so many bytes of log, from offsets to positions and from times to
-//! offsets. It is a hint that can always be had again from the segment; what lies in its file is checked before it
-//! is believed.
+//! offsets. It is a hint that can always be rebuilt from the segment, and its file is checked before use.
 //!
 //! ```text
 //! entry (16 bytes)   offset minus base u32 | position u32 | greatest time of what lies before i64
 //! seal  (16 bytes)   magic u32 | entries u32 | crc32 of the entries u32 | length of the segment u32
 //! ```
-//! An active segment's file grows with each checkpoint by plain writes; a sealed one is compared with its seal at its
-//! first use. Both are searched in place by reads: unlike a mapped page, a read that the disk refuses is an error that
-//! can be answered, by making the index anew. Called by `segment` and `lookup`.
+//! An active segment's file grows with each checkpoint by plain writes; a sealed one is compared with its
+//! seal at its first use. Both are searched in place by reads: unlike a mapped page, a failed read is an
+//! error that can be handled, by rebuilding the index.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -21,7 +20,7 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 pub(super) const ENTRY: usize = 16;
 const SEAL_MAGIC: u32 = 0x4c47_4958;
 
-/// From where in a segment to go on looking.
+/// A position in a segment from which a search can start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct IndexEntry {
     /// A batch's base offset minus the segment's.
@@ -57,17 +56,17 @@ impl IndexEntry {
 #[derive(Debug)]
 pub(super) struct Index {
     path: PathBuf,
-    /// How many entries the file holds. It is opened when it is looked at or grows, and never kept open.
+    /// How many entries the file holds. It is opened for each use, and never kept open.
     stored: usize,
     sealed: bool,
     /// Whether a sealed file was compared with its seal since the start.
     checked: bool,
-    /// Entries behind the stored ones.
+    /// Entries after the stored ones.
     tail: Vec<IndexEntry>,
 }
 
 impl Index {
-    /// An empty index whose file is made when there is something to store.
+    /// An empty index, whose file is created when there is something to store.
     pub(super) const fn new(path: PathBuf) -> Self {
         Self { path, stored: 0, sealed: false, checked: false, tail: Vec::new() }
     }
@@ -78,13 +77,13 @@ impl Index {
         let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
         file.read_exact_at(&mut bytes, 0).ok()?;
         let whole = bytes.len() / ENTRY * ENTRY;
-        if !rises(&bytes[..whole], len) {
+        if !is_ascending(&bytes[..whole], len) {
             return None;
         }
         Some(Self { stored: whole / ENTRY, ..Self::new(path.to_owned()) })
     }
 
-    /// The index of a sealed segment, whose file is looked at when it is used first.
+    /// The index of a sealed segment, whose file is checked at its first use.
     pub(super) fn trust_sealed(path: PathBuf) -> Self {
         Self { sealed: true, ..Self::new(path) }
     }
@@ -105,11 +104,12 @@ impl Index {
         disk.open(&self.path, OpenMode::default())
     }
 
-    /// The last entry for which `before` holds; it holds for a first part of all entries.
-    /// `len` is the segment's length, which a seal must fit.
+    /// The last entry for which `before` holds; it holds for a prefix of the entries. `len` is the segment's
+    /// length, which a seal must match.
     ///
     /// # Errors
-    /// The disk's, and `InvalidData` when the seal doesn't fit: the index is to be made again from its segment.
+    ///
+    /// The disk's, and `InvalidData` if the seal doesn't match: the index must be rebuilt.
     pub(super) fn last_where(
         &mut self,
         disk: &dyn Disk,
@@ -150,7 +150,7 @@ impl Index {
         Ok(())
     }
 
-    /// Stores everything and puts the seal behind it: the segment won't grow any more.
+    /// Stores all entries and appends the seal: the segment won't grow any more.
     pub(super) fn seal(&mut self, disk: &dyn Disk, len: u64) -> io::Result<()> {
         if self.sealed {
             return Ok(());
@@ -164,7 +164,7 @@ impl Index {
             SEAL_MAGIC.to_be_bytes(),
             u32::try_from(self.stored).unwrap_or(u32::MAX).to_be_bytes(),
             crc32fast::hash(&bytes).to_be_bytes(),
-            // A seal of what was here before a cut doesn't fit what is here now.
+            // So that a seal from before a truncation doesn't match.
             (len as u32).to_be_bytes(),
         ]
         .concat();
@@ -203,20 +203,20 @@ fn stored_entry(file: &dyn DiskFile, at: usize) -> io::Result<IndexEntry> {
     Ok(IndexEntry::decode(&bytes))
 }
 
-/// How many entries lie in front of a seal that fits them, and a segment of `len` bytes.
+/// The number of entries, if the seal matches them and a segment of `len` bytes.
 fn sealed_entries(file: &dyn DiskFile, len: u64) -> io::Result<usize> {
     let mut bytes = vec![0; file.len()? as usize];
     file.read_exact_at(&mut bytes, 0)?;
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "an index file is damaged");
-    let at = bytes.len().checked_sub(ENTRY).ok_or_else(damaged)?;
+    let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "an index file is corrupt");
+    let at = bytes.len().checked_sub(ENTRY).ok_or_else(corrupt)?;
     let (entries, seal) = bytes.split_at(at);
     let word = |at: usize| u32::from_be_bytes([seal[at], seal[at + 1], seal[at + 2], seal[at + 3]]);
     let fits = word(0) == SEAL_MAGIC && word(4) as usize * ENTRY == entries.len() && word(12) == len as u32;
-    let is_whole = fits && word(8) == crc32fast::hash(entries);
-    if is_whole { Ok(entries.len() / ENTRY) } else { Err(damaged()) }
+    let is_intact = fits && word(8) == crc32fast::hash(entries);
+    if is_intact { Ok(entries.len() / ENTRY) } else { Err(corrupt()) }
 }
 
-fn rises(entries: &[u8], len: u64) -> bool {
+fn is_ascending(entries: &[u8], len: u64) -> bool {
     let mut last: Option<IndexEntry> = None;
     for entry in entries.chunks_exact(ENTRY).map(IndexEntry::decode) {
         let follows = last.is_none_or(|last| {

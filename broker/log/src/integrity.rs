@@ -6,7 +6,7 @@
 //! | Hole | These offsets are missing; the log around them is served | [`Log::repair`], a truncation or retention |
 //! | Suspect | The journal or the checkpoint was corrupt, so the log may be shorter than it was | [`Log::trust`] |
 //!
-//! The checkpoint stores all three. Called by `partition`.
+//! The checkpoint stores all three.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::segment::{Hole, Segment, is_damage};
+use crate::segment::{Hole, Segment, is_corruption};
 use crate::{Log, LogError, LogId};
 
 /// A log's integrity. Its lock is taken last.
@@ -46,7 +46,7 @@ impl Integrity {
     }
 }
 
-/// What a suspect log has to give up before it can be compared with its leader's by their last epochs.
+/// What a suspect log must discard before it can be compared with its leader's by their last epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncertain {
     /// Nothing.
@@ -63,7 +63,8 @@ impl Log {
         !self.integrity.lock().is_sound()
     }
 
-    /// Whether it is known to lack records, or may. Its replica must not be elected while there is another candidate.
+    /// Whether it is known to lack records, or may. Its replica must not be elected while there is another
+    /// candidate.
     pub fn is_corrupt(&self) -> bool {
         self.is_suspect() || !self.holes().is_empty()
     }
@@ -102,13 +103,14 @@ impl Log {
         found.filter(|segment| !segment.holes().is_empty()).collect()
     }
 
-    /// Has a segment surveyed if `error` may mean that it is corrupt. Truncation and retention cause such errors too.
+    /// Schedules a survey of a segment if `error` may mean that it is corrupt. Truncation and retention cause
+    /// such errors too.
     pub(super) fn report(&self, error: &LogError) {
         use io::ErrorKind::{NotFound, UnexpectedEof};
         let path = match error {
             LogError::Corrupt { path, .. } => path,
             LogError::Io { path, source, .. }
-                if is_damage(source) || matches!(source.kind(), NotFound | UnexpectedEof) =>
+                if is_corruption(source) || matches!(source.kind(), NotFound | UnexpectedEof) =>
             {
                 path
             }
@@ -142,7 +144,7 @@ impl Log {
         };
         let (segment, epochs) = (Arc::clone(&segments[at]), writer.epochs.clone());
         let end = segments.get(at + 1).map_or(self.log_end(), |next| next.base);
-        let (len, cuts) = (segment.len(), segment.index.lock().cuts);
+        let (len, truncations) = (segment.len(), segment.index.lock().truncations);
         drop(segments);
         self.core.check()?;
         let failed = |error| LogError::io("read", segment.path(), error);
@@ -156,7 +158,7 @@ impl Log {
         }
         let mut writer = self.writer.lock();
         let is_listed = self.segments.read().iter().any(|listed| Arc::ptr_eq(listed, &segment));
-        if !is_listed || segment.index.lock().cuts != cuts {
+        if !is_listed || segment.index.lock().truncations != truncations {
             return Ok(false);
         }
         let holes = holes.map_err(failed)?;
@@ -173,7 +175,7 @@ impl Log {
         if self.segments.read().iter().any(|listed| Arc::ptr_eq(listed, &segment)) {
             // The index may be what was corrupt, or may point into a hole.
             match segment.rebuild(self.config().index_interval_bytes, true) {
-                Err(error) if !is_damage(&error) => return Err(failed(error)),
+                Err(error) if !is_corruption(&error) => return Err(failed(error)),
                 _ => {}
             }
         }
@@ -208,8 +210,8 @@ impl Log {
         }
     }
 
-    /// Forgets the holes that are gone, and completes the producer state once all are. Waits for the disk.
-    pub(super) fn settle_integrity(&self, now: Timestamp) -> Result<(), LogError> {
+    /// Removes the holes that are gone, and completes the producer state once all are. Waits for the disk.
+    pub(super) fn refresh_integrity(&self, now: Timestamp) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         let with_holes: BTreeSet<_> = self.segments_with_holes().iter().map(|segment| segment.base).collect();
         let before = self.integrity.lock().clone();
@@ -226,7 +228,7 @@ impl Log {
     }
 }
 
-/// Names the holes of a segment in the server's log.
+/// Logs the holes of a segment.
 pub(super) fn log_holes(log: &LogId, segment: &Segment, holes: &[Hole]) {
     for hole in holes {
         let (first, next, position) = (hole.offsets.start, hole.offsets.end, hole.bytes.start);

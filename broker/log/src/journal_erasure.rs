@@ -1,6 +1,6 @@
-//! Erases deleted records from the journal, whose ring only new writes would overwrite: the journal moves to a new file, a
-//! checkpoint releases the older ones, and the next write removes them. Called by `dir`, whose upkeep must never wait for the
-//! journal.
+//! Erases deleted records from the journal, whose ring only new writes would overwrite: the journal moves to
+//! a new file, a checkpoint releases the older ones, and the next write removes them. No step waits for the
+//! journal, because the maintenance thread must never do so.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl JournalErasure {
         self.0.lock().is_requested = true;
     }
 
-    /// Begins an erasure if one is requested and none is under way; returns whether it did.
+    /// Begins an erasure if one is requested and none is running; returns whether it did.
     pub(super) fn begin(&self, journal: &Journal) -> bool {
         {
             let mut state = self.0.lock();

@@ -1,28 +1,28 @@
-//! One partition's bytes on disk. A record is *flushed* once the directory's commit journal holds it, or refers to it in
-//! a synced segment (docs/decisions/0006 and 0026); what is not flushed is nobody's business but the producer's.
+//! A partition's log. A record is *flushed* once the directory's commit journal holds it, or
+//! refers to it in a synced segment (docs/decisions/0006 and 0026); a crash may lose any other.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `lib` | [`Log`], the writer: append, roll |
 //! | `progress`, `flush` | how far it is flushed, and by which route |
 //! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
-//! | `truncation` | cuts at the end |
+//! | `truncation` | truncation at the end |
 //! | `retention` | expired and deleted records at the start |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
-//! | `aside` | what is kept of a truncation |
+//! | `aside` | copies of truncated records |
 //! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
-//! | `reader` | what the log gives to read: slices of files, bytes not read |
-//! | `times` | records by their time |
+//! | `reader` | reads, which return slices of files |
+//! | `times` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files` | the segments' files, of which a bounded number is open |
 //! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
 //! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
-//! | `entry`, `commit`, `checkpoint` | what goes to the journal, when it may be forgotten |
-//! | `dir`, `folders` | the directory: lock, create, delete, checkpoints |
-//! | `recovery`, `restore` | what a start finds: in the directory, and of one log |
+//! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
+//! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
+//! | `recovery`, `restore` | recovery of the directory, and of one log |
 //!
-//! Synchronous: no tokio, no socket. Called by `partition`, and by tools that look at files.
+//! Synchronous: no tokio, no socket.
 
 mod aside;
 mod break_even;
@@ -35,7 +35,6 @@ mod epochs;
 mod erasure;
 mod error;
 mod flush;
-mod folders;
 mod index;
 mod integrity;
 mod journal_erasure;
@@ -48,6 +47,7 @@ mod reader;
 mod recovery;
 mod repair;
 mod replay_fence;
+mod replica_dir;
 mod restore;
 mod retention;
 mod scrub;
@@ -71,7 +71,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
-pub use dir::{DiskSigns, LogDir, LogDirOptions, ScrubPosition};
+pub use dir::{DiskStatus, LogDir, LogDirOptions, ScrubPosition};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::Uncertain;
@@ -79,8 +79,8 @@ pub use loggos_config::{CleanupPolicy, TopicConfig};
 pub use open_files::RunBlocking;
 pub use producers::precedes;
 pub use producers::{
-    AbortedTransaction, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Producers,
-    Remembered, SequenceError, Verdict,
+    AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,
+    ProducerState, Producers, SequenceError, Verdict,
 };
 pub use reader::LogSlice;
 pub use repair::Supply;
@@ -100,16 +100,16 @@ use progress::Core;
 use reader::Tail;
 use segment::{Piece, Segment};
 
-/// Which log: a topic's partition, and which life of this replica of it.
+/// Identifies a log: a topic partition, and the incarnation of its replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogId {
-    /// The topic's identity.
+    /// The topic's id.
     pub topic_id: TopicId,
     /// The topic's name.
     pub topic: TopicName,
     /// The partition.
     pub partition: PartitionId,
-    /// Drawn when the replica's folder is made.
+    /// Assigned when the replica is created.
     pub incarnation: u64,
 }
 
@@ -125,7 +125,7 @@ impl fmt::Display for LogId {
     }
 }
 
-/// Told of a log's progress, on the journal's thread: it must not wait.
+/// Notified of a log's progress on the journal's thread, so it must not block.
 pub trait LogListener: Send + Sync {
     /// Everything before `end` is flushed.
     fn flushed(&self, end: Offset);
@@ -144,7 +144,7 @@ pub struct Appended {
     pub duplicate: bool,
 }
 
-/// A log as a checkpoint took it up.
+/// A log's state as a checkpoint captured it.
 #[derive(Clone)]
 struct Recorded {
     record: LogRecord,
@@ -185,7 +185,7 @@ pub struct Log {
     cache_credit: AtomicUsize,
     compaction: Compaction,
     integrity: Mutex<Integrity>,
-    /// Held during a survey, so that readers who meet the same corruption wait for one.
+    /// Held during a survey, so that readers that hit the same corruption share one.
     surveying: Mutex<()>,
 }
 
@@ -257,12 +257,12 @@ impl Log {
         self.core.failed.lock().clone()
     }
 
-    /// Sets who is told of progress; once.
+    /// Sets the listener, once.
     pub fn listen(&self, listener: Arc<dyn LogListener>) {
         let _ = self.core.listener.set(listener);
     }
 
-    /// The configs in force.
+    /// The current configs.
     #[inline]
     pub fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.config.read())
@@ -301,8 +301,8 @@ impl Log {
         writer.changes += 1;
     }
 
-    /// Forgets an epoch without records, so that fetches name that of the last record. Skipped while the disk holds the writer,
-    /// because the next leader has it truncated too.
+    /// Removes an epoch without records, so that fetches name that of the last record. Skipped while the
+    /// writer waits for the disk, because the next leader has it truncated too.
     pub fn end_epoch(&self) {
         let Some(mut writer) = self.writer.try_lock() else { return };
         let latest = writer.epochs.latest();
@@ -310,8 +310,8 @@ impl Log {
         writer.changes += u64::from(writer.epochs.latest() != latest);
     }
 
-    /// Appends a producer's batch as the leader of `epoch`: stamps its offsets and its epoch, and hands it to the
-    /// disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
+    /// Appends a producer's batch as the leader of `epoch`: stamps its offsets and its epoch, and hands it to
+    /// the disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
     ///
     /// # Errors
     /// `Sequence`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
@@ -423,7 +423,7 @@ impl Log {
     ) -> Result<(), LogError> {
         let header = &batch.header;
         assert_eq!(header.base_offset, self.log_end(), "{}: a batch doesn't continue the log", self.id());
-        // A leader of an older version sends headers without the greatest time as they came. Records that nobody can unpack
+        // A leader of an older version replicates headers without the maximum timestamp. Undecodable records
         // have none.
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
         let last_offset = header.last_offset();
@@ -515,13 +515,13 @@ impl Log {
         };
         assert!(
             record.start <= record.end && record.active <= record.end,
-            "{}: the log start or the active segment lies behind the log end",
+            "{}: the log start or the active segment is after the log end",
             self.id()
         );
         Recorded { record, changes: writer.changes }
     }
 
-    /// Refuses everything from now on.
+    /// Rejects all later writes.
     fn close(&self) {
         self.core.closed.store(true, Ordering::Release);
     }

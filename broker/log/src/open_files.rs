@@ -1,11 +1,11 @@
-//! The files of segments, of which a bounded number is open at once: ten thousand partitions need a descriptor each
-//! only while they are written or read, and fewer where the system's limit is low.
+//! The files of segments, of which a bounded number is open at once: ten thousand partitions need a
+//! descriptor each only while they are written or read, and fewer where the system's limit is low.
 //!
 //! The least recently used file is closed first, with a second chance for one used since the last sweep. A
-//! file with bytes that no sync has covered is synced before it is closed, for the kernel may forget a failed
-//! writeback of a file that nobody has open; if that sync fails, no later one is believed (rule 12 of
-//! docs/decisions/0006). So a closed file is synced, and is never opened again for a sync: retention may have removed it.
-//! Called by `segment`.
+//! file with unsynced bytes is synced before it is closed, because the kernel may drop the writeback error of
+//! a file that no process has open; if that sync fails, no later one is trusted (rule 12 of
+//! docs/decisions/0006). So a closed file is synced, and is never opened again for a sync: retention may have
+//! removed it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,7 +24,7 @@ pub type RunBlocking = fn(&mut dyn FnMut());
 pub(super) struct OpenFiles {
     disk: Arc<dyn Disk>,
     limit: AtomicUsize,
-    /// In the order in which they are looked at next; some may have been closed or removed meanwhile.
+    /// In eviction order; some may have been closed or removed meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
     /// Files that have left the queue, and stay open until their sync returns.
     closing: AtomicUsize,
@@ -37,24 +37,24 @@ pub(super) struct SegmentFile {
     path: PathBuf,
     /// Open, or to be opened at the next use.
     slot: Mutex<Option<Arc<WriteBehind>>>,
-    /// Held during a sync. The kernel reports an error to only one of two concurrent syncs, and a truncation makes the
-    /// length that a sync has noted wrong.
+    /// Held during a sync. The kernel reports an error to only one of two concurrent syncs, and a truncation
+    /// makes the length that a sync has noted wrong.
     syncing: Mutex<()>,
     used: AtomicBool,
     len: AtomicU64,
     synced: AtomicU64,
-    /// Bytes before this are on their way to the disk, or there.
+    /// The writeback of the bytes before this has begun.
     written_back: AtomicU64,
-    /// Whether it was cut or written again below its end since the last sync.
+    /// Whether it was truncated or overwritten since the last sync.
     rewritten: AtomicBool,
-    /// Whether a sync has failed: what the kernel says of a later one can't be believed.
+    /// Whether a sync has failed, so that the result of a later one can't be trusted.
     broken: AtomicBool,
-    /// The same for want of space: what wasn't synced is to be written again before a sync counts.
+    /// Whether a sync has found the disk full: the unsynced bytes must be rewritten before a sync counts.
     lost: AtomicBool,
 }
 
 impl OpenFiles {
-    /// Keeps at most `limit` files open, but for those in use.
+    /// Keeps at most `limit` files open, except for those in use.
     pub(super) fn new(disk: Arc<dyn Disk>, limit: usize) -> Arc<Self> {
         Arc::new(Self {
             disk,
@@ -94,7 +94,7 @@ impl OpenFiles {
         }
     }
 
-    /// Opens a file. Where the process has no descriptor left, half of the others give theirs up.
+    /// Opens a file. If the process has no descriptor left, half of the other files are closed.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         match self.disk.open(path, mode) {
             Err(error) if is_out_of_descriptors(&error) => {
@@ -106,22 +106,23 @@ impl OpenFiles {
         }
     }
 
-    /// Closes files until at most `most` are open, but for those in use.
-    fn close_down_to(&self, most: usize) {
+    /// Closes files until at most `max_open` are open, except for those in use.
+    fn close_down_to(&self, max_open: usize) {
         let mut queue = self.queue.lock();
-        // Each is looked at twice at most: once it loses its second chance, and then it goes unless it is in use.
-        let mut looks = queue.len() * 2;
-        while queue.len() + self.closing.load(Ordering::Relaxed) > most && looks > 0 {
-            looks -= 1;
+        // Each is visited twice at most: first it loses its second chance, then it is closed unless it is in
+        // use.
+        let mut visits = queue.len() * 2;
+        while queue.len() + self.closing.load(Ordering::Relaxed) > max_open && visits > 0 {
+            visits -= 1;
             let Some(oldest) = queue.pop_front() else { return };
-            let Some(held) = oldest.upgrade() else { continue };
-            if held.used.swap(false, Ordering::Relaxed) {
+            let Some(file) = oldest.upgrade() else { continue };
+            if file.used.swap(false, Ordering::Relaxed) {
                 queue.push_back(oldest);
                 continue;
             }
             self.closing.fetch_add(1, Ordering::Relaxed);
             drop(queue);
-            let closed = held.close();
+            let closed = file.close();
             queue = self.queue.lock();
             self.closing.fetch_sub(1, Ordering::Relaxed);
             if !closed {
@@ -161,13 +162,14 @@ impl SegmentFile {
         self.len.load(Ordering::Acquire)
     }
 
-    /// The open file. It stays open as long as the caller keeps it: a writer keeps it until it has told what it wrote.
+    /// The open file. It stays open as long as the caller keeps it: a writer keeps it until it has recorded
+    /// its write.
     pub(super) fn open(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_as(OpenMode::default())
     }
 
-    /// Makes the file, empty.
-    pub(super) fn make(self: &Arc<Self>) -> io::Result<()> {
+    /// Creates the file, empty.
+    pub(super) fn create(self: &Arc<Self>) -> io::Result<()> {
         self.open_as(OpenMode { create: true, truncate: true, ..OpenMode::default() }).map(|_| ())
     }
 
@@ -201,12 +203,12 @@ impl SegmentFile {
             return false;
         }
         let Some(mut slot) = self.slot.try_lock() else { return false };
-        // Nobody else can get it while the slot is held: what was written with it has been told.
+        // No other thread can get it while the slot is locked, so all writes through it are recorded.
         slot.take_if(|_| is_idle() && !self.is_unsynced() && self.check().is_ok()).is_some()
     }
 
-    /// Does a change of the open `file`, which has to wait for the disk if a direct write is under way.
-    pub(super) fn behind_writes<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
+    /// Performs a change of the open `file`, which has to wait for the disk if a direct write is in flight.
+    pub(super) fn after_direct_write<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
         if file.is_writing() { self.files.blocking(change) } else { change() }
     }
 
@@ -222,8 +224,8 @@ impl SegmentFile {
 
     /// It has `len` bytes, which were written and synced through another descriptor.
     pub(super) fn set_synced(&self, len: u64) {
-        for mark in [&self.len, &self.synced, &self.written_back] {
-            mark.store(len, Ordering::Release);
+        for position in [&self.len, &self.synced, &self.written_back] {
+            position.store(len, Ordering::Release);
         }
     }
 
@@ -234,8 +236,8 @@ impl SegmentFile {
         self.rewritten.store(true, Ordering::Release);
     }
 
-    /// Cuts it at `len`.
-    pub(super) fn shorten(self: &Arc<Self>, len: u64) -> io::Result<()> {
+    /// Truncates it to `len`.
+    pub(super) fn truncate(self: &Arc<Self>, len: u64) -> io::Result<()> {
         let file = self.open()?;
         let _syncing = self.syncing.lock();
         self.len.store(len, Ordering::Release);
@@ -250,7 +252,7 @@ impl SegmentFile {
     /// Moves queued appends into the page cache.
     pub(super) fn drain(&self) -> io::Result<()> {
         let Some(file) = self.if_open() else { return Ok(()) };
-        self.behind_writes(&file, || file.drain_buffered()).inspect_err(|error| self.doubt(error))
+        self.after_direct_write(&file, || file.drain_buffered()).inspect_err(|error| self.invalidate(error))
     }
 
     /// Whether there is something that no finished sync has covered.
@@ -279,20 +281,21 @@ impl SegmentFile {
         if !self.rewritten.swap(false, Ordering::AcqRel) && self.synced.load(Ordering::Acquire) >= len {
             return Ok(());
         }
-        file.drain_direct().and_then(|()| file.sync_data()).inspect_err(|error| self.doubt(error))?;
+        file.drain_direct().and_then(|()| file.sync_data()).inspect_err(|error| self.invalidate(error))?;
         self.synced.fetch_max(len, Ordering::AcqRel);
         self.written_back.fetch_max(len, Ordering::AcqRel);
         Ok(())
     }
 
-    /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the pages clean.
-    pub(super) fn doubt(&self, error: &io::Error) {
+    /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the
+    /// pages clean.
+    pub(super) fn invalidate(&self, error: &io::Error) {
         self.rewritten.store(true, Ordering::Release);
         // Only a full disk is transient.
         if is_full(error) { &self.lost } else { &self.broken }.store(true, Ordering::Release);
     }
 
-    /// Refuses when a sync has failed.
+    /// Fails if a sync has failed.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.broken.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier sync of it failed"));
@@ -303,7 +306,7 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// From where on bytes may be lost that a full disk didn't take, if some are.
+    /// The position from which a full disk may have dropped bytes, if it has.
     pub(super) fn lost_from(&self) -> Option<u64> {
         self.lost.load(Ordering::Acquire).then(|| self.synced.load(Ordering::Acquire))
     }
@@ -314,15 +317,15 @@ impl SegmentFile {
         self.lost.store(false, Ordering::Release);
     }
 
-    /// Has what no sync has covered written, and waits for it, so that the sync that follows takes a moment.
+    /// Writes back the unsynced bytes and waits, so that the following sync is short.
     pub(super) fn write_out(&self) -> io::Result<()> {
         let Some(file) = self.if_unsynced() else { return Ok(()) };
         let _syncing = self.syncing.lock();
         self.check()?;
-        file.write_out(self.len()).inspect_err(|error| self.doubt(error))
+        file.write_out(self.len()).inspect_err(|error| self.invalidate(error))
     }
 
-    /// Has the system begin to write what has come since the last time.
+    /// Starts the writeback of what was appended since the last one.
     pub(super) fn write_back(&self) {
         let (len, begun) = (self.len(), self.written_back.load(Ordering::Acquire));
         if len <= begun {
@@ -356,13 +359,13 @@ mod tests {
 
     #[test]
     fn no_more_files_are_open_than_allowed_and_each_can_be_used_again() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let files = files(folder.path(), 4, 20);
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = files(dir.path(), 4, 20);
         for (number, file) in files.iter().enumerate() {
-            file.make().expect("made");
+            file.create().expect("created");
             file.open().expect("open").write_all_at(&[IoSlice::new(&[number as u8])], 0).expect("written");
             file.appended(1);
-            assert!(descriptors_in(folder.path()) <= 4);
+            assert!(descriptors_in(dir.path()) <= 4);
         }
         assert!(files[..10].iter().all(|file| !file.is_unsynced()), "synced before they were closed");
         for (number, file) in files.iter().enumerate() {
@@ -370,11 +373,11 @@ mod tests {
             file.open().expect("open again").read_exact_at(&mut byte, 0).expect("read");
             assert_eq!(byte[0], number as u8);
         }
-        assert!(descriptors_in(folder.path()) <= 4);
+        assert!(descriptors_in(dir.path()) <= 4);
     }
 
     fn write_to(file: &Arc<SegmentFile>) {
-        file.make().expect("made");
+        file.create().expect("created");
         let open = file.open().expect("open");
         open.write_all_at(&[IoSlice::new(&[1])], 0).expect("written");
         file.appended(1);
@@ -384,8 +387,8 @@ mod tests {
     fn eviction_syncs_as_blocking_work_and_a_checkpoint_meanwhile_does_not_reopen_the_file() {
         static VICTIM: OnceLock<Arc<SegmentFile>> = OnceLock::new();
         static SYNCS: AtomicUsize = AtomicUsize::new(0);
-        let folder = tempfile::tempdir().expect("a folder");
-        let files = files(folder.path(), 1, 2);
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = files(dir.path(), 1, 2);
         let victim = VICTIM.get_or_init(|| Arc::clone(&files[0]));
         victim.files.run_blocking_with(|sync| {
             let victim = VICTIM.get().expect("it is set");
@@ -396,15 +399,15 @@ mod tests {
             SYNCS.fetch_add(1, Ordering::Relaxed);
         });
         files.iter().for_each(write_to);
-        assert_eq!((SYNCS.load(Ordering::Relaxed), descriptors_in(folder.path())), (1, 1));
+        assert_eq!((SYNCS.load(Ordering::Relaxed), descriptors_in(dir.path())), (1, 1));
         victim.write_out().and_then(|()| victim.sync()).expect("a closed file needs no sync");
     }
 
     #[test]
     fn a_file_in_use_stays_open() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let files = files(folder.path(), 2, 8);
-        files.iter().for_each(|file| file.make().expect("made"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = files(dir.path(), 2, 8);
+        files.iter().for_each(|file| file.create().expect("created"));
         let held = files[0].open().expect("open");
         for file in &files[1..] {
             file.open().expect("open");

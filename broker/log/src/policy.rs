@@ -1,5 +1,4 @@
-//! When a segment is full, which segments have expired, and when a flush is due: the rules, apart from the
-//! files. Pure. Called by the log's writer and its upkeep.
+//! The rules for rolling a segment, for retention and for flushing. Pure.
 
 use std::time::Duration;
 
@@ -48,9 +47,9 @@ pub(super) struct SegmentFacts {
     pub first_timestamp: Option<Timestamp>,
     /// The greatest time of its records; `NONE` where none has a time, and `None` while it isn't known.
     pub max_timestamp: Option<Timestamp>,
-    /// When its first batch was appended, as far as the file tells.
+    /// When its first batch was appended, as far as the file shows.
     pub begun: Timestamp,
-    /// When its last batch was appended, as far as the file tells.
+    /// When its last batch was appended, as far as the file shows.
     pub changed: Timestamp,
 }
 
@@ -91,8 +90,8 @@ pub(super) struct BatchFacts {
     pub now: Timestamp,
 }
 
-/// How many of the oldest segments have expired. The active one, the last, goes only when it holds something;
-/// its place is then taken by an empty one.
+/// How many of the oldest segments have expired. The active one, the last, counts only if it has bytes; an
+/// empty one then replaces it.
 pub(super) fn expired(
     segments: &[SegmentFacts],
     upto: Offset,
@@ -108,7 +107,7 @@ pub(super) fn expired(
     };
     let mut count = 0;
     for (index, segment) in segments.iter().enumerate() {
-        // Nothing goes that consumers have not been able to see.
+        // Nothing expires that consumers have not been able to see.
         let end = segments.get(index + 1).map_or(Offset::new(i64::MAX), |next| next.base);
         let is_active = index + 1 == segments.len();
         if !is_active && end > upto {
@@ -192,7 +191,7 @@ mod tests {
         );
         assert!(must_roll(timeless[1], batch(-1, 1050), &config));
         let timed = segments(&[(5, 10)])[0];
-        assert!(!must_roll(timed, batch(-1, 9999), &config), "a batch without a time tells no age");
+        assert!(!must_roll(timed, batch(-1, 9999), &config), "a batch without a time shows no age");
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! The files of a log's producer state: `<number>.producers`, a snapshot, and `<number>.aborted`, parts of the aborted
-//! index.
+//! The files of a log's producer state: `<number>.producers`, a snapshot, and `<number>.aborted`, parts of
+//! the aborted index.
 //!
-//! They are never changed. The checkpoint names a snapshot by number and checksum, and the snapshot names the index files.
-//! A file is durable before the checkpoint that needs it, and is removed after a checkpoint that does not. If one is lost,
-//! the state is rebuilt from the segments. Called by `dir` for checkpoints, and by `recovery`.
+//! They are never changed. The checkpoint names a snapshot by number and checksum, and the snapshot names the
+//! index files. A file is durable before the checkpoint that needs it, and is removed after a checkpoint that
+//! does not. If one is lost, the state is rebuilt from the segments.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -14,13 +14,13 @@ use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
 use crate::producers::{self, AbortedTransaction, FileId, InlineProducer, Producers};
-use crate::segment::{Segment, is_damage};
+use crate::segment::{Segment, is_corruption};
 use crate::{Log, LogError, Writer};
 
 pub(super) const SNAPSHOT_SUFFIX: &str = ".producers";
 pub(super) const ABORTED_SUFFIX: &str = ".aborted";
 
-/// A log's files as of the checkpoint under way, or else the last one.
+/// A log's files as of the running checkpoint, or else the last one.
 #[derive(Default)]
 pub(super) struct ProducerFiles {
     last_number: u64,
@@ -83,7 +83,7 @@ impl Log {
             // A failure closes the log and is logged.
             let _ = self.rebuild_producers(&mut self.writer.lock(), now);
         }
-        self.producers.lock().forget_aborted_before(self.log_start());
+        self.producers.lock().remove_aborted_before(self.log_start());
         loop {
             let Some(entries) = self.producers.lock().aborted_to_spill().map(<[_]>::to_vec) else { return };
             let content = producers::encode_aborted(&entries);
@@ -96,7 +96,7 @@ impl Log {
         }
     }
 
-    /// Makes the snapshot of the checkpoint under way durable, with the names of its index files.
+    /// Makes the snapshot of the running checkpoint durable, with the names of its index files.
     pub(super) fn write_producer_snapshot(&self) -> io::Result<()> {
         let files = self.producer_files.lock();
         let Some((id, content)) = files.snapshot.zip(files.unwritten.clone()) else { return Ok(()) };
@@ -168,26 +168,26 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path, id: FileId) -> Result<Producers,
     }))
 }
 
-/// Builds producer state from the headers and markers in `segments`, from `start` on. The segments of which it had
-/// to leave batches out are added to `corrupt`.
+/// Builds producer state from the headers and markers in `segments`, from `start` on. The segments of which
+/// it had to leave batches out are added to `corrupt`.
 pub(super) fn rebuild(
     segments: &[Arc<Segment>],
     start: Offset,
     now: Timestamp,
     corrupt: &mut Vec<Offset>,
 ) -> Result<Producers, LogError> {
-    if let Some(folder) = segments.first().and_then(|segment| segment.path().parent()) {
-        tracing::warn!(folder = %folder.display(), "a file of producer state is lost, or a replicated marker was truncated; rebuilding the state from the segments");
+    if let Some(dir) = segments.first().and_then(|segment| segment.path().parent()) {
+        tracing::warn!(dir = %dir.display(), "a file of producer state is lost, or a replicated marker was truncated; rebuilding the state from the segments");
     }
     let mut producers = Producers::default();
     for segment in segments {
         let (mut read, mut is_intact) = (Ok(()), segment.holes().is_empty());
-        let end = segment.walk(0, segment.len(), &mut |placed| {
-            if placed.header.next_offset() > start {
+        let end = segment.walk(0, segment.len(), &mut |located| {
+            if located.header.next_offset() > start {
                 // Only the checksum shows that a header's producer fields are intact.
-                match segment.batch_at(&placed) {
+                match segment.batch_at(&located) {
                     Ok(batch) => producers.appended(&batch, now),
-                    Err(error) if is_damage(&error) => is_intact = false,
+                    Err(error) if is_corruption(&error) => is_intact = false,
                     Err(error) => read = Err(error),
                 }
             }
@@ -195,7 +195,7 @@ pub(super) fn rebuild(
         });
         match read.and(end) {
             Ok(position) if position == segment.len() && is_intact => {}
-            Err(error) if !is_damage(&error) => return Err(LogError::io("read", segment.path(), error)),
+            Err(error) if !is_corruption(&error) => return Err(LogError::io("read", segment.path(), error)),
             _ => corrupt.push(segment.base),
         }
     }
@@ -214,7 +214,7 @@ fn read_file(disk: &dyn Disk, path: &Path, id: FileId) -> Result<Option<Vec<u8>>
     });
     match read {
         Ok(content) => Ok((crc32fast::hash(&content) == id.crc).then_some(content)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound || is_damage(&error) => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_corruption(&error) => Ok(None),
         Err(error) => Err(LogError::io("read", path, error)),
     }
 }

@@ -1,4 +1,5 @@
-//! A log's offsets and health: the part of it that the journal's thread and readers reach without a lock on the writer.
+//! A log's offsets and health: the part of it that the journal's thread and readers reach without a lock on
+//! the writer.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -52,7 +53,7 @@ impl Core {
     pub(super) fn fail(&self, error: &LogError) {
         let first = self.failed.lock().replace(error.clone()).is_none();
         if first {
-            tracing::error!(%error, log = %self.id, "a log failed and refuses writes until it is recovered; check the disk");
+            tracing::error!(%error, log = %self.id, "a log failed and rejects writes until it is recovered; check the disk");
             if let Some(listener) = self.listener.get() {
                 listener.failed(error);
             }

@@ -1,8 +1,8 @@
 //! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
-//! the writer, but for a moment at the tail's lock.
+//! the writer, except briefly at the tail's lock.
 //!
 //! Bytes from before this start, and those that have left the page cache, are checked at their next read:
-//! corrupt data is reported and never sent. Called by `partition`.
+//! corrupt data is reported and never sent.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,20 +16,20 @@ use loggos_protocol::kafka::fetch_response::Records;
 use loggos_storage::disk::{self, DiskFile};
 
 use crate::segment::Segment;
-use crate::segment::{EmptyPairs, Placed, is_damage};
+use crate::segment::{BatchPosition, EmptyPairs, is_corruption};
 use crate::{Log, LogError};
 
-/// Batches at the end whose places are kept in memory: a reader near the end needs no index.
+/// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
 const TAIL_BATCHES: usize = 128;
 
-/// The places of the last batches.
+/// The positions of the last batches.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
-    batches: VecDeque<BatchPlace>,
+    batches: VecDeque<BatchLocation>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct BatchPlace {
+struct BatchLocation {
     base: Offset,
     next: Offset,
     segment: Offset,
@@ -38,7 +38,7 @@ struct BatchPlace {
     is_sparse: bool,
 }
 
-impl BatchPlace {
+impl BatchLocation {
     const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
         let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
         Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
@@ -50,10 +50,10 @@ impl Tail {
         if self.batches.len() == TAIL_BATCHES {
             self.batches.pop_front();
         }
-        self.batches.push_back(BatchPlace::new(header, segment, position));
+        self.batches.push_back(BatchLocation::new(header, segment, position));
     }
 
-    pub(super) fn forget_before(&mut self, offset: Offset) {
+    pub(super) fn remove_before(&mut self, offset: Offset) {
         self.batches.retain(|batch| batch.base >= offset);
     }
 
@@ -61,8 +61,8 @@ impl Tail {
         self.batches.clear();
     }
 
-    /// The batch with the record at `offset`, or the first one behind it.
-    fn find(&self, offset: Offset) -> Option<BatchPlace> {
+    /// The batch with the record at `offset`, or the first one after it.
+    fn find(&self, offset: Offset) -> Option<BatchLocation> {
         self.batches.front().filter(|first| first.base <= offset)?;
         let at = self.batches.partition_point(|batch| batch.next <= offset);
         self.batches.get(at).copied()
@@ -83,7 +83,7 @@ impl Tail {
     }
 }
 
-/// A range of a segment file: whole batches from its first byte on, the last one perhaps cut.
+/// A range of a segment file that starts with a batch. Its last batch may be partial.
 #[derive(Clone, Debug)]
 pub struct LogSlice {
     file: Arc<dyn DiskFile>,
@@ -131,16 +131,16 @@ impl LogSlice {
         self.len == 0
     }
 
-    /// Whether it ends at a limit of bytes or at the end of a segment, with readable records behind it.
+    /// Whether it ends at a limit of bytes or at the end of a segment, with readable records after it.
     #[inline]
     pub const fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// The offset behind its last batch, if it ends before the read's limit and the segment can tell.
-    pub(super) fn end_offset(&self, every: u64) -> Option<Offset> {
+    /// The offset after its last batch, if it ends before the read's limit and the lookup succeeds.
+    pub(super) fn end_offset(&self, interval: u64) -> Option<Offset> {
         let end = self.has_more.then_some(self.position + self.len as u64)?;
-        Some(self.segment.find_ending_at(end, every).ok()??.header.next_offset())
+        Some(self.segment.find_ending_at(end, interval).ok()??.header.next_offset())
     }
 
     /// The file's name, for messages.
@@ -148,9 +148,10 @@ impl LogSlice {
         self.segment.path()
     }
 
-    /// Reads the bytes: for those who can't have the kernel send them.
+    /// Reads the bytes, for callers that can't use `sendfile`.
     ///
     /// # Errors
+    ///
     /// The disk's.
     pub fn read(&self) -> io::Result<Bytes> {
         let mut bytes = vec![0; self.len];
@@ -167,14 +168,14 @@ impl LogSlice {
             return false;
         }
         if segment.is_synced_at(self.position) && self.file.is_cached(self.position, 1) == Some(false) {
-            // Readahead is about to cache the bytes behind these, which have been on the disk as well.
-            segment.unchecked.lock().doubt(self.position, segment.len().max(end));
+            // Readahead is about to cache the following bytes, which come from the disk as well.
+            segment.unchecked.lock().invalidate(self.position, segment.len().max(end));
             return false;
         }
         true
     }
 
-    /// Reads the bytes, with zeros in place of what the disk can't read: their checksums tell.
+    /// Reads the bytes, with zeros for what the disk can't read, which then fails its checksum.
     fn read_lossy(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.len];
         let unreadable = disk::read_lossy(self.file.as_ref(), &mut bytes, self.position)?;
@@ -185,9 +186,9 @@ impl LogSlice {
         Ok(bytes)
     }
 
-    /// Has these bytes checked again before they are sent next: the disk couldn't read them.
-    pub fn doubt(&self) {
-        self.segment.unchecked.lock().doubt(self.position, self.position + self.len as u64);
+    /// Marks these bytes to be checked before they are sent again, because the disk couldn't read them.
+    pub fn invalidate(&self) {
+        self.segment.unchecked.lock().invalidate(self.position, self.position + self.len as u64);
     }
 
     /// Reads the bytes and checks their checksums, offsets and leader epochs. Ends the slice with its last
@@ -201,7 +202,7 @@ impl LogSlice {
         Ok(())
     }
 
-    /// The same; returns the offset behind the last intact batch.
+    /// Checks as [`LogSlice::check`] does, and returns the offset after the last intact batch.
     pub(super) fn verify(&mut self) -> Result<Offset, LogError> {
         let log = self.log.upgrade().ok_or(LogError::Closed)?;
         let bytes = self.read_lossy().map_err(|error| LogError::io("read", self.path(), error));
@@ -215,14 +216,14 @@ impl LogSlice {
                 is_corrupt = true;
                 break;
             };
-            empty_pairs.note(&Placed { position: self.position + intact as u64, header: view.header });
+            empty_pairs.note(&BatchPosition { position: self.position + intact as u64, header: view.header });
             (intact, next) = (intact + view.bytes.len(), view.header.next_offset());
         }
         let end = self.position + intact as u64;
         self.segment.empty_pairs.lock().merge(empty_pairs, end);
         self.segment.unchecked.lock().note(self.position, end);
         if is_corrupt || intact == 0 {
-            self.segment.unchecked.lock().doubt(end, self.position + self.len as u64);
+            self.segment.unchecked.lock().invalidate(end, self.position + self.len as u64);
             let error = corrupt(&self.segment, end);
             log.report(&error);
             if intact == 0 {
@@ -249,10 +250,10 @@ impl LogSlice {
     }
 }
 
-/// How much a read may give.
+/// The limits of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimit {
-    /// Nothing at or behind this offset.
+    /// Nothing at or after this offset.
     pub upto: Offset,
     /// At most so many bytes.
     pub max_bytes: usize,
@@ -261,8 +262,8 @@ pub struct ReadLimit {
 }
 
 impl Log {
-    /// Ends a slice before its last batch if that is cut. Costs an index lookup, so ordinary reads leave it
-    /// to the client.
+    /// Ends a slice before its last batch if that is partial. Costs an index lookup, so ordinary reads leave
+    /// it to the client.
     pub fn drop_partial_batch(&self, slice: &mut LogSlice) {
         let end = slice.position + slice.len as u64;
         if slice.has_more
@@ -274,10 +275,11 @@ impl Log {
         }
     }
 
-    /// The bytes from the batch with the record at `from` on; `None` when there are none within the limit.
+    /// The bytes from the batch with the record at `from` on; `None` if there are none within the limit.
     ///
     /// # Errors
-    /// `OutOfRange` before the log start and behind the log end; `Missing` in a hole; `Corrupt`; the disk's.
+    ///
+    /// `OutOfRange` before the log start and after the log end; `Missing` in a hole; `Corrupt`; the disk's.
     pub fn read(
         &self,
         from: Offset,
@@ -298,7 +300,7 @@ impl Log {
             return Ok(None);
         }
         let Some((segment, first)) = self.locate(from)? else { return Ok(None) };
-        let BatchPlace { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
+        let BatchLocation { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
         if base >= upto {
             return Ok(None);
         }
@@ -306,9 +308,9 @@ impl Log {
         let hole = segment.holes.lock().iter().map(|hole| hole.bytes.start).find(|start| *start > position);
         let readable = self.end_of_readable(&segment, next, upto)?;
         let end = hole.map_or(readable, |hole| hole.min(readable));
-        let wanted = end.saturating_sub(position).min(limit.max_bytes as u64);
-        let len = if wanted >= first_len {
-            wanted
+        let available = end.saturating_sub(position).min(limit.max_bytes as u64);
+        let len = if available >= first_len {
+            available
         } else if limit.at_least_one {
             first_len
         } else {
@@ -352,7 +354,7 @@ impl Log {
 
     /// The first offset from `from` on whose batch has such a record, or is missing.
     fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
-        let every = self.config().index_interval_bytes;
+        let interval = self.config().index_interval_bytes;
         loop {
             let (segment, next) = {
                 let segments = self.segments.read();
@@ -360,14 +362,14 @@ impl Log {
                 (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
             };
             let Some(segment) = segment else { return Ok(None) };
-            let failed = |error| walked(&segment, error);
+            let failed = |error| scan_error(&segment, error);
             let records =
-                segment.find_records(from, every).map_err(failed)?.map(|found| found.header.base_offset);
+                segment.find_records(from, interval).map_err(failed)?.map(|found| found.header.base_offset);
             let holes = segment.holes().into_iter().map(|hole| hole.offsets);
             let hole = holes.filter(|hole| !hole.is_empty() && hole.end > from).map(|hole| hole.start);
             match (hole.chain(records).min(), next) {
                 (Some(found), _) => return Ok(Some(found.max(from))),
-                (None, Some(next)) if segment.ends_at(next, every).map_err(failed)? => from = next,
+                (None, Some(next)) if segment.ends_at(next, interval).map_err(failed)? => from = next,
                 (None, Some(_)) => return Err(corrupt(&segment, segment.len())),
                 (None, None) => return Ok(None),
             }
@@ -376,7 +378,7 @@ impl Log {
 
     /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log
     /// end.
-    fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchPlace)>, LogError> {
+    fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchLocation)>, LogError> {
         // Read first: everything before it is in the segments.
         let end = self.log_end();
         // Locked first: compaction replaces a segment and its entries in the tail together.
@@ -392,9 +394,9 @@ impl Log {
             return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
         }
         let found = segment.find(offset, segment.len(), self.config().index_interval_bytes);
-        match found.map_err(|error| walked(&segment, error))? {
-            Some(placed) if placed.header.base_offset <= offset => {
-                let batch = BatchPlace::new(&placed.header, segment.base, placed.position);
+        match found.map_err(|error| scan_error(&segment, error))? {
+            Some(located) if located.header.base_offset <= offset => {
+                let batch = BatchLocation::new(&located.header, segment.base, located.position);
                 Ok(Some((segment, batch)))
             }
             // A truncation or retention came between.
@@ -403,7 +405,7 @@ impl Log {
         }
     }
 
-    /// Where the segment behind this one begins.
+    /// The base offset of the next segment.
     pub(super) fn base_after(&self, segment: &Segment) -> Option<Offset> {
         let segments = self.segments.read();
         let at = segments.partition_point(|other| other.base <= segment.base);
@@ -424,15 +426,15 @@ impl Log {
         if let Some(limit) = self.tail.lock().limit(segment.base, upto) {
             return Ok(limit);
         }
-        let every = self.config().index_interval_bytes;
-        let first_beyond = segment.find(upto, len, every).map_err(|error| walked(segment, error))?;
-        Ok(first_beyond.map_or(len, |placed| placed.position))
+        let interval = self.config().index_interval_bytes;
+        let first_beyond = segment.find(upto, len, interval).map_err(|error| scan_error(segment, error))?;
+        Ok(first_beyond.map_or(len, |located| located.position))
     }
 }
 
 /// Classifies an error from reading a segment's headers.
-pub(super) fn walked(segment: &Segment, error: io::Error) -> LogError {
-    if is_damage(&error) {
+pub(super) fn scan_error(segment: &Segment, error: io::Error) -> LogError {
+    if is_corruption(&error) {
         tracing::debug!(%error, path = %segment.path().display(), "can't walk a segment");
         return corrupt(segment, 0);
     }

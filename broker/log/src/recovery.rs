@@ -1,7 +1,5 @@
-//! Recovery at start, from the checkpoint, the journal behind it, and segments that may hold more or less
-//! than both (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
-//!
-//! Called by `dir` alone.
+//! Recovery at start, from the checkpoint, the journal after it, and segments that may hold more or less than
+//! both (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -16,10 +14,10 @@ use crate::checkpoint::{Checkpoint, LogRecord};
 use crate::commit::Commit;
 use crate::entry::{self, Change, Replica};
 use crate::epochs::Epochs;
-use crate::folders::{self, DELETED_SUFFIX, ReplicaFile};
 use crate::open_files::OpenFiles;
 use crate::producer_files;
 use crate::producers::Producers;
+use crate::replica_dir::{self, DELETED_SUFFIX, ReplicaFile};
 use crate::restore::{Missing, Recovering, open_segments};
 use crate::{Log, LogError, LogId, replay_fence};
 
@@ -29,12 +27,12 @@ pub(super) const SUSPECT_FILE: &str = "suspect";
 
 /// The state of the checkpoint file at start.
 pub(super) enum Found {
-    /// Nothing: there has been none.
+    /// There has never been one.
     Nothing,
-    /// One that can't be read.
-    Damaged,
+    /// It is corrupt, outdated or lost.
+    Corrupt,
     /// The checkpoint.
-    Whole(Checkpoint),
+    Intact(Checkpoint),
 }
 
 /// A recovery in progress.
@@ -42,12 +40,12 @@ pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
     logs: BTreeMap<Replica, Recovering>,
-    /// The replica that had each folder last.
+    /// The last replica to own each directory.
     owners: HashMap<PathBuf, Replica>,
     /// The logs that are as the checkpoint describes them.
     untouched: BTreeSet<Replica>,
     changed: bool,
-    /// Whether batches were kept that the journal doesn't hold: the next replay must begin behind them.
+    /// Whether batches were kept that the journal doesn't hold: the next replay must begin after them.
     kept: bool,
     is_suspect: bool,
     /// Whether journal entries may be lost. A missing checkpoint alone loses none.
@@ -55,7 +53,7 @@ pub(super) struct Recovery {
     /// What went wrong during the replay, other than with one log.
     failure: Option<LogError>,
     has_checkpoint: bool,
-    /// The folders that the checkpoint doesn't describe. The journal does, unless something is corrupt.
+    /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
     /// The segments have the effect of all journal entries before it.
     fence: Lsn,
@@ -65,17 +63,17 @@ pub(super) struct Recovery {
 /// The result of recovery.
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
-    /// Those whose folders need no sync.
+    /// Those whose directories need no sync.
     pub(super) untouched: BTreeSet<Replica>,
     /// Whether anything is to be made durable.
     pub(super) changed: bool,
-    /// Whether that needs a new checkpoint: the last one and the journal don't tell all of it.
+    /// Whether that needs a new checkpoint, because the last one and the journal don't cover all of it.
     pub(super) needs_checkpoint: bool,
 }
 
 impl Recovery {
-    /// Takes up what the checkpoint says. Where it is damaged, the folders themselves are scanned; where
-    /// there is none yet, the journal tells everything.
+    /// Loads the checkpoint's logs. If it is corrupt, the directories are scanned; if there is none yet, the
+    /// journal has everything.
     pub(super) fn begin(
         files: Arc<OpenFiles>,
         path: &Path,
@@ -95,44 +93,44 @@ impl Recovery {
             is_suspect: false,
             has_lost_entries: false,
             failure: None,
-            has_checkpoint: matches!(checkpoint, Found::Whole(_)),
+            has_checkpoint: matches!(checkpoint, Found::Intact(_)),
             undescribed: Vec::new(),
             fence,
             now,
         };
-        let is_damaged = matches!(checkpoint, Found::Damaged);
+        let is_corrupt = matches!(checkpoint, Found::Corrupt);
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
-        if let Found::Whole(checkpoint) = checkpoint {
+        if let Found::Intact(checkpoint) = checkpoint {
             for record in checkpoint.logs {
-                recovery.take_up(record)?;
+                recovery.load(record)?;
             }
         }
         for entry in
             recovery.files.disk().list(path).map_err(failed)?.into_iter().filter(|entry| entry.is_dir)
         {
-            let folder = path.join(&entry.name);
+            let log_path = path.join(&entry.name);
             if entry.name.ends_with(DELETED_SUFFIX) {
-                if let Err(error) = recovery.files.disk().remove_dir_all(&folder) {
-                    tracing::warn!(%error, folder = %folder.display(), "can't remove a deleted replica's folder; retrying at the next start");
+                if let Err(error) = recovery.files.disk().remove_dir_all(&log_path) {
+                    tracing::warn!(%error, dir = %log_path.display(), "can't remove a deleted replica's directory; retrying at the next start");
                 }
-            } else if !recovery.owners.contains_key(&folder) {
-                recovery.undescribed.push(folder);
+            } else if !recovery.owners.contains_key(&log_path) {
+                recovery.undescribed.push(log_path);
             }
         }
         if was_suspect {
             recovery.lose_entries()?;
-        } else if is_damaged {
+        } else if is_corrupt {
             recovery.suspect()?;
         }
         Ok(recovery)
     }
 
-    /// Marks the directory as suspect, and scans the folders that nothing describes.
+    /// Marks the log directory as suspect, and scans the directories that nothing describes.
     fn suspect(&mut self) -> Result<(), LogError> {
         self.mark_suspect()?;
-        for folder in std::mem::take(&mut self.undescribed) {
-            if !self.owners.contains_key(&folder) {
-                self.adopt(&folder)?;
+        for log_path in std::mem::take(&mut self.undescribed) {
+            if !self.owners.contains_key(&log_path) {
+                self.adopt(&log_path)?;
             }
         }
         Ok(())
@@ -156,17 +154,18 @@ impl Recovery {
     }
 
     /// A log that the checkpoint describes.
-    fn take_up(&mut self, record: LogRecord) -> Result<(), LogError> {
+    fn load(&mut self, record: LogRecord) -> Result<(), LogError> {
         let Some(id) = record.id() else { return Ok(()) };
-        let dir = folders::folder(&self.path, id.topic.as_str(), id.partition);
+        let dir = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         let segments = match open_segments(&self.files, &dir) {
             Ok(segments) => {
                 self.untouched.insert(id.replica());
                 segments
             }
-            // Its deletion was under way; if not, the journal has what was in it, or it's missed in the end.
+            // Its deletion was in progress. If not, the journal has its content, or it is reported missing in
+            // the end.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let made = folders::make(self.files.disk().as_ref(), &self.path, &id);
+                let made = replica_dir::create(self.files.disk().as_ref(), &self.path, &id);
                 made.map_err(|error| LogError::io("make", &dir, error))?;
                 Vec::new()
             }
@@ -177,9 +176,9 @@ impl Recovery {
             let (first, max, is_timed) = record.times_of(segment.base..end);
             segment.set_times(first, max, is_timed);
         }
-        let held =
+        let len =
             segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
-        let missing = Missing { segment: record.active, from: held, upto: record.end };
+        let missing = Missing { segment: record.active, from: len, upto: record.end };
         let producers = match record.producer_snapshot {
             Some(snapshot) => producer_files::load(self.files.disk().as_ref(), &dir, snapshot)?,
             None => Producers::from_inline(record.producers),
@@ -202,11 +201,11 @@ impl Recovery {
         let log = Recovering {
             end: record.end,
             compaction,
-            place: (record.active, record.active_len),
+            location: (record.active, record.active_len),
             epochs,
             producers,
             producer_snapshot: record.producer_snapshot,
-            missing: Vec::from_iter((held < record.active_len).then_some(missing)),
+            missing: Vec::from_iter((len < record.active_len).then_some(missing)),
             closed: closed.collect(),
             integrity: record.integrity,
             ..Recovering::new(id, dir, segments, record.start, record.since)
@@ -215,59 +214,60 @@ impl Recovery {
         Ok(())
     }
 
-    /// A folder that only its own file describes, as all are when the checkpoint is damaged: everything is
-    /// scanned.
-    fn adopt(&mut self, folder: &Path) -> Result<(), LogError> {
-        let failed = |error| LogError::io("read", folder, error);
-        let about = match ReplicaFile::read(self.files.disk().as_ref(), folder) {
+    /// Scans a directory that only its `replica.json` describes, as all are when the checkpoint is corrupt.
+    fn adopt(&mut self, log_path: &Path) -> Result<(), LogError> {
+        let failed = |error| LogError::io("read", log_path, error);
+        let identity = match ReplicaFile::read(self.files.disk().as_ref(), log_path) {
             // It isn't ours, like the `lost+found` of a file system.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
-            about => about.map_err(failed)?,
+            identity => identity.map_err(failed)?,
         };
         // A copy under another name isn't the replica.
-        let is_here =
-            |about: &ReplicaFile| folders::folder(&self.path, &about.topic, about.partition) == folder;
-        let known = about.filter(is_here).and_then(|about| Some((about.replica()?.topic_id, about)));
-        let Some((topic_id, about)) = known
-            .filter(|(_, about)| about.replica().is_some_and(|replica| !self.logs.contains_key(&replica)))
-        else {
-            return self.keep_unidentified(folder);
+        let is_here = |identity: &ReplicaFile| {
+            replica_dir::path_of(&self.path, &identity.topic, identity.partition) == log_path
+        };
+        let known =
+            identity.filter(is_here).and_then(|identity| Some((identity.replica()?.topic_id, identity)));
+        let Some((topic_id, identity)) = known.filter(|(_, identity)| {
+            identity.replica().is_some_and(|replica| !self.logs.contains_key(&replica))
+        }) else {
+            return self.keep_unidentified(log_path);
         };
         self.mark_suspect()?;
         let id = LogId {
             topic_id,
-            topic: TopicName::new(about.topic.as_str()),
-            partition: about.partition,
-            incarnation: about.incarnation,
+            topic: TopicName::new(identity.topic.as_str()),
+            partition: identity.partition,
+            incarnation: identity.incarnation,
         };
-        let segments = open_segments(&self.files, folder).map_err(failed)?;
+        let segments = open_segments(&self.files, log_path).map_err(failed)?;
         // The version that wrote the indexes is unknown.
         segments.iter().for_each(|segment| segment.set_times(None, Timestamp::NONE, false));
         let start = segments.first().map_or(Offset::ZERO, |first| first.base);
         let since =
-            replay_fence::read(self.files.disk().as_ref(), folder).map_err(failed)?.unwrap_or_default();
-        let mut log = Recovering::new(id, folder.to_owned(), segments, start, since);
+            replay_fence::read(self.files.disk().as_ref(), log_path).map_err(failed)?.unwrap_or_default();
+        let mut log = Recovering::new(id, log_path.to_owned(), segments, start, since);
         log.adopt(self.now)?;
         self.kept = true;
         self.insert(log);
         Ok(())
     }
 
-    /// Moves a folder whose `replica.json` is lost to the strays, where no new replica of its name clears it
-    /// away.
-    fn keep_unidentified(&self, folder: &Path) -> Result<(), LogError> {
+    /// Moves a directory whose `replica.json` is lost to the strays, where no new replica of its name removes
+    /// it.
+    fn keep_unidentified(&self, log_path: &Path) -> Result<(), LogError> {
         let disk = self.files.disk().as_ref();
-        if !self.is_suspect || !folders::is_replica_with_records(disk, folder) {
+        if !self.is_suspect || !replica_dir::is_replica_with_records(disk, log_path) {
             return Ok(());
         }
-        let strays = self.path.join(folders::STRAYS);
+        let strays = self.path.join(replica_dir::STRAYS);
         let parent = strays.join(self.now.to_string());
-        let to = parent.join(folder.file_name().unwrap_or_default());
-        let moved = disk.create_dir_all(&parent).and_then(|()| disk.rename(folder, &to));
+        let to = parent.join(log_path.file_name().unwrap_or_default());
+        let moved = disk.create_dir_all(&parent).and_then(|()| disk.rename(log_path, &to));
         moved
             .and_then(|()| [&parent, &strays, &self.path].into_iter().try_for_each(|dir| disk.sync_dir(dir)))
-            .map_err(|error| LogError::io("set aside", folder, error))?;
-        tracing::error!(folder = %to.display(), "the checkpoint and replica.json of a replica are lost: it is set aside, and deleted in seven days");
+            .map_err(|error| LogError::io("set aside", log_path, error))?;
+        tracing::error!(dir = %to.display(), "the checkpoint and replica.json of a replica are lost: it is set aside, and deleted in seven days");
         Ok(())
     }
 
@@ -301,12 +301,12 @@ impl Recovery {
         let is_fenced = lsn <= self.fence;
         match (self.logs.get(&replica), change) {
             (Some(log), _) if log.since >= lsn => true,
-            // A scan of the folders can't tell these.
+            // A scan of the directories can't show these.
             (_, Change::LogStart(_) | Change::Delete) => false,
             (Some(log), _) => is_fenced && log.is_adopted,
-            // The folder belongs to a later topic of this name.
+            // The directory belongs to a later topic of this name.
             (None, Change::Create(topic)) if is_fenced => {
-                let dir = folders::folder(&self.path, topic, replica.partition);
+                let dir = replica_dir::path_of(&self.path, topic, replica.partition);
                 self.owners.get(&dir).and_then(|owner| self.logs.get(owner)).is_some_and(|log| log.is_adopted)
             }
             (None, _) => false,
@@ -321,21 +321,21 @@ impl Recovery {
         }
         if change == Change::Delete {
             if let Some(gone) = self.logs.remove(&replica)
-                && let Err(error) = folders::remove(self.files.disk().as_ref(), &gone.dir)
+                && let Err(error) = replica_dir::remove(self.files.disk().as_ref(), &gone.dir)
             {
-                tracing::error!(%error, log = %gone.id, "can't remove a deleted log's folder; recovery continues without it");
+                tracing::error!(%error, log = %gone.id, "can't remove a deleted log's directory; recovery continues without it");
             }
             return;
         }
         let now = self.now;
         let files = Arc::clone(&self.files);
-        // An unknown log was deleted later, or its folder was lost with its creation.
+        // An unknown log was deleted later, or its directory was lost with its creation.
         let Some(log) = self.logs.get_mut(&replica) else { return };
         if log.failure.is_some() {
-            log.is_behind = true;
+            log.is_incomplete = true;
             return;
         }
-        if log.is_derailed && !matches!(change, Change::LogStart(_)) {
+        if log.has_diverged && !matches!(change, Change::LogStart(_)) {
             return;
         }
         let done = match change {
@@ -354,7 +354,7 @@ impl Recovery {
         };
         if let Err(error) = done {
             tracing::error!(%error, log = %log.id, "journal replay failed for a log; skipping its remaining entries");
-            (log.failure, log.is_behind) = (Some(error), true);
+            (log.failure, log.is_incomplete) = (Some(error), true);
         }
     }
 
@@ -368,20 +368,20 @@ impl Recovery {
             partition: replica.partition,
             incarnation: replica.incarnation,
         };
-        let dir = folders::folder(&self.path, topic, replica.partition);
-        // An older life of the same name is dead: its deletion is in the journal or was before it.
+        let dir = replica_dir::path_of(&self.path, topic, replica.partition);
+        // An older incarnation of the same name was deleted, in the journal or before it.
         if let Some(older) = self.owners.get(&dir) {
             self.logs.remove(older);
         }
         let mut segments = Vec::new();
         let disk = self.files.disk().as_ref();
         let found = ReplicaFile::read(disk, &dir).ok().flatten();
-        let is_mine = found.and_then(|about| about.replica()) == Some(replica);
+        let is_mine = found.and_then(|identity| identity.replica()) == Some(replica);
         let made = if is_mine {
             open_segments(&self.files, &dir).map(|found| segments = found)
         } else {
-            folders::clear(disk, &dir, |other| self.logs.contains_key(other))
-                .and_then(|_| folders::make(disk, &self.path, &id).map(|_| ()))
+            replica_dir::clear(disk, &dir, |other| self.logs.contains_key(other))
+                .and_then(|_| replica_dir::create(disk, &self.path, &id).map(|_| ()))
         };
         // Only where the checkpoint was removed by hand.
         let since = replay_fence::read(disk, &dir).ok().flatten().unwrap_or_default();
@@ -394,20 +394,22 @@ impl Recovery {
         self.logs.insert(log.id.replica(), log);
     }
 
-    /// Looks at what lies behind the flushed ends, and gives the logs.
+    /// Examines what follows the flushed ends, and returns the logs.
     ///
     /// # Errors
-    /// The disk's, `Full` too, when it didn't take what the journal holds: that must not be forgotten.
+    ///
+    /// The disk's, including `Full` if it couldn't take the journal's entries, which must not be released
+    /// then.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
         if !self.has_checkpoint {
-            // A creation is in the journal before its folder is made, so the journal has lost these.
+            // A creation is in the journal before its directory is created, so the journal has lost these.
             let known = self.logs.len();
-            for folder in std::mem::take(&mut self.undescribed) {
-                if !self.owners.contains_key(&folder) {
-                    self.adopt(&folder)?;
+            for log_path in std::mem::take(&mut self.undescribed) {
+                if !self.owners.contains_key(&log_path) {
+                    self.adopt(&log_path)?;
                 }
             }
             if self.logs.len() > known {
@@ -417,16 +419,19 @@ impl Recovery {
         let mut logs = BTreeMap::new();
         for (replica, mut log) in std::mem::take(&mut self.logs) {
             match log.failure.take() {
-                Some(error @ (LogError::Full { .. } | LogError::Io { .. })) if log.is_behind => {
+                Some(error @ (LogError::Full { .. } | LogError::Io { .. })) if log.is_incomplete => {
                     return Err(error);
                 }
-                // Its folder can't be made, and nothing was in it: it is made anew when it's asked for.
+                // Its directory can't be created, and it had no records: it is created again on demand.
                 Some(LogError::Full { .. } | LogError::Io { .. }) => continue,
                 Some(error) => return Err(error),
                 None => {}
             }
             // The name of a later segment, or its removal, is yet to be synced.
-            if log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.place)
+            if log
+                .segments
+                .last()
+                .is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
             {
                 self.untouched.remove(&replica);
             }

@@ -1,5 +1,5 @@
-//! Fills a log's holes (docs/decisions/0028). A segment is rewritten with its intact batches and those that another replica
-//! supplies, and is swapped in as a cleaned one is. Called by `partition`.
+//! Fills a log's holes (docs/decisions/0028). A segment is rewritten with its intact batches and those that
+//! another replica supplies, and is swapped in as a cleaned one is.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
 /// Where a batch's header has its magic.
 const MAGIC_POSITION: usize = 16;
 
-/// Returns batches from the start of a range on, as [`Log::fitting`] or [`Log::placeholders`] give them; none if there are
-/// none to be had.
+/// Returns batches from the start of a range on, as [`Log::matching_prefix`] or [`Log::placeholders`] give
+/// them; none if there are none to be had.
 pub type Supply<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
 
 impl Log {
-    /// Fills the holes as far as `supply` can; returns whether a segment was rewritten. Appends and reads continue
-    /// meanwhile. Waits for the disk.
+    /// Fills the holes as far as `supply` can; returns whether a segment was rewritten. Appends and reads
+    /// continue meanwhile. Waits for the disk.
     ///
     /// # Errors
     /// The disk's, and `Closed` after a truncation. The log stays usable.
@@ -44,7 +44,7 @@ impl Log {
                 }
             }
         }
-        self.settle_integrity(now)?;
+        self.refresh_integrity(now)?;
         Ok(has_rewritten)
     }
 
@@ -52,9 +52,10 @@ impl Log {
         hole.offsets.start.max(self.log_start()).min(hole.offsets.end)..hole.offsets.end
     }
 
-    /// Those first of another replica's `batches` that are certainly the ones that this log had at `missing`.
-    pub fn fitting(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
-        // Where either replica has cleaned, the other's batches can lack a tombstone or bring back what one has deleted.
+    /// The longest prefix of another replica's `batches` that is certainly what this log had at `missing`.
+    pub fn matching_prefix(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
+        // Where either replica has cleaned, the other's batches can lack a tombstone or bring back what one
+        // has deleted.
         if self.is_compacted() {
             if self.has_cleaned_from(missing.start) || self.has_removed_from(missing.start) {
                 return Vec::new();
@@ -77,7 +78,7 @@ impl Log {
         batches.into_iter().take_while(fits).collect()
     }
 
-    /// Batches without records for the start of `missing`, which give its records up for good.
+    /// Batches without records for the start of `missing`, which discard its records for good.
     pub fn placeholders(&self, missing: Range<Offset>, now: Timestamp) -> Vec<Batch> {
         let epochs = self.writer.lock().epochs.clone();
         let epoch = epochs.of(missing.start).unwrap_or(LeaderEpoch::NONE);

@@ -1,8 +1,9 @@
 //! A replay fence: an empty file named `<journal position>.fence`.
 //!
-//! A start that finds the checkpoint corrupt replays the whole journal. Old entries must not touch the segments then:
-//! compaction moves batches, and an old truncation would discard those that bypassed the journal since. So each checkpoint
-//! leaves a fence in the journal's folder, and the cleaner one in its log's. Called by `dir`, `compaction` and `recovery`.
+//! A start that finds the checkpoint corrupt replays the whole journal. Old entries must not touch the
+//! segments then: compaction moves batches, and an old truncation would discard those that bypassed the
+//! journal since. So each checkpoint leaves a fence in the journal's directory, and the cleaner one in its
+//! log's.
 
 use std::io;
 use std::path::Path;

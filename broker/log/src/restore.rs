@@ -1,8 +1,6 @@
-//! One log on its way through a start: what the checkpoint says of it, batches put back where they were, changes done
-//! again, and the tail behind them kept as far as it is whole (rules 6 and 7 of docs/decisions/0006). Corruption
-//! becomes holes, and never shortens the log (docs/decisions/0028).
-//!
-//! Called by `recovery` alone.
+//! The recovery of one log: its state from the checkpoint, the replay of its batches and changes, and the
+//! intact part of the tail after them (rules 6 and 7 of docs/decisions/0006). Corruption becomes holes, and
+//! never shortens the log (docs/decisions/0028).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +20,7 @@ use crate::integrity::{Integrity, log_holes};
 use crate::open_files::OpenFiles;
 use crate::producer_files::{self, ProducerFiles};
 use crate::producers::{FileId, Producers};
-use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_damage};
+use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_corruption};
 use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
@@ -33,27 +31,29 @@ pub(super) struct Recovering {
     pub(super) dir: PathBuf,
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) start: Offset,
-    /// The end of what is known to be flushed, and its place.
+    /// The end of what is known to be flushed.
     pub(super) end: Offset,
     /// Journal entries before this position are applied already.
     pub(super) since: Lsn,
     pub(super) compaction: Progress,
-    pub(super) place: (Offset, u64),
+    /// The segment and position of `end`.
+    pub(super) location: (Offset, u64),
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
     pub(super) producer_snapshot: Option<FileId>,
-    /// Bytes that the checkpoint or a reference promises and the segments lack: lost, unless the journal says that they went.
+    /// Bytes that the checkpoint or a reference promises and the segments lack: lost, unless the journal
+    /// shows their removal.
     pub(super) missing: Vec<Missing>,
     /// The base offset of each closed segment in the checkpoint, with its length if that is recorded.
     pub(super) closed: BTreeMap<Offset, Option<u64>>,
     pub(super) integrity: Integrity,
     /// Whether a journal entry didn't fit the log, so that the later ones are of no use.
-    pub(super) is_derailed: bool,
+    pub(super) has_diverged: bool,
     /// Whether all of its files are scanned, as no checkpoint describes it.
     pub(super) is_adopted: bool,
     pub(super) failure: Option<LogError>,
-    /// Whether the journal holds more of it than could be done since.
-    pub(super) is_behind: bool,
+    /// Whether a failure kept some of its journal entries from being replayed.
+    pub(super) is_incomplete: bool,
 }
 
 pub(super) struct Missing {
@@ -64,7 +64,7 @@ pub(super) struct Missing {
     pub(super) upto: Offset,
 }
 
-/// The segments in a replica's folder, rising.
+/// The segments in a replica's directory, by base offset.
 pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Vec<Arc<Segment>>> {
     let entries = swap::recover(files.disk().as_ref(), dir)?;
     let mut segments = Vec::new();
@@ -97,17 +97,17 @@ impl Recovering {
             end: start,
             since,
             compaction: Progress::default(),
-            place: (start, 0),
+            location: (start, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),
             producer_snapshot: None,
             missing: Vec::new(),
             closed: BTreeMap::new(),
             integrity: Integrity::default(),
-            is_derailed: false,
+            has_diverged: false,
             is_adopted: false,
             failure: None,
-            is_behind: false,
+            is_incomplete: false,
         }
     }
 
@@ -121,7 +121,8 @@ impl Recovering {
         self.integrity.suspect_from(if self.is_adopted { self.start } else { self.end });
     }
 
-    /// Takes up the contiguous batches of a log that no checkpoint describes. Later scans continue behind corruption.
+    /// Recovers the contiguous batches of a log that no checkpoint describes. Later scans continue after
+    /// corruption.
     pub(super) fn adopt(&mut self, now: Timestamp) -> Result<(), LogError> {
         self.is_adopted = true;
         self.scan(None, now)?;
@@ -135,50 +136,55 @@ impl Recovering {
         move |error| LogError::io(what, &dir, error)
     }
 
-    /// Puts a batch where it was. A batch that the log has already is skipped.
+    /// Rewrites a batch at its position. A batch that the log has already is skipped.
     pub(super) fn append(
         &mut self,
         files: &Arc<OpenFiles>,
-        place: (Offset, u64),
+        location: (Offset, u64),
         bytes: &Bytes,
         now: Timestamp,
     ) -> Result<(), LogError> {
         let Ok(batch) = Batch::from_bytes(bytes) else {
-            self.derail();
+            self.diverge();
             return Ok(());
         };
-        if self.is_next(&batch.header, place, now)? {
-            self.write(files, place, bytes)?;
-            self.note(&batch, place, batch.greatest_time().unwrap_or(Timestamp::NONE), now);
+        if self.is_next(&batch.header, location, now)? {
+            self.write(files, location, bytes)?;
+            self.note(&batch, location, batch.greatest_time().unwrap_or(Timestamp::NONE), now);
         }
         Ok(())
     }
 
-    /// Puts a part of a batch where it was.
+    /// Rewrites a part of a batch at its position.
     pub(super) fn fragment(
         &mut self,
         files: &Arc<OpenFiles>,
-        place: (Offset, u64),
+        location: (Offset, u64),
         bytes: &[u8],
     ) -> Result<(), LogError> {
-        if place < self.place { Ok(()) } else { self.write(files, place, bytes) }
+        if location < self.location { Ok(()) } else { self.write(files, location, bytes) }
     }
 
-    /// Takes up a batch that stands in its segment. Like checkpointed data, it is checked at its first read.
+    /// Recovers a batch that is in its segment already. Like checkpointed data, it is checked at its first
+    /// read.
     pub(super) fn reference(
         &mut self,
-        place: (Offset, u64),
+        location: (Offset, u64),
         header: BatchHeader,
         time: Timestamp,
         now: Timestamp,
     ) -> Result<(), LogError> {
-        if !self.is_next(&header, place, now)? {
+        if !self.is_next(&header, location, now)? {
             return Ok(());
         }
-        self.note(&Batch { header, payload: Bytes::new() }, place, time, now);
-        let held = self.segment(place.0).map_or(0, |segment| segment.len());
-        if held < self.place.1 {
-            self.missing.push(Missing { segment: place.0, from: held.max(place.1), upto: self.end });
+        self.note(&Batch { header, payload: Bytes::new() }, location, time, now);
+        let file_len = self.segment(location.0).map_or(0, |segment| segment.len());
+        if file_len < self.location.1 {
+            self.missing.push(Missing {
+                segment: location.0,
+                from: file_len.max(location.1),
+                upto: self.end,
+            });
         }
         Ok(())
     }
@@ -187,7 +193,7 @@ impl Recovering {
     fn is_next(
         &mut self,
         header: &BatchHeader,
-        place: (Offset, u64),
+        location: (Offset, u64),
         now: Timestamp,
     ) -> Result<bool, LogError> {
         if header.next_offset() <= self.end {
@@ -199,24 +205,26 @@ impl Recovering {
             self.suspect();
             self.scan(Some(header.base_offset), now)?;
         }
-        if self.is_suspect() && (header.base_offset < self.end || (place < self.place && self.place.1 > 0)) {
-            self.derail();
+        if self.is_suspect()
+            && (header.base_offset < self.end || (location < self.location && self.location.1 > 0))
+        {
+            self.diverge();
             return Ok(false);
         }
         if header.base_offset > self.end {
-            self.integrity.reported.insert(place.0);
+            self.integrity.reported.insert(location.0);
         }
         Ok(true)
     }
 
-    fn derail(&mut self) {
+    fn diverge(&mut self) {
         self.suspect();
-        self.is_derailed = true;
+        self.has_diverged = true;
     }
 
     /// Leaves a hole from the end up to `offset`.
     fn skip_to(&mut self, offset: Offset) {
-        self.integrity.reported.extend([self.place.0, self.end]);
+        self.integrity.reported.extend([self.location.0, self.end]);
         self.integrity.is_producer_state_partial = true;
         self.end = offset;
     }
@@ -239,11 +247,11 @@ impl Recovering {
         self.segments[at].restore(position, bytes).map_err(self.failed("restore"))
     }
 
-    /// Takes up a batch that stands at `place`, and whose records' greatest time is `time`.
-    fn note(&mut self, batch: &Batch, place: (Offset, u64), time: Timestamp, now: Timestamp) {
+    /// Records a batch at `location`, whose maximum timestamp is `time`.
+    fn note(&mut self, batch: &Batch, location: (Offset, u64), time: Timestamp, now: Timestamp) {
         let header = &batch.header;
         // Of a segment that the checkpoint doesn't know, or that has grown since.
-        if let Some(segment) = self.segment(place.0) {
+        if let Some(segment) = self.segment(location.0) {
             segment.index.lock().note_time(time);
         }
         if header.base_offset > self.end {
@@ -259,42 +267,44 @@ impl Recovering {
         }
         self.producers.appended(batch, now);
         self.end = header.next_offset();
-        self.place = (place.0, place.1 + header.total_len() as u64);
+        self.location = (location.0, location.1 + header.total_len() as u64);
     }
 
     pub(super) fn truncate(
         &mut self,
         end: Offset,
-        place: (Offset, u64),
+        location: (Offset, u64),
         now: Timestamp,
     ) -> Result<(), LogError> {
-        self.cut_at(place).map_err(self.failed("truncate"))?;
-        if let Some(active) = self.segment(place.0) {
-            // A killed process leaves its truncation in the page cache, so the next checkpoint has to sync it again.
-            active.shorten(active.len()).map_err(self.failed("truncate"))?;
+        self.truncate_files(location).map_err(self.failed("truncate"))?;
+        if let Some(active) = self.segment(location.0) {
+            // A killed process leaves its truncation in the page cache, so the next checkpoint has to sync it
+            // again.
+            active.truncate(active.len()).map_err(self.failed("truncate"))?;
         }
-        // A log that never flushes has no entries for the batches before the cut, and may have lost them.
+        // A log that never flushes has no entries for the batches before the truncation, and may have lost
+        // them.
         self.scan(Some(end), now)?;
         if self.end < end {
             return Ok(());
         }
         self.compaction.truncate(end, self.start);
         // The missing bytes were truncated since: that may have reached the disk before the crash.
-        self.missing.retain(|missing| (missing.segment, missing.from) < place);
+        self.missing.retain(|missing| (missing.segment, missing.from) < location);
         self.missing.iter_mut().for_each(|missing| missing.upto = missing.upto.min(end));
-        self.closed.retain(|base, _| *base < place.0);
+        self.closed.retain(|base, _| *base < location.0);
         self.start = self.start.min(end);
         self.epochs.truncate(end);
         self.producers.truncate(end);
-        (self.end, self.place) = (end, place);
+        (self.end, self.location) = (end, location);
         Ok(())
     }
 
     pub(super) fn start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         let failed = self.failed("remove a segment of");
         self.start = self.start.max(offset);
-        let gone = self.segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
-        for segment in self.segments.drain(..gone) {
+        let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
+        for segment in self.segments.drain(..removed) {
             segment.remove().map_err(&failed)?;
         }
         // A log that never flushes has no entries for the batches around its new start.
@@ -303,7 +313,7 @@ impl Recovering {
             self.begin_at(base);
         }
         self.scan(Some(offset), now)?;
-        let has_unread = self.segments.last().is_some_and(|last| (last.base, last.len()) > self.place);
+        let has_unread = self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
         if offset > self.end && self.is_suspect() && has_unread {
             self.skip_to(offset);
         } else if offset > self.end {
@@ -316,36 +326,36 @@ impl Recovering {
         Ok(())
     }
 
-    /// Forgets everything before the segment with this base offset.
+    /// Discards the state from before the segment with this base offset.
     fn begin_at(&mut self, base: Offset) {
-        (self.end, self.place) = (base, (base, 0));
+        (self.end, self.location) = (base, (base, 0));
         (self.epochs, self.producers) = (Epochs::default(), Producers::default());
     }
 
-    /// Takes up the intact batches behind the known end, until `upto`. Anything else ends the scan as a torn tail, unless the
-    /// log is suspect.
+    /// Recovers the intact batches after the known end, until `upto`. Anything else ends the scan as a torn
+    /// tail, unless the log is suspect.
     fn scan(&mut self, upto: Option<Offset>, now: Timestamp) -> Result<(), LogError> {
         let (failed, upto) = (self.failed("scan"), upto.unwrap_or(UNLIMITED));
         while self.end < upto {
-            let base = self.place.0;
+            let base = self.location.0;
             let next = self.segments.iter().map(|next| next.base).find(|next| *next > base);
             if let Some(segment) = self.segment(base).cloned() {
                 let mut scanner = Scanner::new(&segment, segment.len());
                 while self.end < upto {
                     let found = if self.is_suspect() {
-                        scanner.next_intact(self.place.1, self.end..next.unwrap_or(UNLIMITED))
+                        scanner.next_intact(self.location.1, self.end..next.unwrap_or(UNLIMITED))
                     } else {
-                        let here = scanner.batch_at(self.place.1);
+                        let here = scanner.batch_at(self.location.1);
                         here.map(|here| here.filter(|batch| batch.header.base_offset == self.end))
-                            .map(|here| here.map(|batch| (self.place.1, batch)))
+                            .map(|here| here.map(|batch| (self.location.1, batch)))
                     };
                     let found = found.map_err(&failed)?.filter(|(_, batch)| batch.header.base_offset < upto);
                     let Some((position, batch)) = found else { break };
-                    if position > self.place.1 {
+                    if position > self.location.1 {
                         self.integrity.reported.insert(base);
                     }
                     if !self.is_adopted {
-                        // It may stand in the page cache alone, and no sync would write it.
+                        // It may be in the page cache alone, and no sync would write it.
                         segment.restore(position, &batch.to_bytes()).map_err(&failed)?;
                     }
                     self.note(
@@ -355,11 +365,11 @@ impl Recovering {
                         now,
                     );
                 }
-                if self.end >= upto || (self.place.1 < segment.len() && !self.is_suspect()) {
+                if self.end >= upto || (self.location.1 < segment.len() && !self.is_suspect()) {
                     break;
                 }
             }
-            // A segment's name tells that the offsets before it were given out.
+            // A segment's name shows that the offsets before it were assigned.
             match next
                 .filter(|next| *next == self.end || (self.is_suspect() && (self.end..=upto).contains(next)))
             {
@@ -367,83 +377,86 @@ impl Recovering {
                 Some(_) => {}
                 None => break,
             }
-            self.place = (self.end, 0);
+            self.location = (self.end, 0);
         }
         Ok(())
     }
 
-    /// Ends the replay: keeps what is intact behind the flushed end, truncates the rest, and finds the holes. Returns whether
-    /// a file or the producer state has changed.
+    /// Ends the replay: keeps what is intact after the flushed end, truncates the rest, and finds the holes.
+    /// Returns whether a file or the producer state has changed.
     pub(super) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
         let (failed, start) = (self.failed("recover"), self.start);
         // Deleted segments may reappear, because their removal isn't synced.
-        let gone = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
-        for segment in self.segments.drain(..gone) {
+        let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
+        for segment in self.segments.drain(..removed) {
             segment.remove().map_err(&failed)?;
         }
         self.scan(None, now)?;
         if self.is_suspect() {
             self.keep_corrupt_tail(now)?;
         }
-        let mut has_changed = self.segments.last().is_some_and(|last| (last.base, last.len()) > self.place);
-        self.cut_at(self.place).map_err(&failed)?;
+        let mut has_changed =
+            self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
+        self.truncate_files(self.location).map_err(&failed)?;
         self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
         has_changed |= self.replace_lost_files(files)?;
         self.compare_with_checkpoint().map_err(&failed)?;
-        let every = TopicConfig::default().index_interval_bytes;
+        let interval = TopicConfig::default().index_interval_bytes;
         if let Some(active) = self.segments.last() {
-            match active.reopen_index(every) {
-                Err(error) if is_damage(&error) => drop(self.integrity.reported.insert(active.base)),
+            match active.reopen_index(interval) {
+                Err(error) if is_corruption(&error) => drop(self.integrity.reported.insert(active.base)),
                 reopened => reopened.map_err(&failed)?,
             }
         }
-        self.survey(every).map_err(&failed)?;
+        self.survey(interval).map_err(&failed)?;
         if self.producers.needs_rebuild() {
             let mut corrupt = Vec::new();
             self.producers = producer_files::rebuild(&self.segments, start, now, &mut corrupt)?;
             self.integrity.is_producer_state_partial = !corrupt.is_empty();
             self.integrity.reported.extend(corrupt);
-            self.survey(every).map_err(&failed)?;
+            self.survey(interval).map_err(&failed)?;
             has_changed = true;
         }
         if start < self.end && self.end < self.compaction.cleaned_before {
             // The crash came between a truncation and the emptying that it needs.
             self.integrity.suspect_from(start);
         }
-        assert!(start <= self.end, "{}: the log start lies behind the recovered end", self.id);
+        assert!(start <= self.end, "{}: the log start is after the recovered end", self.id);
         Ok(has_changed)
     }
 
-    /// Keeps the offsets of the corrupt batches at the end, as far as their headers tell them, and puts the rest aside.
+    /// Keeps the offsets of the corrupt batches at the end, as far as their headers show them, and puts the
+    /// rest aside.
     fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
-        if let Some(segment) = self.segment(self.place.0).cloned() {
+        if let Some(segment) = self.segment(self.location.0).cloned() {
             let mut scanner = Scanner::new(&segment, segment.len());
-            while let Some(header) = scanner.header_at(self.place.1).map_err(self.failed("scan"))?
+            while let Some(header) = scanner.header_at(self.location.1).map_err(self.failed("scan"))?
                 && header.base_offset == self.end
                 && (0..header.batch_length).contains(&header.last_offset_delta)
-                && self.place.1 + header.total_len() as u64 <= segment.len()
+                && self.location.1 + header.total_len() as u64 <= segment.len()
             {
                 self.skip_to(header.next_offset());
-                self.place.1 += header.total_len() as u64;
+                self.location.1 += header.total_len() as u64;
             }
         }
-        for segment in self.segments.iter().filter(|segment| segment.base >= self.place.0) {
+        for segment in self.segments.iter().filter(|segment| segment.base >= self.location.0) {
             let (first, position) =
-                if segment.base == self.place.0 { (self.end, self.place.1) } else { (segment.base, 0) };
+                if segment.base == self.location.0 { (self.end, self.location.1) } else { (segment.base, 0) };
             let rest = Hole { offsets: first..first, bytes: position..segment.len() };
             aside::keep_hole(&self.dir, segment, &rest, now)?;
         }
         Ok(())
     }
 
-    /// Gives the log a first segment, and an active one of the promised length, if they are lost; whether they were.
+    /// Gives the log a first segment, and an active one of the promised length, if they are lost; whether
+    /// they were.
     fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
-        let (start, (active, len)) = (self.start, self.place);
+        let (start, (active, len)) = (self.start, self.location);
         let lost = self.missing.iter().filter(|missing| missing.upto > start);
         self.integrity.reported.extend(lost.map(|missing| missing.segment.max(start)));
         let before = (self.segments.len(), self.segments.last().map(|last| last.len()));
         match self.segment(active).map(|segment| segment.len()) {
-            Some(held) if held >= len => {}
+            Some(file_len) if file_len >= len => {}
             None if start == self.end => {}
             // Zeros keep the positions of later batches what the journal says.
             _ if len > 0 => self.write(files, (active, len - 1), &[0])?,
@@ -460,7 +473,8 @@ impl Recovering {
         Ok(has_changed)
     }
 
-    /// Reports the closed segments that are shorter than in the checkpoint, or lack their successor. Compaction changes both.
+    /// Reports the closed segments that are shorter than in the checkpoint, or lack their successor.
+    /// Compaction changes both.
     fn compare_with_checkpoint(&mut self) -> io::Result<()> {
         for pair in self.segments.windows(2) {
             let mut listed = self.closed.range(pair[0].base..pair[1].base);
@@ -472,7 +486,7 @@ impl Recovering {
             }
             match pair[0].ends_at(pair[1].base, TopicConfig::default().index_interval_bytes) {
                 Ok(true) => {}
-                Err(error) if !is_damage(&error) => return Err(error),
+                Err(error) if !is_corruption(&error) => return Err(error),
                 _ => drop(self.integrity.reported.insert(pair[0].base)),
             }
         }
@@ -480,7 +494,7 @@ impl Recovering {
     }
 
     /// Finds the holes of the reported segments, and of those that had some before.
-    fn survey(&mut self, every: u64) -> io::Result<()> {
+    fn survey(&mut self, interval: u64) -> io::Result<()> {
         let reported = std::mem::take(&mut self.integrity.reported);
         for (at, segment) in self.segments.iter().enumerate() {
             let next = self.segments.get(at + 1).map(|next| next.base);
@@ -495,21 +509,21 @@ impl Recovering {
             }
             self.integrity.with_holes.extend((!holes.is_empty()).then_some(segment.base));
             *segment.holes.lock() = holes;
-            segment.rebuild(every, next.is_some())?;
+            segment.rebuild(interval, next.is_some())?;
         }
         Ok(())
     }
 
-    /// Takes away the files' bytes from this place on.
-    fn cut_at(&mut self, (base, position): (Offset, u64)) -> io::Result<()> {
-        while let Some(gone) = self.segments.pop_if(|segment| segment.base > base) {
-            gone.remove()?;
+    /// Removes the files' bytes from this location on.
+    fn truncate_files(&mut self, (base, position): (Offset, u64)) -> io::Result<()> {
+        while let Some(removed) = self.segments.pop_if(|segment| segment.base > base) {
+            removed.remove()?;
         }
         if let Some(active) = self.segments.last()
             && active.base == base
             && active.len() > position
         {
-            active.shorten(position)?;
+            active.truncate(position)?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Retention: the log start moves, by the topic's limits or on request, and the segments before it are deleted. The new start
-//! is in the journal before a file is touched (rule 1 of docs/decisions/0006). Called by `partition`.
+//! Retention: the log start moves, by the topic's limits or on request, and the segments before it are
+//! deleted. The new start is in the journal before a file is touched (rule 1 of docs/decisions/0006).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,10 +11,11 @@ use crate::segment::Segment;
 use crate::{Log, LogError, policy};
 
 impl Log {
-    /// Gives up everything before `offset`. Waits for the disk.
+    /// Moves the log start to `offset`. Waits for the disk.
     ///
     /// # Errors
-    /// `OutOfRange` behind the log end, and errors that take the directory offline.
+    ///
+    /// `OutOfRange` after the log end, and errors that take the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
@@ -76,14 +77,15 @@ impl Log {
         let next = facts.get(count).map(|segment| segment.base);
         let start = match next {
             Some(base) => base,
-            // The active one goes too, if nothing was added to it: an empty one takes its place.
+            // The active one expires too, if nothing was added to it: an empty one replaces it.
             None => self.close_active(upto)?.unwrap_or(facts[count - 1].base),
         };
         self.delete_records_before(start)?;
         Ok(before.saturating_sub(self.size()))
     }
 
-    /// The timestamp that keeps the oldest closed segment, and all behind it, from expiring, if it lies after `horizon`.
+    /// The timestamp that keeps the oldest closed segment, and all later ones, from expiring, if it is after
+    /// `horizon`.
     pub fn retention_blocked_by(&self, horizon: Timestamp) -> Option<Timestamp> {
         let config = self.config();
         let segments = self.segments.read();
@@ -94,8 +96,8 @@ impl Log {
             .filter(|time| *time > horizon && config.cleanup_policy.delete && config.retention_ms.is_some())
     }
 
-    /// Puts an empty segment behind the active one; gives its base. Does nothing if the log has grown beyond `upto`, which
-    /// only the writer's lock can tell for certain.
+    /// Rolls the active segment, and returns the new one's base. Does nothing if the log has grown beyond
+    /// `upto`, which is certain only under the writer's lock.
     pub(super) fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
         let _writer = self.writer.lock();
         let end = self.log_end();

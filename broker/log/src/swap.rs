@@ -1,10 +1,9 @@
-//! Replaces consecutive segment files by a cleaned one, so that a crash leaves either the old ones or the new one.
+//! Replaces consecutive segment files by a cleaned one, so that a crash leaves either the old ones or the new
+//! one.
 //!
 //! 1. The cleaner writes and syncs `<base>.cleaned`. A start removes such a file.
 //! 2. Renaming it to `<base>-<end>.swap` commits the swap. A start completes it from there.
 //! 3. The segments and indexes of `base..end` are removed, and the file is renamed to `<base>.log`.
-//!
-//! Called by `compaction` and `restore`.
 
 use std::io;
 use std::ops::Range;
@@ -50,7 +49,7 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
     disk.sync_dir(dir)
 }
 
-/// Lists a replica's folder, after completing or discarding an interrupted swap.
+/// Lists a replica's directory, after completing or discarding an interrupted swap.
 pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let entries = disk.list(dir)?;
     let mut has_swapped = false;

@@ -1,5 +1,5 @@
-//! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait for them.
-//! Called by `flush` through `commit`.
+//! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait
+//! for them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -40,7 +40,7 @@ struct State {
     /// Without threads: the sync whose second half is the next step.
     unfinished: Option<(Arc<Log>, Result<(), LogError>)>,
     /// Woken by being dropped.
-    room_waiters: Vec<oneshot::Sender<()>>,
+    capacity_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
 }
 
@@ -89,7 +89,8 @@ impl SyncPool {
         self.state.lock().running.first().copied()
     }
 
-    /// Does half of a sync, so that a simulation can put anything in between; false when there is nothing to do.
+    /// Does half of a sync, so that a simulation can put anything in between; false when there is nothing to
+    /// do.
     pub(super) fn step(&self) -> bool {
         let mut state = self.state.lock();
         if let Some((log, synced)) = state.unfinished.take() {
@@ -110,24 +111,24 @@ impl SyncPool {
             self.backlog.fetch_add(after - before, Ordering::AcqRel);
         } else if after < before
             && self.backlog.fetch_sub(before - after, Ordering::AcqRel) > BACKLOG_BYTES_MAX
-            && self.has_room()
+            && self.has_capacity()
         {
-            self.state.lock().room_waiters.clear();
+            self.state.lock().capacity_waiters.clear();
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.backlog.load(Ordering::Acquire) <= BACKLOG_BYTES_MAX
     }
 
     /// Returns when the backlog has been below its bound.
-    pub(super) async fn room(&self) {
-        if self.has_room() {
+    pub(super) async fn wait_for_capacity(&self) {
+        if self.has_capacity() {
             return;
         }
         let (wake, woken) = oneshot::channel();
-        self.state.lock().room_waiters.push(wake);
-        if !self.has_room() {
+        self.state.lock().capacity_waiters.push(wake);
+        if !self.has_capacity() {
             let _ = woken.await;
         }
     }

@@ -1,15 +1,15 @@
-//! A log's records by their time: the first one at or after a time, the one with the greatest.
+//! Lookups by timestamp: the first record at or after a time, and the one with the maximum.
 //!
-//! Times rise and fall within a log, and a batch may be deleted in part: a search goes on until a record fits. Called by
-//! `partition` and the api.
+//! Timestamps rise and fall within a log, and a batch may be deleted in part, so a search continues until a
+//! record matches.
 
 use std::sync::Arc;
 
 use loggos_protocol::batch::{self, TimestampType};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use crate::reader::walked;
-use crate::segment::Placed;
+use crate::reader::scan_error;
+use crate::segment::BatchPosition;
 use crate::segment::Segment;
 use crate::{Log, LogError};
 
@@ -30,22 +30,22 @@ impl Log {
     /// # Errors
     /// `Corrupt`, and the disk's.
     pub fn offset_at(&self, time: Timestamp, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (every, start) = (self.config().index_interval_bytes, self.log_start());
-        for segment in self.timed_segments(every) {
+        let (interval, start) = (self.config().index_interval_bytes, self.log_start());
+        for segment in self.timed_segments(interval) {
             if segment.facts().max_timestamp.is_some_and(|max| max < time) {
                 continue;
             }
             let mut from = 0;
             loop {
-                let found = segment.find_time((time, start), from, every);
-                let Some(placed) = found.map_err(|error| walked(&segment, error))? else { break };
-                if placed.header.base_offset >= upto {
+                let found = segment.find_time((time, start), from, interval);
+                let Some(located) = found.map_err(|error| scan_error(&segment, error))? else { break };
+                if located.header.base_offset >= upto {
                     return Ok(None);
                 }
-                if let Some(found) = record_at(&segment, &placed, time, start)? {
+                if let Some(found) = record_at(&segment, &located, time, start)? {
                     return Ok(Some(found).filter(|found| found.offset < upto));
                 }
-                from = placed.end();
+                from = located.end();
             }
         }
         Ok(None)
@@ -56,26 +56,27 @@ impl Log {
     /// # Errors
     /// `Corrupt`, and the disk's.
     pub fn latest_by_time(&self, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (every, start) = (self.config().index_interval_bytes, self.log_start());
+        let (interval, start) = (self.config().index_interval_bytes, self.log_start());
         let mut greatest = Timestamp::NONE;
-        for segment in self.timed_segments(every).iter().rev() {
+        for segment in self.timed_segments(interval).iter().rev() {
             if segment.base < upto && segment.facts().max_timestamp.is_none_or(|max| max > greatest) {
-                let found = segment.greatest_time(start, upto, every);
-                greatest = greatest.max(found.map_err(|error| walked(segment, error))?);
+                let found = segment.greatest_time(start, upto, interval);
+                greatest = greatest.max(found.map_err(|error| scan_error(segment, error))?);
             }
         }
         if greatest.raw() < 0 { Ok(None) } else { self.offset_at(greatest, upto) }
     }
 
-    /// Learns the times of segments that an older version wrote, and that retention has to know. Waits for the disk.
+    /// Learns the times of segments that an older version wrote, and that retention has to know. Waits for
+    /// the disk.
     pub fn learn_times(&self) {
         self.timed_segments(self.config().index_interval_bytes);
     }
 
     /// The segments, their times known.
-    fn timed_segments(&self, every: u64) -> Vec<Arc<Segment>> {
+    fn timed_segments(&self, interval: u64) -> Vec<Arc<Segment>> {
         let segments: Vec<Arc<Segment>> = self.segments.read().clone();
-        segments.iter().for_each(|segment| segment.learn_times(every));
+        segments.iter().for_each(|segment| segment.learn_times(interval));
         segments
     }
 }
@@ -83,17 +84,17 @@ impl Log {
 /// The first record of a batch at or after `time` and `start`.
 fn record_at(
     segment: &Segment,
-    placed: &Placed,
+    located: &BatchPosition,
     time: Timestamp,
     start: Offset,
 ) -> Result<Option<TimedOffset>, LogError> {
-    let header = placed.header;
+    let header = located.header;
     let found = |offset, timestamp| TimedOffset { offset, timestamp, leader_epoch: header.leader_epoch };
     if header.timestamp_type() == TimestampType::LogAppendTime {
         return Ok(Some(found(header.base_offset.max(start), header.max_timestamp)));
     }
-    let batch = segment.batch_at(placed).map_err(|error| walked(segment, error))?;
-    let corrupt = || LogError::Corrupt { path: segment.path().to_owned(), position: placed.position };
+    let batch = segment.batch_at(located).map_err(|error| scan_error(segment, error))?;
+    let corrupt = || LogError::Corrupt { path: segment.path().to_owned(), position: located.position };
     for record in batch::records(&batch).map_err(|_| corrupt())? {
         let record = record.map_err(|_| corrupt())?;
         if record.timestamp >= time && record.offset >= start {

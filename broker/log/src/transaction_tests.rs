@@ -1,5 +1,6 @@
-//! Transactions in a log on the simulated disk. After every step and every crash, the last stable offset and the aborted
-//! transactions must be those that a scan of the batches gives. `LOGGOS_SIM_SEEDS` sets the number of histories.
+//! Transactions in a log on the simulated disk. After every step and every crash, the last stable offset and
+//! the aborted transactions must be those that a scan of the batches gives. `LOGGOS_SIM_SEEDS` sets the
+//! number of histories.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,8 +22,8 @@ fn open(disk: &SimDisk) -> (LogDir, Arc<Log>) {
     let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new("/data"), options, || NOW).unwrap();
     let config = TopicConfig { segment_bytes: 900, index_interval_bytes: 200, ..TopicConfig::default() };
-    let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.logs().pop().unwrap_or_else(|| dir.create(&wanted, &config).unwrap().remove(0));
+    let requested = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+    let log = dir.logs().pop().unwrap_or_else(|| dir.create(&requested, &config).unwrap().remove(0));
     assert!(log.failure().is_none(), "{:?}", log.failure());
     log.set_config(config);
     (dir, log)
@@ -83,13 +84,13 @@ fn check(log: &Log, high_watermark: Offset, random: &mut StdRng) {
     assert_eq!(log.last_stable_offset(high_watermark), stable);
     assert_eq!(log.aborted_transactions(Offset::ZERO..log.log_end()).unwrap(), aborted);
     let from = Offset::new(random.random_range(0..=stable.raw()));
-    let (slice, told) = log.read_committed(from, stable, (random.random_range(0..600), true)).unwrap();
+    let (slice, returned) = log.read_committed(from, stable, (random.random_range(0..600), true)).unwrap();
     let Some(slice) = slice else { return assert_eq!(from, stable) };
     let end = split(slice.read().unwrap()).last().unwrap().unwrap().header.next_offset();
     assert!(end <= stable);
     aborted.retain(|entry| entry.first_offset < end && entry.last_offset >= from);
-    assert!(aborted.iter().all(|entry| told.contains(entry)), "{told:?} lacks some of {aborted:?}");
-    assert!(told.iter().all(|entry| entry.first_offset <= end && entry.last_offset >= from));
+    assert!(aborted.iter().all(|entry| returned.contains(entry)), "{returned:?} lacks some of {aborted:?}");
+    assert!(returned.iter().all(|entry| entry.first_offset <= end && entry.last_offset >= from));
 }
 
 fn step(dir: &LogDir, log: &Log, high_watermark: &mut Offset, random: &mut StdRng) -> Result<(), LogError> {
@@ -111,9 +112,9 @@ fn step(dir: &LogDir, log: &Log, high_watermark: &mut Offset, random: &mut StdRn
 }
 
 fn files(disk: &SimDisk, suffix: &str) -> Vec<PathBuf> {
-    let folder = Path::new("/data/t-0");
-    let names = disk.list(folder).unwrap().into_iter().map(|entry| entry.name);
-    names.filter(|name| name.ends_with(suffix)).map(|name| folder.join(name)).collect()
+    let dir = Path::new("/data/t-0");
+    let names = disk.list(dir).unwrap().into_iter().map(|entry| entry.name);
+    names.filter(|name| name.ends_with(suffix)).map(|name| dir.join(name)).collect()
 }
 
 /// A log with `count` aborted transactions of one record, all replicated.
@@ -201,7 +202,7 @@ fn corrupt_files_are_rebuilt_from_the_segments() {
 #[test]
 fn index_entries_go_with_their_records() {
     let (disk, dir, log) = with_aborts(9);
-    log.forget_aborted_before(Offset::new(10));
+    log.remove_aborted_before(Offset::new(10));
     assert_eq!(log.abort_markers_removable_before(), Offset::ZERO);
     dir.checkpoint().unwrap();
     assert_eq!((log.abort_markers_removable_before().raw(), files(&disk, ".aborted").len()), (10, 1));

@@ -1,5 +1,5 @@
-//! Transactions in a log: appending markers, the last stable offset, and reads with their aborted transactions.
-//! Called by `partition` and by the cleaner.
+//! Transactions in a log: appending markers, the last stable offset, and reads with their aborted
+//! transactions.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, Range};
@@ -11,9 +11,11 @@ use crate::producers::{AbortedTransaction, MarkerSource, MarkerVerdict, Producer
 use crate::{Appended, Log, LogError, LogSlice};
 
 impl Log {
-    /// Appends a marker as the leader of `epoch`. For a duplicate, [`Appended::end`] lies behind the original.
+    /// Appends a marker as the leader of `epoch`. For a duplicate, [`Appended::end`] is the offset after the
+    /// original.
     ///
     /// # Errors
+    ///
     /// As [`Log::append_as_leader`].
     pub fn append_marker(
         &self,
@@ -80,7 +82,8 @@ impl Log {
         Ok(found)
     }
 
-    /// As [`Log::read_records`], with the aborted transactions that overlap the slice. `upto` is the last stable offset.
+    /// As [`Log::read_records`], with the aborted transactions that overlap the slice. `upto` is the last
+    /// stable offset.
     ///
     /// # Errors
     /// As [`Log::read`] and [`Log::aborted_transactions`].
@@ -99,7 +102,8 @@ impl Log {
             let Some(read) = slice.as_ref().filter(|_| !is_empty) else { return Ok((slice, Vec::new())) };
             let end = read.end_offset(self.config().index_interval_bytes).map_or(upto, |end| end.min(upto));
             let aborted = self.aborted_transactions(from..end);
-            // Otherwise the slice may be of a segment that was removed meanwhile, along with its index entries.
+            // Otherwise the slice may be of a segment that was removed meanwhile, along with its index
+            // entries.
             if self.producers.lock().aborted_index().start == start {
                 let mut aborted = aborted?;
                 // kafkajs relies on this order, and shows aborted records without it.
@@ -109,7 +113,8 @@ impl Log {
         }
     }
 
-    /// The last offsets of each producer's last batch and last marker, from which a new replica learns its state.
+    /// The last offsets of each producer's last batch and last marker, from which a new replica learns its
+    /// state.
     pub fn last_batches(&self) -> BTreeSet<Offset> {
         let offsets = |state: &ProducerState| {
             [
@@ -122,14 +127,14 @@ impl Log {
 
     /// Drops index entries, once the aborted records before `offset` are durably removed from the log.
     #[cfg(test)]
-    pub(super) fn forget_aborted_before(&self, offset: Offset) {
+    pub(super) fn remove_aborted_before(&self, offset: Offset) {
         let mut writer = self.writer.lock();
-        self.producers.lock().forget_aborted_before(offset);
+        self.producers.lock().remove_aborted_before(offset);
         writer.changes += 1;
     }
 
-    /// The abort markers before this offset have no index entry, even after a crash. An entry without its marker would make
-    /// consumers drop the producer's later transactions.
+    /// The abort markers before this offset have no index entry, even after a crash. An entry without its
+    /// marker would make consumers drop the producer's later transactions.
     pub fn abort_markers_removable_before(&self) -> Offset {
         self.producer_files.lock().durable_aborted_start
     }

@@ -1,5 +1,5 @@
-//! Records by their time, whatever the headers of their batches say, on the simulated disk: old clients name no greatest
-//! time, and older versions believed them.
+//! Lookups by timestamp on the simulated disk, whatever the batches' headers say: old clients set no maximum
+//! timestamp, and older versions trusted them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ fn open(disk: &SimDisk) -> (LogDir, Arc<Log>) {
     let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), options, || NOW).expect("opens");
     let log = dir.logs().pop().unwrap_or_else(|| {
-        let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0)
+        let requested = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        dir.create(&requested, &TopicConfig::default()).expect("created").remove(0)
     });
     (dir, log)
 }
@@ -46,7 +46,7 @@ fn append(log: &Log, batch: Batch) {
 }
 
 fn segments(disk: &SimDisk) -> usize {
-    let found = disk.list(&Path::new(DIR).join("t-0")).expect("a folder");
+    let found = disk.list(&Path::new(DIR).join("t-0")).expect("a directory");
     found.iter().filter(|entry| entry.name.ends_with(".log")).count()
 }
 
@@ -54,11 +54,11 @@ fn segments(disk: &SimDisk) -> usize {
 fn compare(log: &Log, times: &[i64]) {
     let start = log.log_start().raw() as usize;
     let all = || times.iter().enumerate().skip(start);
-    for asked in times.iter().flat_map(|time| [time - 1, *time, time + 1]) {
-        let expected = all().find(|(_, time)| **time >= asked).map(|(at, time)| (at as i64, *time));
-        let found = log.offset_at(Timestamp::new(asked), ALL).expect("searched");
+    for requested in times.iter().flat_map(|time| [time - 1, *time, time + 1]) {
+        let expected = all().find(|(_, time)| **time >= requested).map(|(at, time)| (at as i64, *time));
+        let found = log.offset_at(Timestamp::new(requested), ALL).expect("searched");
         let found = found.map(|found| (found.offset.raw(), found.timestamp.raw()));
-        assert_eq!(found, expected, "the first at or after {asked}, from {start} on");
+        assert_eq!(found, expected, "the first at or after {requested}, from {start} on");
     }
     for upto in start..=times.len() {
         let greatest = times[start..upto].iter().max();
@@ -124,8 +124,8 @@ fn segments_closed_since_the_last_checkpoint_keep_their_times_over_a_crash() {
     assert!((10..=15).contains(&start), "older than 1150 are 15 records, but the log begins at {start}");
 }
 
-/// Makes checkpoint and indexes what an older version left, which looked at headers alone.
-fn grow_old(disk: &SimDisk) {
+/// Rewrites the checkpoint and the indexes as an older version left them, which used headers alone.
+fn downgrade_files(disk: &SimDisk) {
     let read = |path: &Path| {
         let file = disk.open(path, OpenMode::default()).expect("a file");
         let mut bytes = vec![0; file.len().expect("a length") as usize];
@@ -146,12 +146,12 @@ fn grow_old(disk: &SimDisk) {
     text.extend(format!("{:08x}\n", crc32fast::hash(&text)).into_bytes());
     file.set_len(0).expect("emptied");
     file.write_all_at(&[std::io::IoSlice::new(&text)], 0).expect("written");
-    let folder = Path::new(DIR).join("t-0");
-    for entry in disk.list(&folder).expect("a folder") {
+    let log_path = Path::new(DIR).join("t-0");
+    for entry in disk.list(&log_path).expect("a directory") {
         if !entry.name.ends_with(".index") {
             continue;
         }
-        let (file, mut bytes) = read(&folder.join(&entry.name));
+        let (file, mut bytes) = read(&log_path.join(&entry.name));
         let is_sealed = bytes.len() >= 16 && bytes[bytes.len() - 16..][..4] == 0x4c47_4958u32.to_be_bytes();
         let entries = if is_sealed { bytes.len() - 16 } else { bytes.len() };
         for (at, entry) in bytes[..entries].chunks_exact_mut(16).enumerate() {
@@ -177,11 +177,11 @@ fn what_an_older_version_wrote_is_found_by_time_and_expires() {
     assert!(segments(&disk) > 2);
     dir.close();
     drop((log, dir));
-    grow_old(&disk);
-    // Known at the second start too, when nothing has asked in the first.
-    for asks in [false, true] {
+    downgrade_files(&disk);
+    // Also known at the second start, if no lookup came in the first.
+    for searches in [false, true] {
         let (dir, log) = open(&disk);
-        if asks {
+        if searches {
             compare(&log, &times);
         }
         append(&log, new(Compression::None, &[1]));

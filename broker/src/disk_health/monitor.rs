@@ -15,7 +15,7 @@ use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::lease::Moment;
 use loggos_storage::journal::Lsn;
 
-use crate::log::DiskSigns;
+use crate::log::DiskStatus;
 
 /// An idle or sick disk is probed so often.
 const PROBE_EVERY_MS: i64 = 1000;
@@ -60,7 +60,7 @@ pub struct Diagnosis {
 pub struct Monitor {
     health: DiskHealth,
     sampled: Moment,
-    /// Each of [`DiskSigns::waits`], and for how long it has been the same.
+    /// Each of [`DiskStatus::waits`], and for how long it has been the same.
     waits: [(Option<u64>, Duration); 3],
     slow_until: Moment,
     /// When a sick disk last showed it, and how long it must not.
@@ -92,7 +92,7 @@ impl Monitor {
     /// healthy.
     pub fn observe(
         &mut self,
-        signs: &DiskSigns,
+        signs: &DiskStatus,
         others_are_slow: bool,
         timeout: Duration,
         now: Moment,
@@ -134,7 +134,7 @@ impl Monitor {
         }
     }
 
-    fn longest_wait(&mut self, signs: &DiskSigns, timeout: Duration, now: Moment) -> Duration {
+    fn longest_wait(&mut self, signs: &DiskStatus, timeout: Duration, now: Moment) -> Duration {
         // The time for which this process stood still says nothing about the disk.
         let elapsed_ms = now.since(std::mem::replace(&mut self.sampled, now)).max(0).unsigned_abs();
         let elapsed = Duration::from_millis(elapsed_ms).min(timeout / 5);
@@ -145,13 +145,13 @@ impl Monitor {
         self.waits.iter().map(|(_, waited)| *waited).max().unwrap_or_default()
     }
 
-    fn is_probe_due(&mut self, signs: &DiskSigns, now: Moment) -> bool {
+    fn is_probe_due(&mut self, signs: &DiskStatus, now: Moment) -> bool {
         let has_written = std::mem::replace(&mut self.journal_end, signs.journal_end) != signs.journal_end;
         // The journal overwrites its files, so its writes say nothing about free space.
         if has_written && !signs.is_full {
             self.written_at = now;
         }
-        let pause = if signs.is_starving { PROBE_STARVING_MS } else { PROBE_EVERY_MS };
+        let pause = if signs.waits_for_space { PROBE_STARVING_MS } else { PROBE_EVERY_MS };
         let is_due = now.since(self.written_at) >= pause;
         if is_due {
             self.written_at = now;
@@ -187,7 +187,7 @@ mod tests {
         }
 
         /// Samples the same signs ten times a second; returns the last fault.
-        fn pass(&mut self, ms: i64, signs: &DiskSigns) -> Option<DiskState> {
+        fn pass(&mut self, ms: i64, signs: &DiskStatus) -> Option<DiskState> {
             let mut fault = None;
             for _ in 0..ms / 100 {
                 self.now += 100;
@@ -203,11 +203,11 @@ mod tests {
 
         fn write(&mut self, ms: i64) -> Option<DiskState> {
             let waits = [Some(self.now.unsigned_abs()), None, None];
-            self.pass(ms, &DiskSigns { waits, ..DiskSigns::default() })
+            self.pass(ms, &DiskStatus { waits, ..DiskStatus::default() })
         }
 
         fn idle(&mut self, ms: i64) -> Option<DiskState> {
-            self.pass(ms, &DiskSigns::default())
+            self.pass(ms, &DiskStatus::default())
         }
 
         fn states(&self) -> Vec<DiskState> {
@@ -244,7 +244,7 @@ mod tests {
         let mut run = Run::new();
         let mut aside_after = |quiet_ms| {
             run.idle(quiet_ms);
-            run.pass(100, &DiskSigns { is_full: true, ..DiskSigns::default() });
+            run.pass(100, &DiskStatus { is_full: true, ..DiskStatus::default() });
             run.idle(61_000);
             let [.., (from, _), (to, _)] = run.states[..] else { panic!("it never left") };
             (to - from) / 1000
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn a_paused_process_does_not_blame_its_disk() {
         let (mut run, signs) =
-            (Run::new(), DiskSigns { waits: [Some(1), None, None], ..DiskSigns::default() });
+            (Run::new(), DiskStatus { waits: [Some(1), None, None], ..DiskStatus::default() });
         run.pass(100, &signs);
         run.now += 60_000;
         run.pass(100, &signs);
@@ -266,7 +266,7 @@ mod tests {
     fn an_idle_disk_is_probed_and_a_failed_one_is_left_to_recovery() {
         let mut run = Run::new();
         run.idle(5000);
-        let failed = DiskSigns { failure: Some(LogError::Closed), ..DiskSigns::default() };
+        let failed = DiskStatus { failure: Some(LogError::Closed), ..DiskStatus::default() };
         assert_eq!(run.pass(5000, &failed), Some(DiskState::Failed));
         assert_eq!(run.probes, 5);
     }

@@ -52,7 +52,7 @@ impl SteppingAside {
             handled = situation;
             // Requests can be stuck in a write, or behind the journal's backpressure.
             let is_stuck = (fault == DiskState::Hung && !healthy.is_empty())
-                || (self.table.dir().signs().is_starving && self.metadata.view().brokers.len() > 1);
+                || (self.table.dir().disk_status().waits_for_space && self.metadata.view().brokers.len() > 1);
             if is_stuck && !std::mem::replace(&mut has_disconnected, true) {
                 (self.shared.disconnect)();
             }

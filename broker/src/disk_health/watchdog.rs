@@ -82,7 +82,8 @@ impl Sampler {
         while stopped.recv_timeout(SAMPLE_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
             let timeout = self.table.configs().loggos_disk_timeout;
             let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
-            let seen = monitor.observe(&self.table.dir().signs(), others_are_slow, timeout, clock::moment());
+            let seen =
+                monitor.observe(&self.table.dir().disk_status(), others_are_slow, timeout, clock::moment());
             if seen.wants_probe {
                 let _ = probe.try_send(());
             }

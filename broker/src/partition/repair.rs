@@ -110,7 +110,7 @@ impl Partition {
                 let supplied = fetch(source, missing.start);
                 let batches = batch::validate(supplied.records.clone(), &Limits::replicated());
                 let is_complete = supplied.is_complete() && batches.is_ok();
-                let batches = self.log.fitting(missing.clone(), batches.unwrap_or_default());
+                let batches = self.log.matching_prefix(missing.clone(), batches.unwrap_or_default());
                 if !batches.is_empty() {
                     return batches;
                 }

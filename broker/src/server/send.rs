@@ -91,7 +91,7 @@ async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
                 let mut bytes = vec![0; count];
                 let read = file.read_exact_at(&mut bytes, offset);
                 // The next fetch then locates the corruption.
-                read.inspect_err(|_| theirs.doubt()).map(|()| bytes)
+                read.inspect_err(|_| theirs.invalidate()).map(|()| bytes)
             };
             let bytes = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??;
             send_bytes(stream, &bytes, offset + (count as u64) < end).await?;

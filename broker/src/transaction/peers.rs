@@ -1,5 +1,5 @@
-//! Calls to other brokers. Each call has a connection to itself: responses come in order, and a request that waits for a marker must
-//! not delay that marker.
+//! Calls to other brokers. Each call has a connection to itself: responses come in order, and a request that
+//! waits for a marker must not delay that marker.
 
 use std::collections::HashMap;
 use std::time::Duration;

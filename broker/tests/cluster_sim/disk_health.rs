@@ -36,7 +36,7 @@ impl World {
         let others_are_slow = !others.is_empty() && !others.iter().any(|(other, _)| is_healthy(*other));
         let (is_hung, process) = (self.is_hung(broker), self.process(broker));
         let (table, watchdog) = (&process.table, &mut process.watchdog);
-        let (configs, mut signs) = (table.configs(), table.dir().signs());
+        let (configs, mut signs) = (table.configs(), table.dir().disk_status());
         signs.waits[2] = watchdog.is_probing.then_some(0);
         let timeout = configs.loggos_disk_timeout;
         let seen = watchdog.monitor.observe(&signs, others_are_slow, timeout, clock::moment());

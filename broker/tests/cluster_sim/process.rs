@@ -373,7 +373,7 @@ fn scrub(partition: &Partition) {
     let mut from = partition.log().log_start();
     loop {
         match partition.log().scrub(from, 1 << 20) {
-            Ok(Scrubbed::Whole { next, .. }) if next > from => from = next,
+            Ok(Scrubbed::Intact { next, .. }) if next > from => from = next,
             _ => return,
         }
     }

@@ -5,16 +5,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_broker::group::ClientConnection;
 use loggos_broker::group::event::{
     Caller, Event, Join, Joined, MemberInfo, Protocol, Reply, RequestId, Sync,
 };
+use loggos_broker::group::{ClientConnection, TopicNamePartition};
 use loggos_protocol::ids::{
     Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId, Timestamp, TopicId,
 };
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
-use loggos_registry::Place;
 
 use crate::world::{TOPIC, World};
 
@@ -24,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(1800);
 pub struct Member {
     world: Rc<World>,
     group: GroupId,
-    partition: Place,
+    partition: TopicNamePartition,
     id: Option<MemberId>,
     generation: Generation,
     /// Makes its ids, subscriptions and offsets unique.

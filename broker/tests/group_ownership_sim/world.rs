@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_broker::config::BrokerConfig;
+use loggos_broker::group::TopicNamePartition;
 use loggos_broker::group::ownership::table::Groups;
 use loggos_broker::metadata::{BrokerView, TopicView, View};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Generation, GroupId, Offset, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::path;
-use loggos_registry::{GroupStore, Place};
+use loggos_registry::GroupStore;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -41,7 +42,7 @@ pub struct History {
     pub fenced_writes: usize,
     /// The assignment of each generation.
     pub generations: BTreeMap<(GroupId, Generation), Bytes>,
-    pub acknowledged: BTreeMap<(GroupId, Place), Offset>,
+    pub acknowledged: BTreeMap<(GroupId, TopicNamePartition), Offset>,
 }
 
 pub struct World {

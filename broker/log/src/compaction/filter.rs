@@ -7,8 +7,8 @@
 //! | Transaction marker | After the delete horizon, which is set once its transaction has no records left |
 //! | Without a key, or undecodable | Never; nor is a later tombstone for a key of an undecodable batch |
 //!
-//! Each known producer keeps the header of its last batch and its last marker, from which a new replica learns its
-//! sequence and epoch.
+//! Each known producer keeps the header of its last batch and its last marker, from which a new replica
+//! learns its sequence and epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,8 @@ pub(super) struct Filter {
     expiry: Expiry,
     /// The producers whose current transaction has records left.
     with_records: BTreeSet<ProducerId>,
-    /// The keys of the batches that can't be rewritten, whose tombstones must stay; `None` stands for any key.
+    /// The keys of the batches that can't be rewritten, whose tombstones must stay; `None` stands for any
+    /// key.
     pinned: Option<BTreeSet<Vec<u8>>>,
     /// The earliest horizon among the batches that remain.
     pub next_horizon: Option<Timestamp>,

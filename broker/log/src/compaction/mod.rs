@@ -1,6 +1,6 @@
 //! Log compaction: sealed segments are rewritten with the latest record of each key (docs/decisions/0020).
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `mod` | the steps of a cleaning, and how it is kept apart from truncation, retention and readers |
 //! | `plan` | when and how far to clean (pure) |
@@ -9,7 +9,7 @@
 //! | `pass`, `output` | reading the old segments, writing the new ones |
 //!
 //! A cleaning is [`Log::prepare_cleaning`], a checkpoint and [`Log::clean`]. Appends and reads
-//! continue throughout. Called by `partition`, for one cleaning at a time.
+//! continue throughout. One cleaning runs at a time.
 
 mod filter;
 mod offset_map;
@@ -79,9 +79,9 @@ struct State {
     checkpointed: Checkpointed,
     /// The writer's change count at the last truncation, which invalidates earlier passes and checkpoints.
     truncated_at: u64,
-    /// The writer's change count when the cleaner last asked for a checkpoint.
+    /// The writer's change count when the cleaner last requested a checkpoint.
     requested_at: u64,
-    /// Whether a sparse batch was copied since the leader last told its high watermark.
+    /// Whether a sparse batch was copied since the leader last sent its high watermark.
     has_copied_sparse: bool,
     /// How far the leader may have cleaned the batches that were copied from it.
     leader_cleaned_before: Offset,
@@ -170,7 +170,8 @@ impl Log {
             || progress.cleaned_before > Offset::ZERO
     }
 
-    /// Whether a replica that has the records before `offset` may miss a tombstone or marker if it continues from this log.
+    /// Whether a replica that has the records before `offset` may miss a tombstone or marker if it continues
+    /// from this log.
     pub fn has_removed_from(&self, offset: Offset) -> bool {
         offset < self.compaction.progress().removed_before && self.is_compacted()
     }
@@ -180,7 +181,8 @@ impl Log {
         offset < self.compaction.progress().cleaned_before
     }
 
-    /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be copied anew.
+    /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be
+    /// copied again.
     pub fn is_truncated_into_cleaned(&self) -> bool {
         let end = self.log_end();
         self.log_start() < end && end < self.compaction.progress().cleaned_before
@@ -199,8 +201,8 @@ impl Log {
         state.progress.cleaned_before = state.progress.cleaned_before.max(copied);
     }
 
-    /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it and returns
-    /// its urgency; higher is more urgent. Waits for the disk.
+    /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it
+    /// and returns its urgency; higher is more urgent. Waits for the disk.
     ///
     /// # Errors
     /// The disk's.
@@ -232,8 +234,8 @@ impl Log {
         state.checkpointed.changes < state.requested_at && !self.is_closed()
     }
 
-    /// Runs a pass. Returns `None` if none is due, or if a truncation, retention or a new policy cancelled it. Waits for
-    /// the disk.
+    /// Runs a pass. Returns `None` if none is due, or if a truncation, retention or a new policy cancelled
+    /// it. Waits for the disk.
     ///
     /// # Errors
     /// `Full`, `Corrupt` and `Io`. The log stays complete and usable.
@@ -256,7 +258,7 @@ impl Log {
         let mut pass = Pass { log: self, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),
-            // The files were cut or removed under the pass.
+            // The files were truncated or removed during the pass.
             Err(_) if self.check_cleanable(state.truncated_at).is_err() => Ok(None),
             Err(LogError::Io { .. }) if self.log_start() != start => Ok(None),
             outcome => outcome
@@ -270,7 +272,7 @@ impl Log {
     fn record_pass(&self, progress: Progress, truncated_at: u64) {
         let mut writer = self.writer.lock();
         if self.check_cleanable(truncated_at).is_ok() {
-            self.producers.lock().forget_aborted_before(progress.first_dirty);
+            self.producers.lock().remove_aborted_before(progress.first_dirty);
             let Progress { cleaned_before, removed_before, .. } = self.compaction.progress();
             self.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;
@@ -289,7 +291,8 @@ impl Log {
         if self.compaction.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
     }
 
-    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a swap.
+    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a
+    /// swap.
     pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
         let State { checkpointed, truncated_at, .. } = *self.compaction.state.lock();
         if checkpointed.sealed_before < end {
@@ -347,7 +350,7 @@ impl Log {
         let mut segments = self.segments.write();
         let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
         segments.splice(first..first + swap.old.len(), [Arc::clone(&swap.new)]);
-        self.tail.lock().forget_before(swap.offsets.end);
+        self.tail.lock().remove_before(swap.offsets.end);
         self.commit.erasure.request();
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The offset map: the latest offset of each key in the dirty part of a log.
 //!
-//! Keys are stored as 128-bit SipHash digests under a secret that is drawn for each pass. A collision would remove a
-//! record, so producers must not be able to construct one.
+//! Keys are stored as 128-bit SipHash digests under a secret that is drawn for each pass. A collision would
+//! remove a record, so producers must not be able to construct one.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -59,14 +59,14 @@ impl OffsetMap {
     }
 
     /// Whether the next batch fits. The first always does, so that every pass makes progress.
-    pub(super) fn has_room_for(&self, header: &BatchHeader) -> bool {
+    pub(super) fn has_capacity_for(&self, header: &BatchHeader) -> bool {
         self.range.as_ref().is_none_or(|range| {
             self.latest.len() + header.record_count.unsigned_abs() as usize <= self.capacity
                 && header.last_offset().raw() - range.start.raw() <= i64::from(u32::MAX)
         })
     }
 
-    /// Adds the next batch of committed records, for which there must be room.
+    /// Adds the next batch of committed records, for which there must be capacity.
     pub(super) fn add(&mut self, batch: &Batch) {
         let start = self.range.as_ref().map_or(batch.header.base_offset, |range| range.start);
         self.range = Some(start..batch.header.next_offset());
@@ -93,7 +93,7 @@ impl OffsetMap {
     }
 }
 
-/// A complete offset map. Within its range it answers by offset, so that no key is hashed twice.
+/// A complete offset map. Within its range it looks up by offset, so that no key is hashed twice.
 pub(super) struct LatestOffsets {
     map: OffsetMap,
     range: Range<Offset>,

@@ -1,5 +1,5 @@
-//! Writes one cleaned or repaired segment beside the log. Each run of removed batches becomes one placeholder, a batch without
-//! records, so that offsets stay contiguous.
+//! Writes one cleaned or repaired segment beside the log. Each run of removed batches becomes one
+//! placeholder, a batch without records, so that offsets stay contiguous.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -12,10 +12,10 @@ use loggos_storage::disk::{DiskFile, OpenMode};
 
 use crate::Log;
 use crate::policy::SegmentFacts;
-use crate::segment::{Hole, Placed, Segment, file_name};
+use crate::segment::{BatchPosition, Hole, Segment, file_name};
 use crate::swap::CLEANED_SUFFIX;
 
-/// Bytes that are written at once. The journal's writes wait behind at most so many.
+/// Bytes that are written at once, which bounds the delay of the journal's writes.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// A cleaned segment under its temporary name, which is removed when this is dropped.
@@ -80,10 +80,10 @@ impl Output {
     }
 
     fn push(&mut self, batch: &Batch) {
-        let placed = Placed { position: self.len(), header: batch.header };
+        let located = BatchPosition { position: self.len(), header: batch.header };
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
-        self.segment.index.lock().note(self.segment.base, &placed, time, self.index_interval);
-        self.segment.note_if_empty(&placed);
+        self.segment.index.lock().note(self.segment.base, &located, time, self.index_interval);
+        self.segment.note_if_empty(&located);
         self.buffer.extend_from_slice(&batch.header.encode());
         self.buffer.extend_from_slice(&batch.payload);
     }

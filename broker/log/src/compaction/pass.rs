@@ -1,7 +1,8 @@
-//! One pass over a log: build the offset map from the dirty segments, then rewrite all segments from the start.
+//! One pass over a log: build the offset map from the dirty segments, then rewrite all segments from the
+//! start.
 //!
-//! Segments are replaced oldest first. Wherever a pass stops, no tombstone or marker is gone before the records that it
-//! applies to.
+//! Segments are replaced oldest first. Wherever a pass stops, no tombstone or marker is gone before the
+//! records that it applies to.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::output::Output;
 use super::plan::{self, CleaningBounds, Progress};
 use super::{Cleaned, CleanerResources, State, Swap};
 use crate::TopicConfig;
-use crate::reader::walked;
+use crate::reader::scan_error;
 use crate::segment::Segment;
 use crate::{Log, LogError};
 
@@ -75,7 +76,8 @@ impl Pass<'_, '_> {
     }
 
     fn expiry(&self) -> Expiry {
-        // An abort marker must outlive its entry in the aborted index, which is gone for good only with a checkpoint.
+        // An abort marker must outlive its entry in the aborted index, which is gone for good only with a
+        // checkpoint.
         let checkpointed =
             self.log.abort_markers_removable_before().min(self.state.checkpointed.progress.removed_before);
         Expiry {
@@ -109,7 +111,7 @@ impl Pass<'_, '_> {
                 if header.last_offset() < dirty.start || header.is_control() || invisible.contains(header) {
                     return Ok(ControlFlow::Continue(()));
                 }
-                if !map.has_room_for(header) {
+                if !map.has_capacity_for(header) {
                     upto = header.base_offset;
                     return Ok(ControlFlow::Break(()));
                 }
@@ -158,7 +160,8 @@ impl Pass<'_, '_> {
         Ok(output.segment.len())
     }
 
-    /// Visits a segment's batches. Checksums and offsets are verified, so that corruption never gets a new checksum.
+    /// Visits a segment's batches. Checksums and offsets are verified, so that corruption never gets a new
+    /// checksum.
     fn scan(&mut self, source: &Source, visit: &mut Visitor<'_>) -> Result<(), LogError> {
         let segment = source.segment.as_ref();
         let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
@@ -192,8 +195,8 @@ impl Pass<'_, '_> {
         position: u64,
         needed: usize,
     ) -> Result<(), LogError> {
-        let (held, left) = (buffer.len(), segment.len().saturating_sub(position) as usize);
-        if held >= needed {
+        let (buffered, left) = (buffer.len(), segment.len().saturating_sub(position) as usize);
+        if buffered >= needed {
             return Ok(());
         }
         self.log.check_cleanable(self.state.truncated_at)?;
@@ -201,9 +204,10 @@ impl Pass<'_, '_> {
             return Err(LogError::Corrupt { path: segment.path().to_owned(), position });
         }
         buffer.resize(needed.max(READ_BYTES).min(left), 0);
-        let read =
-            segment.file().and_then(|file| file.read_exact_at(&mut buffer[held..], position + held as u64));
-        (self.resources.throttle)(buffer.len() - held);
-        read.map_err(|error| walked(segment, error))
+        let read = segment
+            .file()
+            .and_then(|file| file.read_exact_at(&mut buffer[buffered..], position + buffered as u64));
+        (self.resources.throttle)(buffer.len() - buffered);
+        read.map_err(|error| scan_error(segment, error))
     }
 }

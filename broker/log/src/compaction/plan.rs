@@ -1,4 +1,5 @@
-//! When a log is cleaned and how far, when its active segment is closed for that, and which segments are merged. Pure.
+//! When a log is cleaned and how far, when its active segment is closed for that, and which segments are
+//! merged. Pure.
 
 use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -6,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::TopicConfig;
 use crate::policy::SegmentFacts;
 
-/// The dirty ratio alone closes an active segment only at this size and age, so that small logs cost no syncs.
+/// The dirty ratio alone closes an active segment only at this size and age, so that small logs cost no
+/// syncs.
 const ROLL_BYTES_MIN: u64 = 1 << 20;
 const ROLL_AGE_MIN_MS: i64 = 60_000;
 
@@ -20,11 +22,12 @@ pub(crate) struct Progress {
     /// Whether the last pass ended early because the offset map was full.
     pub has_backlog: bool,
     pub last_cleaned: Option<Timestamp>,
-    /// Records may have been removed for later ones before this offset. It is durable before the pass that does so.
+    /// Records may have been removed for later ones before this offset. It is durable before the pass that
+    /// does so.
     #[serde(default)]
     pub cleaned_before: Offset,
-    /// Tombstones and markers may have been removed before this offset, here or in the log that this one was copied from.
-    /// It is durable before the pass that does so.
+    /// Tombstones and markers may have been removed before this offset, here or in the log that this one was
+    /// copied from. It is durable before the pass that does so.
     #[serde(default)]
     pub removed_before: Offset,
 }
@@ -107,7 +110,8 @@ impl Planner {
         if is_due && !cleanable.is_empty() {
             return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
         }
-        // This pass leaves the dirty part alone: it would set new horizons, which would cause ever more passes.
+        // This pass leaves the dirty part alone: it would set new horizons, which would cause ever more
+        // passes.
         let has_expired = self.progress.next_horizon.is_some_and(|horizon| horizon <= now);
         let upto = dirty.first()?.base;
         (has_expired && fully_replicated && upto <= limit).then_some(Plan { upto, urgency: 0.0 })
@@ -156,7 +160,8 @@ fn age(time: Timestamp, now: Timestamp) -> i64 {
     now.raw().saturating_sub(time.raw()).max(0)
 }
 
-/// Here and in [`newest`], a record counts as no younger than its append: future timestamps don't block the cleaner.
+/// Here and in [`newest`], a record counts as no younger than its append: future timestamps don't block the
+/// cleaner.
 fn oldest(segment: &SegmentFacts) -> Timestamp {
     segment.first_timestamp.map_or(segment.begun, |first| first.min(segment.begun))
 }

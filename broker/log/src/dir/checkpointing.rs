@@ -1,5 +1,5 @@
-//! How a checkpoint is made: what changed since the last one is synced, the checkpoint is written, the
-//! journal forgets what lies before. Called by `dir`.
+//! Writing a checkpoint: sync what has changed since the last one, write the file, and release the journal
+//! before it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,27 +18,26 @@ const BYPASSED_BYTES_MAX: usize = 1 << 30;
 
 impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
-        // One after the other: an older checkpoint must not take the place of one that the journal was
-        // released for.
-        let _settling = self.settling.lock();
+        // Serialized, so that an older checkpoint can't replace one for which the journal was released.
+        let _checkpointing = self.checkpointing.lock();
         let logs: Vec<_> = self.logs.read().values().cloned().collect();
         logs.iter().for_each(|log| log.maintain_aborted_index((self.clock)()));
-        // The order is what makes it right: everything before `lsn` is in the segments when they are synced.
+        // The order matters: everything before `lsn` is in the segments when they are synced.
         let (lsn, logs) = {
             let _structure = self.structure.lock();
-            (self.commit.journal().durable_end(), self.look())
+            (self.commit.journal().durable_end(), self.capture())
         };
         // Logs that aren't recorded yet are retried, unless the disk has failed.
-        self.settle(lsn, logs).inspect_err(|error| self.commit.note(error))
+        self.write_checkpoint(lsn, logs).inspect_err(|error| self.commit.note(error))
     }
 
-    /// Every log as it is now.
-    pub(super) fn look(&self) -> Vec<(Arc<Log>, Recorded)> {
+    /// The current state of every log.
+    pub(super) fn capture(&self) -> Vec<(Arc<Log>, Recorded)> {
         self.logs.read().values().map(|log| (Arc::clone(log), log.record())).collect()
     }
 
     /// Syncs what has changed since the last checkpoint, writes one, and releases the journal before `lsn`.
-    pub(super) fn settle(&self, lsn: Lsn, logs: Vec<(Arc<Log>, Recorded)>) -> Result<(), LogError> {
+    pub(super) fn write_checkpoint(&self, lsn: Lsn, logs: Vec<(Arc<Log>, Recorded)>) -> Result<(), LogError> {
         let changed: Vec<(Arc<Log>, Recorded, bool)> = {
             let recorded = self.recorded.lock();
             let due = |(log, now): (Arc<Log>, Recorded)| {
@@ -78,7 +77,7 @@ impl Inner {
             log.checkpointed(&now);
             log.release_producer_files();
             log.compaction.checkpointed(&now);
-            // Only now: after a failed write, the next checkpoint has to tell these logs.
+            // Only now: after a failed write, the next checkpoint must treat these logs as changed.
             let mut recorded = self.recorded.lock();
             if self.logs.read().contains_key(&log.id().replica()) {
                 recorded.insert(log.id().replica(), now);
@@ -89,15 +88,15 @@ impl Inner {
         Ok(())
     }
 
-    /// Syncs logs, of which some are new. One after the other: side by side they keep the disk from everybody
-    /// else.
+    /// Syncs logs, some of them new. One at a time, because parallel syncs would starve the disk's other
+    /// users.
     fn sync_all(&self, changed: &[(Arc<Log>, Recorded, bool)]) -> Result<(), LogError> {
-        // All of it is written before the first sync: that one then has the file system commit the lengths
-        // and names of all files, and those that follow cost a moment each. Written and synced one by one, a
-        // thousand logs held up the journals of everybody on the disk ten times as long (0006).
+        // Everything is written back before the first sync, which then commits the lengths and names of all
+        // files, so that the later ones are short. Written and synced one by one, a thousand logs delayed all
+        // journals on the disk ten times as long (docs/decisions/0006).
         self.refill(changed.iter().map(|(log, ..)| log))?;
         for (log, ..) in changed {
-            settle_each(log, Segment::write_out)?;
+            for_each_dirty(log, Segment::write_out)?;
         }
         changed.iter().try_for_each(|(log, _, is_new)| self.sync_log(log, *is_new))
     }
@@ -107,7 +106,7 @@ impl Inner {
         self.logs.read().values().all(|log| log.dirty_segments().is_empty())
     }
 
-    /// Whether the journal is half full, somebody waits for room in it, or much has bypassed it.
+    /// Whether the journal is half full, an append waits for space in it, or much has bypassed it.
     pub(super) fn needs_checkpoint(&self) -> bool {
         self.journal_used() > 0.5
             || self.commit.journal().waits_for_space()
@@ -121,16 +120,16 @@ impl Inner {
     }
 
     fn sync_log(&self, log: &Log, is_new: bool) -> Result<(), LogError> {
-        let is_named = settle_each(log, Segment::sync)?.contains(&true);
+        let is_named = for_each_dirty(log, Segment::sync)?.contains(&true);
         if let Err(error) = log.write_producer_snapshot()
-            && !needs_none(log, &error)
+            && !needs_no_sync(log, &error)
         {
             return Err(LogError::io("write producer state in", &log.dir, error));
         }
         if is_new
             && !is_named
             && let Err(error) = self.disk.sync_dir(&log.dir)
-            && !needs_none(log, &error)
+            && !needs_no_sync(log, &error)
         {
             return Err(LogError::io("sync", &log.dir, error));
         }
@@ -138,18 +137,18 @@ impl Inner {
     }
 }
 
-/// Whether a log needs no sync although that went wrong: one that has failed, or is being deleted and has no
-/// files any more. One that is only closed must not seem to be synced.
-fn needs_none(log: &Log, error: &io::Error) -> bool {
+/// Whether a log needs no sync despite `error`: it has failed, or is being deleted and has no files any more.
+/// One that is only closed must not seem to be synced.
+fn needs_no_sync(log: &Log, error: &io::Error) -> bool {
     log.failure().is_some() || (error.kind() == io::ErrorKind::NotFound && log.core.check().is_err())
 }
 
-/// Does a part of the work to each segment that has changed.
-fn settle_each<T>(log: &Log, part: impl Fn(&Segment) -> io::Result<T>) -> Result<Vec<T>, LogError> {
+/// Applies `part` to each dirty segment.
+fn for_each_dirty<T>(log: &Log, part: impl Fn(&Segment) -> io::Result<T>) -> Result<Vec<T>, LogError> {
     let mut done = Vec::new();
     for segment in log.dirty_segments() {
         match part(&segment) {
-            Err(error) if needs_none(log, &error) => break,
+            Err(error) if needs_no_sync(log, &error) => break,
             Err(error) => return Err(LogError::io("sync", segment.path(), error)),
             Ok(what) => done.push(what),
         }

@@ -1,5 +1,5 @@
-//! A log directory: every replica that this broker keeps, one journal for all of them, and the checkpoints that let
-//! the journal forget (rule 5 of docs/decisions/0006).
+//! A log directory: every replica that this broker keeps, one journal for all of them, and the checkpoints
+//! that release the journal (rule 5 of docs/decisions/0006).
 //!
 //! ```text
 //! <dir>/lock          held by the process
@@ -7,14 +7,13 @@
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
-//! Called by `partition::table`.
 
 mod checkpointing;
+mod maintenance;
 mod probing;
 mod rewrite;
 mod strays;
 mod suspicion;
-mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,12 +31,12 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use crate::checkpoint::{self, Checkpoint};
 use crate::commit::{Backpressure, Commit, JournalMode};
 use crate::entry::{self, Change, Replica};
-use crate::folders;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::recovery::{Found, Recovered, Recovery};
-use crate::segment::is_damage;
+use crate::replica_dir;
+use crate::segment::is_corruption;
 use crate::{Log, LogError, LogId, Recorded, TopicConfig, replay_fence};
-pub use probing::DiskSigns;
+pub use probing::DiskStatus;
 pub use suspicion::ScrubPosition;
 
 loggos_metrics::declare! {
@@ -47,7 +46,7 @@ loggos_metrics::declare! {
         "The duration of one flushed write of the commit journal";
 }
 
-/// The journal's folder.
+/// The journal's directory.
 const JOURNAL: &str = "journal";
 /// A journal is written in so many files at least, so that a small ring has small ones.
 const RING_FILES: u64 = 8;
@@ -63,11 +62,12 @@ pub struct LogDirOptions {
     pub journal: JournalMode,
     /// `loggos.journal.bytes`: the journal's size.
     pub journal_bytes: u64,
-    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the measured one.
+    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the measured
+    /// one.
     pub bypass_bytes: Option<usize>,
-    /// How often a checkpoint is made when there is something to say.
+    /// The interval between checkpoints, if anything has changed.
     pub checkpoint_interval: Duration,
-    /// Segments' files that are open at once, but for those in use.
+    /// The most segment files that are open at once, except for those in use.
     pub open_files: usize,
     /// Everything in the caller's thread: for simulations.
     pub inline: bool,
@@ -89,7 +89,7 @@ impl Default for LogDirOptions {
 /// A log directory in use.
 pub struct LogDir {
     inner: Arc<Inner>,
-    upkeep: Mutex<Option<JoinHandle<()>>>,
+    maintenance: Mutex<Option<JoinHandle<()>>>,
 }
 
 struct Inner {
@@ -99,15 +99,15 @@ struct Inner {
     options: LogDirOptions,
     commit: Arc<Commit>,
     logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
-    /// Held while replicas come and go, and while a checkpoint looks at them.
+    /// Held while replicas are created or deleted, and while a checkpoint captures them.
     structure: Mutex<()>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
-    /// The logs whose folders the start has left as the last checkpoint synced them.
+    /// The logs whose directories recovery has left as the last checkpoint synced them.
     untouched: BTreeSet<Replica>,
-    /// Held while a checkpoint is made.
-    settling: Mutex<()>,
-    /// Folders that were to be removed and could not be yet.
+    /// Held while a checkpoint is written.
+    checkpointing: Mutex<()>,
+    /// Directories whose removal failed and is retried.
     leftovers: Mutex<Vec<PathBuf>>,
     probing: probing::Probing,
     stop: Mutex<bool>,
@@ -117,11 +117,12 @@ struct Inner {
 }
 
 impl LogDir {
-    /// Opens the directory (made if absent) and brings its logs to where the last process left them. `clock` gives
-    /// the time for retention and flush rules.
+    /// Opens or creates the directory, and recovers its logs. `clock` gives the time for retention and flush
+    /// rules.
     ///
     /// # Errors
-    /// `Io`, with `WouldBlock` inside when another process holds the directory.
+    ///
+    /// `Io`, with `WouldBlock` inside if another process holds the directory.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -136,22 +137,22 @@ impl LogDir {
             fence => fence.map_err(failed("list the journal of"))?,
         };
         let checkpoint = match Checkpoint::read(disk.as_ref(), path) {
-            Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Whole(checkpoint),
+            Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Intact(checkpoint),
             Ok(None) if fence.is_none() => Found::Nothing,
             Ok(_) => {
                 tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
-                Found::Damaged
+                Found::Corrupt
             }
-            Err(error) if is_damage(&error) => {
+            Err(error) if is_corruption(&error) => {
                 tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
-                Found::Damaged
+                Found::Corrupt
             }
             Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
         };
         let from = match &checkpoint {
-            Found::Whole(checkpoint) => Some(checkpoint.lsn),
+            Found::Intact(checkpoint) => Some(checkpoint.lsn),
             Found::Nothing => Some(Lsn::default()),
-            Found::Damaged => None,
+            Found::Corrupt => None,
         };
         let fence = fence.unwrap_or_default();
         let files = OpenFiles::new(Arc::clone(&disk), options.open_files);
@@ -162,7 +163,7 @@ impl LogDir {
             Err(LogError::Journal(error @ JournalError::Id { .. })) => {
                 tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
                 recovery.lose_entries()?;
-                folders::move_aside(disk.as_ref(), &path.join(JOURNAL))
+                replica_dir::move_aside(disk.as_ref(), &path.join(JOURNAL))
                     .map_err(failed("set aside the journal of"))?;
                 open_journal(&disk, path, options, from, &mut |replayed| recovery.replay(replayed))?
             }
@@ -187,7 +188,7 @@ impl LogDir {
             structure: Mutex::new(()),
             recorded: Mutex::new(BTreeMap::new()),
             untouched,
-            settling: Mutex::new(()),
+            checkpointing: Mutex::new(()),
             leftovers: Mutex::new(Vec::new()),
             probing: probing::Probing::default(),
             stop: Mutex::new(false),
@@ -198,8 +199,8 @@ impl LogDir {
         if changed {
             // Replayed and kept data is made durable before any client is served.
             match inner.checkpoint() {
-                // Without room for a new checkpoint the last one holds, with the journal behind it: reads are
-                // served, and deletions make room.
+                // Without space for a new checkpoint, the last one and the journal still hold: reads are
+                // served, and deletions free space.
                 Err(error @ LogError::Full { .. }) if !needs_checkpoint && inner.is_synced() => {
                     tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
                     inner.commit.want_checkpoint();
@@ -207,11 +208,12 @@ impl LogDir {
                 done => done?,
             }
         }
-        let upkeep = if options.inline { None } else { Some(Inner::start_upkeep(&inner)?) };
-        Ok(Self { inner, upkeep: Mutex::new(upkeep) })
+        let maintenance = if options.inline { None } else { Some(Inner::start_maintenance(&inner)?) };
+        Ok(Self { inner, maintenance: Mutex::new(maintenance) })
     }
 
-    /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by hand.
+    /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by
+    /// hand.
     pub fn is_blank(disk: &dyn Disk, path: &Path) -> bool {
         [JOURNAL, checkpoint::FILE]
             .iter()
@@ -233,8 +235,8 @@ impl LogDir {
         self.inner.files.set_limit(limit);
     }
 
-    /// Sets how appends and reads wait for the disk where they have to: to sync a file that they close, to roll a
-    /// segment, or behind a direct write.
+    /// Sets how appends and reads wait for the disk where they have to: to sync a file that they close, to
+    /// roll a segment, or for a direct write in flight.
     pub fn run_blocking_with(&self, run: RunBlocking) {
         self.inner.files.run_blocking_with(run);
     }
@@ -259,43 +261,49 @@ impl LogDir {
         self.inner.commit.failure()
     }
 
-    /// Makes new, empty logs, all with one write. One whose folder can't be made holds up none of the others: they are
-    /// there when that one's error is told. Waits for the disk.
+    /// Creates empty logs, all with one write. If one's directory can't be created, the others still are, and
+    /// its error is returned. Waits for the disk.
     ///
     /// # Errors
-    /// `Full`, `Io` for a folder, and errors that take the directory offline.
+    ///
+    /// `Full`, `Io` for a replica's directory, and errors that take the log directory offline.
     pub fn create(
         &self,
-        wanted: &[(TopicId, TopicName, PartitionId)],
+        requested: &[(TopicId, TopicName, PartitionId)],
         config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
-        self.inner.create(wanted, config)
+        self.inner.create(requested, config)
     }
 
-    /// Deletes a log: its entry is durable, then its files go, later where they can't yet. Waits for the disk.
+    /// Deletes a log: durably in the journal first, then its files, with retries if necessary. Waits for the
+    /// disk.
     ///
     /// # Errors
+    ///
     /// An error that takes the directory offline.
     pub fn delete(&self, log: &Log) -> Result<(), LogError> {
         self.inner.delete(log)
     }
 
-    /// Syncs what changed and lets the journal forget what lies before. Waits for the disk.
+    /// Syncs what has changed, and releases the journal before it. Waits for the disk.
     ///
     /// # Errors
+    ///
     /// An error that takes the directory offline.
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.inner.checkpoint()
     }
 
-    /// Flushes what has waited for long enough; the upkeep's thread does that by itself.
+    /// Performs the timed flushes that are due, as the maintenance thread does.
     pub fn tick(&self, now: Timestamp) {
         self.inner.commit.tick(now);
     }
 
-    /// For an inline directory: erases deleted records from the journal, as the upkeep does once per checkpoint interval.
+    /// For an inline directory: erases deleted records from the journal, as the maintenance thread does once
+    /// per checkpoint interval.
     ///
     /// # Errors
+    ///
     /// As [`LogDir::checkpoint`].
     pub fn erase_journal(&self) -> Result<(), LogError> {
         let commit = &self.inner.commit;
@@ -308,25 +316,26 @@ impl LogDir {
         Ok(())
     }
 
-    /// For an inline directory, which has no threads for it: does half of the next sync that bypasses the journal. False
-    /// when there is none.
+    /// For an inline directory, which has no threads for it: does half of the next sync that bypasses the
+    /// journal. False when there is none.
     pub fn step_sync(&self) -> bool {
         self.inner.commit.syncs().step()
     }
 
-    /// For an inline directory: writes what the journal has queued, and from now on queues until the next call.
+    /// For an inline directory: writes what the journal has queued, and from now on queues until the next
+    /// call.
     pub fn step_journal(&self) {
         self.inner.commit.journal().defer_writes();
         self.inner.commit.journal().write_queued(true);
     }
 
-    /// Flushes everything, makes a checkpoint, and ends: the next start has nothing to replay.
+    /// Flushes everything and writes a checkpoint, so that the next start has nothing to replay.
     pub fn close(&self) {
         if std::mem::replace(&mut *self.inner.stop.lock(), true) {
             return;
         }
         self.inner.wake.notify_all();
-        if let Some(thread) = self.upkeep.lock().take() {
+        if let Some(thread) = self.maintenance.lock().take() {
             let _ = thread.join();
         }
         for log in self.logs() {
@@ -369,18 +378,18 @@ fn open_journal(
 impl Inner {
     fn create(
         &self,
-        wanted: &[(TopicId, TopicName, PartitionId)],
+        requested: &[(TopicId, TopicName, PartitionId)],
         config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
         let _structure = self.structure.lock();
         let now = (self.clock)().raw().unsigned_abs();
         let newest = self.logs.read().keys().map(|replica| replica.incarnation).max().unwrap_or(0).max(now);
-        let mut made = Vec::with_capacity(wanted.len());
-        let mut entries = Vec::with_capacity(wanted.len());
+        let mut made = Vec::with_capacity(requested.len());
+        let mut entries = Vec::with_capacity(requested.len());
         let mut failure = None;
-        for (incarnation, (topic_id, topic, partition)) in (newest + 1..).zip(wanted) {
+        for (incarnation, (topic_id, topic, partition)) in (newest + 1..).zip(requested) {
             let id = LogId { topic_id: *topic_id, topic: topic.clone(), partition: *partition, incarnation };
-            // Before the journal has it: replay would stumble over what is in the way, too.
+            // Before the journal has it, or replay would hit the same obstacle.
             if let Err(error) = self.clear(&id) {
                 failure.get_or_insert(error);
                 continue;
@@ -393,10 +402,10 @@ impl Inner {
         }
         let mut logs = Vec::with_capacity(made.len());
         for id in made {
-            let path = match folders::make(self.disk.as_ref(), &self.path, &id) {
+            let path = match replica_dir::create(self.disk.as_ref(), &self.path, &id) {
                 Ok(path) => path,
                 Err(error) => {
-                    failure.get_or_insert(self.not_made(&id, error));
+                    failure.get_or_insert(self.creation_failed(&id, error));
                     continue;
                 }
             };
@@ -409,20 +418,20 @@ impl Inner {
         failure.map_or(Ok(logs), Err)
     }
 
-    /// Takes away what an older topic of this name left in a new log's place.
+    /// Removes what an older topic of this name left at a new log's path.
     fn clear(&self, id: &LogId) -> Result<(), LogError> {
-        let path = folders::folder(&self.path, id.topic.as_str(), id.partition);
+        let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         let in_use = |replica: &Replica| self.logs.read().contains_key(replica);
-        let cleared = folders::clear(self.disk.as_ref(), &path, in_use);
-        self.leftovers.lock().extend(cleared.map_err(|error| self.not_made(id, error))?);
+        let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
+        self.leftovers.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
         Ok(())
     }
 
-    fn not_made(&self, id: &LogId, error: io::Error) -> LogError {
-        let folder = folders::folder(&self.path, id.topic.as_str(), id.partition);
+    fn creation_failed(&self, id: &LogId, error: io::Error) -> LogError {
+        let dir = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         let (topic, partition) = (&id.topic, id.partition);
-        tracing::error!(%topic, %partition, folder = %folder.display(), %error, "can't create a replica's folder; retrying");
-        let error = LogError::io("make", &folder, error);
+        tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
+        let error = LogError::io("make", &dir, error);
         // Other errors may concern this name alone.
         if matches!(error, LogError::Full { .. }) {
             self.commit.note(&error);
@@ -433,16 +442,16 @@ impl Inner {
     fn delete(&self, log: &Log) -> Result<(), LogError> {
         let _structure = self.structure.lock();
         log.close();
-        // A swap in progress must not continue in the folder of a new topic of this name.
+        // A swap in progress must not continue in the directory of a new topic of this name.
         drop(log.lock_segment_files()?);
         self.commit.change(entry::change(log.id(), &Change::Delete))?;
         self.commit.erasure.request();
         self.logs.write().remove(&log.id().replica());
         self.recorded.lock().remove(&log.id().replica());
-        self.leftovers.lock().extend(folders::remove(self.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
+        self.leftovers.lock().extend(replica_dir::remove(self.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
             let (topic, partition) = (&log.id().topic, log.id().partition);
-            let folder = log.dir.display();
-            tracing::error!(%topic, %partition, %folder, %error, "can't remove a deleted replica's folder; retrying");
+            let dir = log.dir.display();
+            tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
             Some(log.dir.clone())
         }));
         Ok(())
@@ -491,26 +500,26 @@ mod tests {
     fn with_a_log() -> (SimDisk, LogDir, Arc<Log>) {
         let disk = SimDisk::new(0, Faults::default());
         let dir = open(&disk);
-        let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+        let requested = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
         (disk, dir, log)
     }
 
     fn create(dir: &LogDir, id: u8, name: &str) -> Result<Arc<Log>, LogError> {
-        let wanted = [(TopicId::from_bytes([id; 16]), TopicName::new(name), PartitionId::new(0))];
-        dir.create(&wanted, &TopicConfig::default()).map(|mut made| made.remove(0))
+        let requested = [(TopicId::from_bytes([id; 16]), TopicName::new(name), PartitionId::new(0))];
+        dir.create(&requested, &TopicConfig::default()).map(|mut made| made.remove(0))
     }
 
     #[test]
-    fn what_is_not_ours_stays_when_a_folder_takes_its_place() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn foreign_files_at_a_replicas_path_are_moved_aside() {
+        let root = tempfile::tempdir().expect("a directory");
         let open = || {
             let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
-            LogDir::open(Arc::new(FsDisk), folder.path(), options, || Timestamp::new(1)).expect("opens")
+            LogDir::open(Arc::new(FsDisk), root.path(), options, || Timestamp::new(1)).expect("opens")
         };
         let put = |name: &str| {
-            let path = folder.path().join(name);
-            std::fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            let path = root.path().join(name);
+            std::fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
             std::fs::write(path, "mine").expect("a file");
         };
         ["lost+found/#12", "a-0/notes.txt", "b-0", "c-0/00000000000000000000.log"]
@@ -519,22 +528,22 @@ mod tests {
         let dir = open();
         for (id, name) in [(1, "a"), (2, "b"), (3, "c")] {
             create(&dir, id, name)
-                .expect("made")
+                .expect("created")
                 .append_as_leader(records(id.into()), LeaderEpoch::new(0), Timestamp::new(1))
                 .expect("appended");
         }
         let mine =
-            |name: &str| std::fs::read_to_string(folder.path().join(name)).is_ok_and(|text| text == "mine");
+            |name: &str| std::fs::read_to_string(root.path().join(name)).is_ok_and(|text| text == "mine");
         assert!(mine("lost+found/#12") && mine("a-0.aside/notes.txt") && mine("b-0.aside"));
-        // A copy of a replica is no replica, also where all folders are looked through.
+        // A copy of a replica is no replica, even when all directories are scanned.
         dir.close();
         drop(dir);
-        std::fs::create_dir(folder.path().join("a-0.copy")).expect("a folder");
-        for file in std::fs::read_dir(folder.path().join("a-0")).expect("a folder").flatten() {
-            let to = folder.path().join("a-0.copy").join(file.file_name());
+        std::fs::create_dir(root.path().join("a-0.copy")).expect("a directory");
+        for file in std::fs::read_dir(root.path().join("a-0")).expect("a directory").flatten() {
+            let to = root.path().join("a-0.copy").join(file.file_name());
             std::fs::copy(file.path(), to).expect("a copy");
         }
-        std::fs::write(folder.path().join("checkpoint"), "rotten").expect("written");
+        std::fs::write(root.path().join("checkpoint"), "rotten").expect("written");
         let dir = open();
         let mut ends: Vec<_> =
             dir.logs().iter().map(|log| (log.id().to_string(), log.log_end().raw())).collect();
@@ -578,20 +587,20 @@ mod tests {
         log.append_as_leader(records(3), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
         // As on a file system that finds `t-0` under `T-0`, too.
         let other = LogId { topic: TopicName::new("T"), ..log.id().clone() };
-        folders::make(&disk, Path::new("/data"), &other).expect("made");
-        let refused = create(&dir, 2, "T").expect_err("it isn't free").to_string();
-        assert!(refused.contains("/data/T-0"), "{refused}");
+        replica_dir::create(&disk, Path::new("/data"), &other).expect("created");
+        let error = create(&dir, 2, "T").expect_err("it isn't free").to_string();
+        assert!(error.contains("/data/T-0"), "{error}");
         drop((dir, log));
         assert_eq!(open(&disk).logs().remove(0).log_end(), Offset::new(3));
     }
 
     #[test]
-    fn names_that_are_nearly_the_same_have_folders_of_their_own() {
+    fn similar_names_have_separate_directories() {
         let (_disk, dir, _) = with_a_log();
         let names = ["a.b", "a_b", "A_B", "a-b", "a-b-0", "a"];
         for (id, name) in (10..).zip(names) {
             create(&dir, id, name)
-                .expect("made")
+                .expect("created")
                 .append_as_leader(records(id.into()), LeaderEpoch::new(0), Timestamp::new(1))
                 .expect("appended");
         }
@@ -601,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_while_a_checkpoint_begins_is_not_looked_for_by_replay() {
+    fn replay_does_not_look_for_records_truncated_while_a_checkpoint_begins() {
         let (disk, dir, log) = with_a_log();
         let lsn = dir.inner.commit.journal().durable_end();
         let append = |count, epoch| {
@@ -609,9 +618,9 @@ mod tests {
                 .expect("appended")
         };
         append(10, 0);
-        log.truncate_to(Offset::ZERO).expect("cut");
+        log.truncate_to(Offset::ZERO).expect("truncated");
         append(4, 1);
-        dir.inner.settle(lsn, dir.inner.look()).expect("a checkpoint");
+        dir.inner.write_checkpoint(lsn, dir.inner.capture()).expect("a checkpoint");
         append(2, 1);
         let disk = disk.after_crash(1, Faults::default());
         let log = open(&disk).logs().remove(0);
@@ -620,13 +629,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_deleted_while_a_checkpoint_begins_stays_away() {
+    fn a_log_deleted_while_a_checkpoint_begins_stays_deleted() {
         let (disk, dir, log) = with_a_log();
         log.append_as_leader(records(10), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
-        let (lsn, seen) = (dir.inner.commit.journal().durable_end(), dir.inner.look());
+        let (lsn, seen) = (dir.inner.commit.journal().durable_end(), dir.inner.capture());
         dir.delete(&log).expect("deleted");
-        dir.inner.settle(lsn, seen).expect("a checkpoint");
-        // The next one releases the journal behind the deletion.
+        dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
+        // The next one releases the journal past the deletion.
         dir.checkpoint().expect("another");
         let disk = disk.after_crash(1, Faults::default());
         assert!(open(&disk).logs().is_empty());

@@ -1,5 +1,4 @@
-//! What a log directory shows of its disk's health, and the probe that tries a disk which nothing else writes
-//! to. Called by `disk_health`.
+//! The health of a log directory's disk, and the probe that tests a disk which nothing else writes to.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,16 +14,17 @@ const SPACE_BYTES: u64 = 16 << 20;
 
 /// The state of a log directory's writes at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct DiskSigns {
+pub struct DiskStatus {
     /// Why the directory is offline.
     pub failure: Option<LogError>,
     /// Whether a write found the disk full, and no probe has found space since.
     pub is_full: bool,
     /// Whether the journal waits for space, in its ring or on the disk.
-    pub is_starving: bool,
+    pub waits_for_space: bool,
     /// The end of what is durable in the journal.
     pub journal_end: Lsn,
-    /// For the journal, the segment syncs and the probe: a number that names the oldest operation under way.
+    /// For the journal, the segment syncs and the probe: a number that identifies the oldest operation in
+    /// flight.
     pub waits: [Option<u64>; 3],
 }
 
@@ -37,26 +37,26 @@ pub(super) struct Probing {
 }
 
 impl LogDir {
-    /// Takes no lock that is held during I/O, so it returns however the disk is.
-    pub fn signs(&self) -> DiskSigns {
+    /// Takes no lock that is held during I/O, so it returns even if the disk hangs.
+    pub fn disk_status(&self) -> DiskStatus {
         let (commit, journal) = (&self.inner.commit, self.inner.commit.journal());
         let probe = Some(self.inner.probing.steps.load(Ordering::Acquire)).filter(|steps| steps % 2 == 1);
-        DiskSigns {
+        DiskStatus {
             failure: commit.failure(),
             is_full: commit.is_full.load(Ordering::Acquire),
-            is_starving: journal.waits_for_space(),
+            waits_for_space: journal.waits_for_space(),
             journal_end: journal.durable_end(),
             waits: [journal.waits_at().map(Lsn::position), commit.syncs().waits_at(), probe],
         }
     }
 
     /// Writes a page durably, and looks for space if some was lacking. The outcome shows in
-    /// [`LogDir::signs`]. Waits for the disk.
+    /// [`LogDir::disk_status`]. Waits for the disk.
     pub fn probe(&self) {
-        let (inner, signs) = (&self.inner, self.signs());
+        let (inner, disk_status) = (&self.inner, self.disk_status());
         let mut kept = inner.probing.file.lock();
         inner.probing.steps.fetch_add(1, Ordering::AcqRel);
-        let needs_space = signs.is_full || signs.is_starving;
+        let needs_space = disk_status.is_full || disk_status.waits_for_space;
         let file = kept.take().map_or_else(|| WriteProbe::create(inner.disk.as_ref(), &inner.path), Ok);
         let probed = file.and_then(|file| {
             let file = kept.insert(file);
@@ -73,8 +73,8 @@ impl LogDir {
         inner.probing.steps.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Whether the directory is offline, and its disk works again: it is time to close it and open it anew.
-    /// Waits for the disk.
+    /// Whether the directory is offline and its disk works again, so that it can be reopened. Waits for the
+    /// disk.
     pub fn is_recoverable(&self) -> bool {
         self.failure().is_some_and(|failure| {
             probe::check_recovered(self.inner.disk.as_ref(), &self.inner.path, failure.failed_path()).is_ok()

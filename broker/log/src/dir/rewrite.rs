@@ -1,8 +1,6 @@
-//! Rewrites segment data that a full disk has lost. Some file systems look for space only when the page cache
-//! is written to the disk; then the system tells the error once and takes the pages for written. The journal
-//! has kept what was acknowledged, and isn't released before a checkpoint has synced it.
-//!
-//! Called by `checkpointing`.
+//! Rewrites segment data that a full disk has lost. Some file systems allocate space only at writeback; the
+//! kernel then reports the error once and marks the pages clean. The journal still has what was acknowledged,
+//! because it isn't released before a checkpoint has synced that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +13,7 @@ use crate::entry::{self, Change, Replica};
 use crate::segment::{Segment, Unchecked};
 use crate::{Log, LogError};
 
-/// A segment that has lost something, and what of it the journal gave back.
+/// A segment that has lost bytes, and the ranges restored from the journal.
 struct Lost {
     log: Arc<Log>,
     segment: Arc<Segment>,
@@ -36,7 +34,7 @@ impl Inner {
             logs = logs.len(),
             "disk full: segment writes were lost; rewriting them from the journal"
         );
-        // Nothing is appended or cut meanwhile, and the journal has all that it will get.
+        // Nothing is appended or truncated meanwhile, so the journal is complete.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
             log.journal_held(&mut writer.unflushed);
@@ -66,7 +64,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Does the appends again that the journal holds, in their order.
+    /// Replays the journal's appends, in order.
     fn restore_from_journal(&self, lost: &mut BTreeMap<(Replica, Offset), Lost>) -> Result<(), LogError> {
         let mut failed = Ok(());
         let mut visit = |replayed| {

@@ -1,20 +1,20 @@
-//! Stray replicas: the registry doesn't assign them to this broker, which never saw them being deleted or moved. The registry
-//! may be an old backup, or another cluster's, so that they are kept for a week in `stray/<time>/<topic>-<partition>`.
-//!
-//! Called by `partition::table`.
+//! Stray replicas: the registry doesn't assign them to this broker, which never saw them being deleted or
+//! moved. The registry may be an old backup, or another cluster's, so they are kept for a week in
+//! `stray/<time>/<topic>-<partition>`.
 
+use std::io;
 use std::sync::Arc;
 
 use super::LogDir;
-use crate::folders::STRAYS;
+use crate::entries::STRAYS;
 use crate::{Log, LogError};
 
 /// How long a stray replica is kept: seven days.
 const KEPT_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 impl LogDir {
-    /// Takes logs out of the directory and keeps their files. Those that can't be moved now stay in `strays`, closed. Waits
-    /// for the disk.
+    /// Takes logs out of the directory and keeps their files. Those that can't be moved now stay in `strays`,
+    /// closed. Waits for the disk.
     ///
     /// # Errors
     /// An error that takes the directory offline.
@@ -23,29 +23,30 @@ impl LogDir {
             return Ok(());
         }
         let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
-        let folder = all.join((self.inner.clock)().to_string());
+        let dir = all.join((self.inner.clock)().to_string());
         // Afterwards the segments hold everything, and no replay looks for them.
-        let mut ready = self.checkpoint().map_err(|error| error.to_string());
-        ready = ready.and_then(|()| disk.create_dir_all(&folder).map_err(|error| error.to_string()));
+        let ready = self.checkpoint().map_err(io::Error::other).and_then(|()| disk.create_dir_all(&dir));
         for log in std::mem::take(strays) {
             log.close();
-            let to = folder.join(log.dir.file_name().unwrap_or_default());
+            let to = dir.join(log.dir.file_name().unwrap_or_default());
             let rename = || {
                 disk.rename(&log.dir, &to)?;
-                [&folder, &all, self.path()].into_iter().try_for_each(|parent| disk.sync_dir(parent))
+                [&dir, &all, self.path()].into_iter().try_for_each(|parent| disk.sync_dir(parent))
             };
-            match ready.clone().and_then(|()| rename().map_err(|error| error.to_string())) {
+            let renamed = if ready.is_ok() { rename() } else { Ok(()) };
+            match ready.as_ref().and(renamed.as_ref()) {
                 Ok(()) => {
                     tracing::warn!(
-                        log = %log.id(), folder = %to.display(),
+                        log = %log.id(), dir = %to.display(),
                         "a replica left the registry while this broker was away: it is set aside, and deleted in seven days"
                     );
                     self.delete(&log)?;
                 }
                 Err(error) => {
                     tracing::error!(
-                        log = %log.id(), error,
-                        "a stray replica can't be set aside: it stays unserved in its folder until it can"
+                        log = %log.id(),
+                        error = error.to_string(),
+                        "a stray replica can't be set aside: it stays unserved in its directory until it can"
                     );
                     strays.push(log);
                 }
@@ -58,13 +59,13 @@ impl LogDir {
     pub fn expire_strays(&self) {
         let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
         let oldest = (self.inner.clock)().raw().saturating_sub(KEPT_MS);
-        let folders = disk.list(&all).unwrap_or_default().into_iter();
-        for old in folders.filter(|entry| entry.name.parse().is_ok_and(|time: i64| time < oldest)) {
-            let folder = all.join(old.name);
-            match disk.remove_dir_all(&folder) {
-                Ok(()) => tracing::info!(folder = %folder.display(), "stray replicas deleted"),
+        let entries = disk.list(&all).unwrap_or_default().into_iter();
+        for old in entries.filter(|entry| entry.name.parse().is_ok_and(|time: i64| time < oldest)) {
+            let dir = all.join(old.name);
+            match disk.remove_dir_all(&dir) {
+                Ok(()) => tracing::info!(dir = %dir.display(), "stray replicas deleted"),
                 Err(error) => {
-                    tracing::warn!(%error, folder = %folder.display(), "stray replicas can't be deleted; retrying later")
+                    tracing::warn!(%error, dir = %dir.display(), "stray replicas can't be deleted; retrying later")
                 }
             }
         }

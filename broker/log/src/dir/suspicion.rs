@@ -1,4 +1,5 @@
-//! The two small files with which a log directory remembers corruption, and the search for it, across restarts.
+//! The two small files with which a log directory remembers corruption, and the search for it, across
+//! restarts.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -17,13 +18,14 @@ const SCRUB_FILE: &str = "scrub";
 pub type ScrubPosition = (TopicId, PartitionId, Offset);
 
 impl LogDir {
-    /// Whether its journal or checkpoint was found corrupt. Then it may lack records of any partition, also of one of which it
-    /// has no log.
+    /// Whether its journal or checkpoint was found corrupt. Then it may lack records of any partition, also
+    /// of one of which it has no log.
     pub fn is_suspect(&self) -> bool {
         self.inner.disk.exists(&self.path().join(SUSPECT_FILE)).unwrap_or(true)
     }
 
-    /// Notes that the broker has left every ISR that it could leave. Each log stays suspect until it is compared.
+    /// Notes that the broker has left every ISR that it could leave. Each log stays suspect until it is
+    /// compared.
     ///
     /// # Errors
     /// The disk's.

@@ -1,5 +1,5 @@
-//! The index of a log's aborted transactions, in the order of their markers. The recent ones are in memory. Older ones are
-//! in immutable files, of which only the offset ranges are in memory. Pure.
+//! The index of a log's aborted transactions, in the order of their markers. The recent ones are in memory.
+//! Older ones are in immutable files, of which only the offset ranges are in memory. Pure.
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ impl AbortedTransaction {
     }
 }
 
-/// Identifies an immutable file in a log's folder, and its content.
+/// Identifies an immutable file in a log's directory, and its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
     pub number: u64,
@@ -72,7 +72,7 @@ impl AbortedIndex {
     }
 
     /// Moves the start; whether that may have dropped entries.
-    pub(super) fn forget_before(&mut self, offset: Offset) -> bool {
+    pub(super) fn remove_before(&mut self, offset: Offset) -> bool {
         let changes = offset > self.start && !self.is_empty();
         self.start = self.start.max(offset);
         self.files.retain(|file| file.span.end > offset);

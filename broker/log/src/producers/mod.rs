@@ -7,7 +7,8 @@
 //! | `aborted` | the index of aborted transactions |
 //! | `snapshot` | the stored forms |
 //!
-//! All of it follows from the log's batches, so leaders, followers and recovery feed it through [`Producers::appended`].
+//! All of it follows from the log's batches, so leaders, followers and recovery feed it through
+//! [`Producers::appended`].
 
 mod aborted;
 mod snapshot;
@@ -26,11 +27,12 @@ pub(super) use aborted::{AbortedIndex, FileId};
 pub(super) use snapshot::{InlineProducer, decode_aborted, encode_aborted};
 pub use state::precedes;
 pub use state::{
-    LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Remembered, SequenceError,
+    BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, SequenceError,
     Verdict,
 };
 
-/// The most markers that can be undone. Older ones count as replicated, which exposes only decided transactions.
+/// The most markers that can be undone. Older ones count as replicated, which exposes only decided
+/// transactions.
 const UNREPLICATED_MAX: usize = 16_384;
 
 /// A marker that the high watermark has not passed, so that a truncation may still remove it.
@@ -91,7 +93,8 @@ impl Producers {
         header.has_producer() && !is_fenced && precedes(expected, header.base_sequence)
     }
 
-    /// Checks a client's batch. An unknown producer, new or expired, may begin with any sequence, as in Kafka.
+    /// Checks a client's batch. An unknown producer, new or expired, may begin with any sequence, as in
+    /// Kafka.
     ///
     /// # Errors
     /// `OutOfOrder`, `Fenced` and `TransactionOpen`.
@@ -107,7 +110,8 @@ impl Producers {
                 Ok(Verdict::Append) => {
                     self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
                 }
-                // EndTxn is answered before the markers are written. The coordinator's answer waits for them.
+                // EndTxn returns before the markers are written. The coordinator's verification waits for
+                // them.
                 Err(SequenceError::TransactionOpen { .. }) => true,
                 _ => false,
             }
@@ -178,8 +182,8 @@ impl Producers {
         self.aborted.recent_in(&range).collect()
     }
 
-    /// Undoes the batches from `end` on: a transaction that loses its marker is open again. After undoing a replicated
-    /// marker, the state [needs a rebuild](Self::needs_rebuild).
+    /// Undoes the batches from `end` on: a transaction that loses its marker is open again. After undoing a
+    /// replicated marker, the state [needs a rebuild](Self::needs_rebuild).
     pub fn truncate(&mut self, end: Offset) {
         self.is_saved = false;
         self.needs_rebuild |= end < self.undoable_from;
@@ -195,7 +199,8 @@ impl Producers {
         self.aborted.truncate(end);
     }
 
-    /// Forgets the producers that were last seen before `before` and have no open transaction; whether there were any.
+    /// Removes the producers that were last seen before `before` and have no open transaction; whether there
+    /// were any.
     pub fn expire(&mut self, before: Timestamp) -> bool {
         let count = self.states.len();
         self.states.retain(|_, state| state.seen >= before || state.transaction.is_some());
@@ -219,8 +224,8 @@ impl Producers {
     }
 
     /// Drops the aborted transactions whose markers lie before `offset`.
-    pub(super) fn forget_aborted_before(&mut self, offset: Offset) {
-        self.is_saved &= !self.aborted.forget_before(offset);
+    pub(super) fn remove_aborted_before(&mut self, offset: Offset) {
+        self.is_saved &= !self.aborted.remove_before(offset);
     }
 
     /// A file's worth of aborted transactions with replicated markers, if there are so many in memory.

@@ -1,5 +1,6 @@
-//! The stored forms of producer state (docs/reference/formats.md). A few idempotent producers are stored inline in the
-//! directory's checkpoint, which saves a sync per log. Anything else is a binary snapshot in the log's folder. Pure.
+//! The stored forms of producer state (docs/reference/formats.md). A few idempotent producers are stored
+//! inline in the directory's checkpoint, which saves a sync per log. Anything else is a binary snapshot in
+//! the log's directory. Pure.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestam
 use serde::{Deserialize, Serialize};
 
 use super::aborted::{AbortedFile, AbortedIndex, AbortedTransaction, FileId};
-use super::state::{LastMarker, OpenTransaction, ProducerState, Remembered};
+use super::state::{BatchMetadata, LastMarker, OpenTransaction, ProducerState};
 use super::{Producers, UnreplicatedMarker};
 
 const SNAPSHOT_MAGIC: &[u8] = b"LGP1";
@@ -20,7 +21,7 @@ const INLINE_MAX: usize = 16;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InlineProducer {
     epoch: ProducerEpoch,
-    batches: VecDeque<Remembered>,
+    batches: VecDeque<BatchMetadata>,
     seen: Timestamp,
 }
 
@@ -154,7 +155,7 @@ encode!(lists Vec, VecDeque);
 encode!(struct ProducerState: epoch, next_sequence, seen, transaction, last_marker, batches);
 encode!(struct OpenTransaction: first_offset, since);
 encode!(struct LastMarker: offset, coordinator_epoch, ended_earlier_epoch);
-encode!(struct Remembered: first, last, base_offset, last_offset, timestamp);
+encode!(struct BatchMetadata: first, last, base_offset, last_offset, timestamp);
 encode!(struct UnreplicatedMarker: offset, producer_id, before);
 encode!(struct AbortedIndex: start, files, recent);
 encode!(struct AbortedFile: id, span);

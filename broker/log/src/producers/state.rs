@@ -1,5 +1,5 @@
-//! One producer in one partition (KIP-98). A batch that was appended before is answered with the offset that it got then,
-//! and one that skips a sequence number is refused. A marker ends only the transaction that it was decided for. Pure.
+//! One producer in one partition (KIP-98). A duplicate batch gets its original offset, and one that skips a
+//! sequence number is rejected. A marker ends only the transaction that it was decided for. Pure.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ pub(super) const NO_SEQUENCE: Sequence = Sequence::new(-1);
 
 /// The sequences and offsets of one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct BatchMetadata {
     /// Its first record's sequence.
     pub first: Sequence,
     /// Its last record's sequence.
@@ -56,7 +56,7 @@ pub struct ProducerState {
     /// The sequence that comes next in this epoch.
     pub next_sequence: Sequence,
     /// The latest batches of this epoch, oldest first.
-    pub batches: VecDeque<Remembered>,
+    pub batches: VecDeque<BatchMetadata>,
     /// When the latest batch or marker was appended.
     pub seen: Timestamp,
     /// Its open transaction.
@@ -91,10 +91,10 @@ pub enum Verdict {
     /// It comes next.
     Append,
     /// It is there already.
-    Duplicate(Remembered),
+    Duplicate(BatchMetadata),
 }
 
-/// Why a batch isn't taken.
+/// Why a batch or marker is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceError {
     /// A batch before it is missing: the producer is to send that first.
@@ -107,7 +107,7 @@ pub enum SequenceError {
         /// The received sequence.
         found: Sequence,
     },
-    /// A batch before it was refused, and its retry hasn't arrived yet.
+    /// A batch before it was rejected, and its retry hasn't arrived yet.
     #[error("the batch of sequence {missing} is still to come")]
     Overtaking {
         /// The first sequence of that batch.
@@ -118,9 +118,9 @@ pub enum SequenceError {
     Fenced {
         /// The batch's producer.
         producer: ProducerId,
-        /// The epoch that holds.
+        /// The producer's current epoch.
         current: ProducerEpoch,
-        /// The epoch that came.
+        /// The received epoch.
         found: ProducerEpoch,
     },
     /// The batch is not transactional, or is of a later epoch than the open transaction.
@@ -134,12 +134,12 @@ pub enum SequenceError {
     CoordinatorFenced {
         /// That of the producer's latest marker.
         current: i32,
-        /// That of the refused marker.
+        /// That of the rejected marker.
         found: i32,
     },
 }
 
-/// Whether `later` comes behind `first`; sequences begin at 0 again behind the largest.
+/// Whether `later` comes after `first`; sequences wrap around to 0.
 #[inline]
 pub fn precedes(first: Sequence, later: Sequence) -> bool {
     let ahead = later.raw().wrapping_sub(first.raw()) & i32::MAX;
@@ -169,9 +169,10 @@ impl ProducerState {
         }
         let known =
             self.batches.iter().find(|batch| batch.first == found && batch.last == header.last_sequence());
-        // No client retries a batch of a transaction that has ended. After a restore, a new producer may have been given this epoch.
+        // No client retries a batch of a transaction that has ended. After a restore, a new producer may have
+        // been given this epoch.
         let has_ended =
-            |known: &Remembered| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
+            |known: &BatchMetadata| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
         if let Some(known) = known.filter(|known| epoch == self.epoch && !has_ended(known)) {
             return Ok(Verdict::Duplicate(*known));
         }
@@ -196,7 +197,8 @@ impl ProducerState {
         if epoch < self.epoch || (is_bumped_already && self.transaction.is_some()) {
             return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
         }
-        // A higher producer epoch proves a later decision, even if a tool has written an arbitrary coordinator epoch.
+        // A higher producer epoch proves a later decision, even if a tool has written an arbitrary
+        // coordinator epoch.
         let Some(last) = self.last_marker.filter(|_| epoch == self.epoch) else {
             return Ok(MarkerVerdict::Append);
         };
@@ -217,7 +219,7 @@ impl ProducerState {
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
-        self.batches.push_back(Remembered {
+        self.batches.push_back(BatchMetadata {
             first: header.base_sequence,
             last: header.last_sequence(),
             base_offset: header.base_offset,
@@ -251,11 +253,12 @@ impl ProducerState {
 
     /// Undoes the data batches from `end` on; whether anything is left.
     pub(super) fn truncate(&mut self, end: Offset) -> bool {
-        // A producer that loses all of its batches in flight sends them again, and none may overtake the first.
+        // A producer that loses all of its batches in flight sends them again, and none may overtake the
+        // first.
         let has_full_window = self.batches.len() == BATCHES_KEPT;
-        if let Some(first_cut) = self.batches.iter().position(|batch| batch.last_offset >= end) {
-            self.next_sequence = self.batches[first_cut].first;
-            self.batches.truncate(first_cut);
+        if let Some(first_removed) = self.batches.iter().position(|batch| batch.last_offset >= end) {
+            self.next_sequence = self.batches[first_removed].first;
+            self.batches.truncate(first_removed);
         }
         self.transaction.take_if(|open| open.first_offset >= end);
         has_full_window

@@ -23,7 +23,7 @@ fn bare(header: BatchHeader) -> Batch {
 }
 
 #[test]
-fn a_repeated_batch_is_answered_with_the_offset_it_got() {
+fn a_duplicate_batch_gets_its_original_offset() {
     let mut producers = Producers::default();
     let now = Timestamp::new(0);
     for n in 0..7 {
@@ -33,7 +33,7 @@ fn a_repeated_batch_is_answered_with_the_offset_it_got() {
     }
     let Ok(Verdict::Duplicate(known)) = producers.check(&header(0, 40, 10, 0)) else { panic!("known") };
     assert_eq!(known.base_offset, Offset::new(40));
-    // The oldest two are forgotten: no producer has more than five in flight.
+    // The oldest two are evicted: no producer has more than five in flight.
     assert!(matches!(producers.check(&header(0, 0, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
     assert!(matches!(producers.check(&header(0, 80, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
     assert_eq!(producers.check(&header(1, 0, 10, 0)), Ok(Verdict::Append));

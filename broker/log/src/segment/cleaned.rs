@@ -1,5 +1,5 @@
-//! What compaction needs of a segment: being replaced under its readers, and knowing where batches without records
-//! follow each other. Called by `compaction` and `reader`.
+//! What compaction needs of a segment: being replaced under its readers, and knowing where batches without
+//! records follow each other.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::Timestamp;
 
-use super::{Placed, Segment};
+use super::{BatchPosition, Segment};
 
 /// Where two empty batches follow each other, among the bytes that were written or checked since the start.
 /// kafka-go can't parse such a pair, so a slice for its versions of Fetch ends before it.
@@ -22,11 +22,11 @@ pub(crate) struct EmptyPairs {
 
 impl EmptyPairs {
     /// Notes a batch; batches must be noted in order.
-    pub(crate) fn note(&mut self, placed: &Placed) {
-        if placed.header.record_count == 0 {
-            let previous = self.last.replace(placed.position..placed.end());
+    pub(crate) fn note(&mut self, located: &BatchPosition) {
+        if located.header.record_count == 0 {
+            let previous = self.last.replace(located.position..located.end());
             self.positions
-                .extend(previous.filter(|bytes| bytes.end == placed.position).map(|bytes| bytes.start));
+                .extend(previous.filter(|bytes| bytes.end == located.position).map(|bytes| bytes.start));
         }
     }
 
@@ -48,9 +48,9 @@ impl EmptyPairs {
 
 impl Segment {
     /// Notes a batch that is being written.
-    pub(crate) fn note_if_empty(&self, placed: &Placed) {
-        if placed.header.record_count == 0 {
-            self.empty_pairs.lock().note(placed);
+    pub(crate) fn note_if_empty(&self, located: &BatchPosition) {
+        if located.header.record_count == 0 {
+            self.empty_pairs.lock().note(located);
         }
     }
 
@@ -62,8 +62,8 @@ impl Segment {
         (known.begun, known.changed) = (changed, changed);
     }
 
-    /// Makes it independent of its paths, which another segment is about to take: the file stays open, and the index
-    /// moves into memory.
+    /// Makes it independent of its paths, which another segment is about to take: the file stays open, and
+    /// the index moves into memory.
     pub(crate) fn retire(&self) -> io::Result<()> {
         let file = self.file()?;
         let mut known = self.index.lock();

@@ -2,7 +2,6 @@
 //! ones around them.
 //!
 //! Offsets are contiguous in every log, also in a compacted one, so any other base offset is corruption.
-//! Called by `integrity`, `repair` and `restore`.
 
 use std::io;
 use std::ops::Range;
@@ -100,8 +99,8 @@ impl<'a> Scanner<'a> {
                 if error.kind() != io::ErrorKind::UnexpectedEof {
                     return Err(error);
                 }
-                let held = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
-                read_lossy(file.as_ref(), &mut bytes[..held], position)?;
+                let available = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
+                read_lossy(file.as_ref(), &mut bytes[..available], position)?;
             }
             (self.buffer, self.buffer_position) = (bytes.into(), position);
         }
@@ -129,7 +128,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The first intact batch from `position` on, and its position. It begins with `offsets`, or lies within
-    /// them behind a hole.
+    /// them after a hole.
     pub(crate) fn next_intact(
         &mut self,
         position: u64,
@@ -141,8 +140,8 @@ impl<'a> Scanner<'a> {
         }
         // The corrupt batch's own length is tried before any search, which could find a batch inside a
         // record's value.
-        let behind = self.header_at(position)?.map(|header| position + header.total_len() as u64);
-        for at in [position].into_iter().chain(behind).chain(position + 1..self.len) {
+        let following_at = self.header_at(position)?.map(|header| position + header.total_len() as u64);
+        for at in [position].into_iter().chain(following_at).chain(position + 1..self.len) {
             let Some(header) = self.header_at(at)? else { continue };
             let (next, end) = (header.next_offset(), at + header.total_len() as u64);
             if !(offsets.contains(&header.base_offset) && header.base_offset < next && next <= offsets.end) {
@@ -152,7 +151,7 @@ impl<'a> Scanner<'a> {
             let is_confirmed = match self.header_at(end)? {
                 Some(following) => following.base_offset == next,
                 None if end == self.len => at > position || next == offsets.end,
-                None => Some(at) == behind,
+                None => Some(at) == following_at,
             };
             if is_confirmed && let Some(batch) = self.batch_at(at)? {
                 return Ok(Some((at, batch)));

@@ -1,8 +1,7 @@
-//! One segment: the file of the batches from one base offset on, and its index. Positions are Kafka's 2011
-//! rule at work: a batch's position plus its length is the next batch's position.
+//! One segment: the file of the batches from one base offset on, and its index. A batch's position plus its
+//! length is the next batch's position.
 //!
-//! Written by the log's writer alone; read by anybody, up to the length that is announced. Finding batches in it is
-//! `lookup`'s. Called by `log`, `reader` and `recovery`.
+//! Only the log's writer writes it; any thread may read it, up to its published length.
 
 mod cleaned;
 mod holes;
@@ -26,17 +25,17 @@ use crate::policy::SegmentFacts;
 pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, Scanner};
 use lookup::Indexed;
-pub(super) use lookup::{Placed, is_damage};
+pub(super) use lookup::{BatchPosition, is_corruption};
 
-/// The end of a segment file's name.
+/// The suffix of a segment file.
 pub(super) const LOG_SUFFIX: &str = ".log";
-/// The end of its index file's name.
+/// The suffix of its index file.
 pub(super) const INDEX_SUFFIX: &str = ".index";
-/// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows at the
-/// append and a small log stays small.
+/// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows
+/// at the append and a small log stays small.
 const RESERVE_MIN: u64 = 4 << 10;
 const RESERVE_MAX: u64 = 4 << 20;
-/// Bytes of log per entry of an index that is made anew when its segment is closed.
+/// The index interval if the index has to be rebuilt when its segment is closed.
 const INDEX_EVERY: u64 = 4096;
 
 /// A segment.
@@ -45,14 +44,15 @@ pub(super) struct Segment {
     file: Arc<SegmentFile>,
     pub(super) index_path: PathBuf,
     reserved: AtomicU64,
-    /// Counts its creation and the removals of segments behind it; and how many of these are durable.
+    /// Counts its creation and the removals of later segments; and how many of these are durable.
     name_changes: AtomicU32,
     name_changes_synced: AtomicU32,
     pub(super) index: Mutex<Indexed>,
-    /// Bytes before this were there at the start, and are checked at their first read; then up to where they were.
+    /// Bytes before this were there at the start, and are checked at their first read; then up to where they
+    /// were.
     pub unchecked: Mutex<Unchecked>,
     pub empty_pairs: Mutex<EmptyPairs>,
-    /// What a survey has found corrupt or missing, in order. Lookups and reads pass over it.
+    /// What a survey has found corrupt or missing, in order. Lookups and reads skip it.
     pub holes: Mutex<Vec<Hole>>,
     gaps_before: AtomicI64,
     /// It is known to have no records before this offset.
@@ -64,7 +64,7 @@ pub(super) struct Segment {
 pub(super) struct Unchecked {
     /// Bytes from here on were written by this process.
     pub end: u64,
-    /// Ranges before `end` that were checked, apart from one another, rising.
+    /// Ranges before `end` that were checked, disjoint and ascending.
     pub checked: Vec<(u64, u64)>,
 }
 
@@ -75,8 +75,8 @@ impl Unchecked {
         from >= to || self.checked.iter().any(|(start, end)| *start <= from && to <= *end)
     }
 
-    /// Forgets that `from..to` was checked, or written since the start.
-    pub(super) fn doubt(&mut self, from: u64, to: u64) {
+    /// Marks `from..to` as unchecked.
+    pub(super) fn invalidate(&mut self, from: u64, to: u64) {
         if self.end < to {
             // The bytes in between were written by this process.
             self.note(self.end, to);
@@ -117,15 +117,15 @@ pub(super) fn file_name(base: Offset, suffix: &str) -> String {
 }
 
 impl Segment {
-    /// A new, empty segment; its file is made now.
+    /// Creates an empty segment and its file.
     pub(super) fn create(files: &Arc<OpenFiles>, dir: &Path, base: Offset) -> io::Result<Self> {
         let segment = Self::bare(files, dir, base, 0);
-        segment.file.make()?;
+        segment.file.create()?;
         Ok(segment)
     }
 
-    /// A segment that is there, as its folder lists it. Its index is looked at when it is used; that of the active one
-    /// is opened again, or made anew.
+    /// An existing segment, as its directory lists it. Its index is checked at its first use; that of the
+    /// active one is reopened or rebuilt.
     pub(super) fn open(files: &Arc<OpenFiles>, dir: &Path, base: Offset, found: &DirEntry) -> Self {
         let mut segment = Self::bare(files, dir, base, found.len);
         segment.name_changes = AtomicU32::new(0);
@@ -173,40 +173,40 @@ impl Segment {
         Ok(self.file.open()?)
     }
 
-    /// Replaces a file that somebody has removed by an empty one.
+    /// Replaces a file that was removed from outside by an empty one.
     pub(super) fn create_if_removed(&self) -> io::Result<()> {
         match self.file.open() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.file.make(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.file.create(),
             opened => opened.map(drop),
         }
     }
 
     /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
-    pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, every: u64) -> io::Result<u64> {
+    pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
         self.file.check()?;
         let file = self.file.open()?;
         let (position, len) = (self.len(), piece.batch.len() as u64);
         let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
         if position + len > self.reserved.load(Ordering::Relaxed) {
-            self.file.behind_writes(&file, || self.reserve(file.as_ref(), position + len))?;
+            self.file.after_direct_write(&file, || self.reserve(file.as_ref(), position + len))?;
         }
         if piece.is_direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
-        } else if let Err(error) = self.file.behind_writes(&file, || {
+        } else if let Err(error) = self.file.after_direct_write(&file, || {
             file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
         }) {
             if self.file.is_unsynced() {
-                // Some file systems tell with a write that an earlier one came to nothing, and tell it once.
-                self.file.doubt(&error);
+                // Some file systems report an earlier write's failure at a later write, and only once.
+                self.file.invalidate(&error);
             }
             // A partial write must not be taken for a batch later.
             file.set_len(position)?;
             return Err(error);
         }
-        let placed = Placed { position, header: piece.batch.header };
-        self.note_if_empty(&placed);
+        let located = BatchPosition { position, header: piece.batch.header };
+        self.note_if_empty(&located);
         let mut known = self.index.lock();
-        known.note(self.base, &placed, piece.time, every);
+        known.note(self.base, &located, piece.time, interval);
         known.changed = now;
         if position == 0 {
             known.begun = now;
@@ -216,7 +216,8 @@ impl Segment {
         Ok(position)
     }
 
-    /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct write in flight.
+    /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct
+    /// write in flight.
     pub(super) fn reserve_ahead(&self, bytes: u64) {
         let _ = self.file().and_then(|file| self.reserve(file.as_ref(), self.len() + bytes));
     }
@@ -234,7 +235,7 @@ impl Segment {
         let from = reserved.max(self.len());
         let step = from.clamp(RESERVE_MIN, RESERVE_MAX).max(needed - from);
         if file.reserve(from, step).is_err() {
-            // There may still be room for this one alone.
+            // There may still be space for this one alone.
             file.reserve(from, needed - from)?;
             self.reserved.store(needed, Ordering::Relaxed);
         } else {
@@ -283,11 +284,11 @@ impl Segment {
         }
     }
 
-    /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it: everything
-    /// but the sync.
+    /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it:
+    /// everything but the sync.
     pub(super) fn write_out(&self) -> io::Result<()> {
         match self.index.lock().index.store(self.disk()) {
-            // The index stays in memory until there is room for it.
+            // The index stays in memory until there is space for it.
             Err(error) if !is_full(&error) => return Err(error),
             _ => {}
         }
@@ -307,17 +308,17 @@ impl Segment {
         !self.is_named() || self.file.is_unsynced()
     }
 
-    /// Has the system begin to write what has come since the last time.
+    /// Starts the writeback of what was appended since the last one.
     pub(super) fn write_back(&self) {
         self.file.write_back();
     }
 
-    /// Notes that the names in its folder changed.
+    /// Notes that the names in its directory changed.
     pub(super) fn neighbours_changed(&self) {
         self.name_changes.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Makes all that is in it now durable; its name too. Whether that took a sync of its folder.
+    /// Makes its bytes and its name durable. Returns whether that took a sync of its directory.
     pub(super) fn sync(&self) -> io::Result<bool> {
         self.file.sync()?;
         let (name_changes, is_named) = (self.name_changes.load(Ordering::Acquire), self.is_named());
@@ -330,8 +331,8 @@ impl Segment {
         Ok(!is_named)
     }
 
-    /// Writes a replayed batch. Also where it seems to stand already: the page cache may hold what never reached the disk,
-    /// and the next sync would say that all is well.
+    /// Writes a replayed batch, even if it seems to be there: the page cache may hold what never reached the
+    /// disk, and the next sync would succeed without writing it.
     pub(super) fn restore(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
         // It stays open until it counts as unsynced.
         let file = self.file()?;
@@ -340,42 +341,43 @@ impl Segment {
         Ok(())
     }
 
-    /// From where on bytes may be lost that a full disk didn't take, if some are.
+    /// The position from which a full disk may have dropped bytes, if it has.
     pub(super) fn lost_from(&self) -> Option<u64> {
         self.file.lost_from()
     }
 
-    /// Writes what may be lost and wasn't `restored` again, as far as the page cache has it; gives where it hasn't.
+    /// Rewrites what may be lost and wasn't `restored`, from the page cache. Returns the first position that
+    /// the cache lacks.
     pub(super) fn refill(&self, restored: &Unchecked) -> io::Result<Option<u64>> {
         let Some(from) = self.lost_from() else { return Ok(None) };
         let (mut at, mut failed) = (from, Ok(()));
-        let walked = self.walk(from, self.len(), &mut |placed| {
-            let rewritten = match self.batch_at(&placed) {
-                Ok(_) if restored.covers(placed.position, placed.end()) => Ok(()),
-                Ok(batch) => self.restore(placed.position, &batch.to_bytes()),
+        let walked = self.walk(from, self.len(), &mut |located| {
+            let rewritten = match self.batch_at(&located) {
+                Ok(_) if restored.covers(located.position, located.end()) => Ok(()),
+                Ok(batch) => self.restore(located.position, &batch.to_bytes()),
                 Err(error) => Err(error),
             };
             match rewritten {
-                Ok(()) => at = placed.end(),
+                Ok(()) => at = located.end(),
                 Err(error) => failed = Err(error),
             }
             failed.is_ok()
         });
         match walked.and(failed) {
-            Err(error) if !is_damage(&error) => return Err(error),
+            Err(error) if !is_corruption(&error) => return Err(error),
             _ => {}
         }
-        self.unchecked.lock().doubt(from, self.len());
+        self.unchecked.lock().invalidate(from, self.len());
         self.file.refilled();
         Ok((at < self.len()).then_some(at))
     }
 
-    /// Cuts the file at `position`; what is before it is indexed anew.
-    pub(super) fn cut(&self, position: u64, every: u64) -> io::Result<()> {
-        self.shorten(position)?;
-        match self.rebuild_index(every) {
+    /// Truncates the file at `position`, and rebuilds the index.
+    pub(super) fn truncate_and_reindex(&self, position: u64, interval: u64) -> io::Result<()> {
+        self.truncate(position)?;
+        match self.rebuild_index(interval) {
             // Lookups walk from the start until a survey has found the corruption.
-            Err(error) if is_damage(&error) => {
+            Err(error) if is_corruption(&error) => {
                 self.index.lock().index = Index::new(self.index_path.clone());
                 Ok(())
             }
@@ -383,10 +385,10 @@ impl Segment {
         }
     }
 
-    /// Cuts the file at `position`, and leaves the index to be looked at later.
-    pub(super) fn shorten(&self, position: u64) -> io::Result<()> {
-        self.index.lock().cuts += 1;
-        self.file.shorten(position)?;
+    /// Truncates the file at `position`, without updating the index.
+    pub(super) fn truncate(&self, position: u64) -> io::Result<()> {
+        self.index.lock().truncations += 1;
+        self.file.truncate(position)?;
         self.empty_pairs.lock().truncate(position);
         self.holes.lock().retain(|hole| hole.bytes.start < position);
         self.reserved.store(0, Ordering::Relaxed);

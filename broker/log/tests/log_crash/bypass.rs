@@ -58,11 +58,6 @@ impl World {
     }
 }
 
-fn create_log(dir: &LogDir, topic: u8) -> Arc<Log> {
-    let wanted = [(topic_id(topic), TopicName::new("t"), PartitionId::new(0))];
-    dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0)
-}
-
 #[test]
 fn a_large_append_is_written_once_and_known_as_a_duplicate_after_a_crash() {
     let world = World::new();
@@ -90,7 +85,7 @@ fn a_small_append_does_not_overtake_a_sync() {
 fn a_replayed_truncation_keeps_what_was_flushed_after_it() {
     let world = World::new();
     world.produce(0, LARGE);
-    world.log.truncate_to(Offset::ZERO).expect("cut");
+    world.log.truncate_to(Offset::ZERO).expect("truncated");
     world.produce(100, LARGE);
     world.survives(100..100 + LARGE);
 }
@@ -103,7 +98,7 @@ fn without_the_checkpoint_old_entries_undo_nothing() {
         world.dir.delete(&world.log).expect("deleted");
         world.log = create_log(&world.dir, 1);
         world.produce(10, 1);
-        world.log.truncate_to(Offset::ZERO).expect("cut");
+        world.log.truncate_to(Offset::ZERO).expect("truncated");
         world.dir.checkpoint().expect("a checkpoint");
         assert!(world.produce(100, LARGE));
         let World { disk, dir, log } = world;
@@ -127,7 +122,7 @@ fn corruption_of_a_flushed_batch_is_not_taken_for_a_torn_tail() {
     world.disk.rot(Path::new(SEGMENT), 5000);
     let world = world.after_crash(0);
     assert_eq!(world.log.log_end().raw(), LARGE as i64);
-    assert_eq!(world.log.scrub(Offset::ZERO, 1 << 20).expect("scanned"), Scrubbed::Damaged(Offset::ZERO));
+    assert_eq!(world.log.scrub(Offset::ZERO, 1 << 20).expect("scanned"), Scrubbed::Corrupt(Offset::ZERO));
 }
 
 #[test]
@@ -135,7 +130,7 @@ fn a_segment_that_lost_a_flushed_batch_is_reported() {
     let world = World::new();
     assert!(world.produce(0, LARGE));
     let file = world.disk.open(Path::new(SEGMENT), OpenMode::default()).expect("opens");
-    file.set_len(4096).and_then(|()| file.sync_data()).expect("cut");
+    file.set_len(4096).and_then(|()| file.sync_data()).expect("truncated");
     assert_eq!(world.after_crash(0).log.holes().pop(), Some(Offset::ZERO..Offset::new(LARGE as i64)));
 }
 
@@ -169,7 +164,7 @@ fn a_batch_larger_than_a_journal_file_is_whole_or_absent_after_any_crash() {
     for step in 1.. {
         let world = World::new();
         world.produce(0, 1);
-        world.log.truncate_to(Offset::ZERO).expect("cut");
+        world.log.truncate_to(Offset::ZERO).expect("truncated");
         world.disk.set_faults(Faults { crash_at: Some(world.disk.steps() + step), ..Faults::default() });
         let _ = world.append(10, HUGE);
         let (is_flushed, has_crashed) = (world.log.flushed_end() > Offset::ZERO, world.disk.has_crashed());
@@ -182,7 +177,7 @@ fn a_batch_larger_than_a_journal_file_is_whole_or_absent_after_any_crash() {
 }
 
 #[test]
-fn a_killed_process_keeps_the_records_behind_the_new_start_of_a_log_that_never_flushes() {
+fn a_killed_process_keeps_the_records_after_the_new_start_of_a_log_that_never_flushes() {
     let world = World::new();
     world.log.set_config(TopicConfig { flush_messages: u64::MAX, ..TopicConfig::default() });
     (0..3).for_each(|batch| drop(world.append(batch * 10, 10)));
@@ -202,7 +197,7 @@ fn a_segment_that_was_truncated_and_then_expired_is_not_missed() {
     let world = World::new();
     world.produce(0, 1);
     world.produce(1, LARGE);
-    world.log.truncate_to(Offset::new(1)).expect("cut");
+    world.log.truncate_to(Offset::new(1)).expect("truncated");
     world.log.set_config(TopicConfig { segment_bytes: 100, ..TopicConfig::default() });
     world.produce(100, 2);
     world.log.delete_records_before(Offset::new(1)).expect("deleted");

@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::{DIR, NOW, batch, contents, find, open, topic_id};
 
-const FOLDER: &str = "/data/t-0";
+const LOG_PATH: &str = "/data/t-0";
 /// Each has two records.
 const BATCHES: i64 = 40;
 const SEEDS: u64 = 100;
@@ -43,12 +43,12 @@ fn healthy() -> Vec<Batch> {
     (0..BATCHES).map(stamped).collect()
 }
 
-/// A disk after a power cut, with a checkpoint behind so many batches.
+/// A disk after a power cut, with a checkpoint after so many batches.
 fn written(seed: u64, checkpointed: Option<usize>) -> SimDisk {
     let disk = SimDisk::new(seed, Faults::default());
     let dir = open(&disk).expect("opens");
     let log = log_of(&dir);
-    disk.open(&Path::new(FOLDER).join("replica.json"), OpenMode::default())
+    disk.open(&Path::new(LOG_PATH).join("replica.json"), OpenMode::default())
         .and_then(|file| file.sync_data())
         .expect("synced");
     for (count, batch) in (1..).zip(healthy()) {
@@ -62,8 +62,8 @@ fn written(seed: u64, checkpointed: Option<usize>) -> SimDisk {
 
 fn files(disk: &SimDisk, dir: &str, suffix: &str) -> Vec<(PathBuf, u64)> {
     let entries = disk.list(Path::new(dir)).unwrap_or_default().into_iter();
-    let wanted = entries.filter(|entry| !entry.is_dir && entry.name.ends_with(suffix));
-    wanted.map(|entry| (Path::new(dir).join(entry.name), entry.len)).collect()
+    let matching = entries.filter(|entry| !entry.is_dir && entry.name.ends_with(suffix));
+    matching.map(|entry| (Path::new(dir).join(entry.name), entry.len)).collect()
 }
 
 fn flip(disk: &SimDisk, path: &Path, position: u64, bit: u8) {
@@ -89,9 +89,9 @@ fn positions(disk: &SimDisk, (path, len): &(PathBuf, u64)) -> Vec<u64> {
 
 fn corrupt(disk: &SimDisk, rng: &mut SmallRng) -> String {
     let kinds = [
-        (FOLDER, ".log"),
-        (FOLDER, ".log"),
-        (FOLDER, ""),
+        (LOG_PATH, ".log"),
+        (LOG_PATH, ".log"),
+        (LOG_PATH, ""),
         ("/data/journal", ".journal"),
         ("/data/journal", ""),
         (DIR, "checkpoint"),
@@ -141,7 +141,7 @@ fn unserved(log: &Log) -> usize {
     let healthy = healthy();
     let is_served = |at: usize| {
         let served = fetch(log, healthy[at].header.base_offset.next()).unwrap_or_default();
-        // Without a checkpoint, only the leader can tell a wrong epoch.
+        // Without a checkpoint, only the leader can detect a wrong epoch.
         let same = |(one, other): (&Batch, &Batch)| {
             (one.header.base_offset, &one.payload) == (other.header.base_offset, &other.payload)
                 && (log.is_suspect() || one.header == other.header)
@@ -156,16 +156,16 @@ fn scrub(log: &Log) {
     let mut at = log.log_start();
     for _ in 0..4 * BATCHES {
         match log.scrub(at, 1500) {
-            Ok(Scrubbed::Whole { next, .. }) => at = next,
+            Ok(Scrubbed::Intact { next, .. }) => at = next,
             Ok(Scrubbed::End) => return log.survey().expect("surveyed"),
-            Ok(Scrubbed::Damaged(_)) | Err(_) => log.survey().expect("surveyed"),
+            Ok(Scrubbed::Corrupt(_)) | Err(_) => log.survey().expect("surveyed"),
         }
     }
     panic!("the scrubber stays at {at}");
 }
 
 fn supply(log: &Log, missing: Range<Offset>) -> Vec<Batch> {
-    log.fitting(
+    log.matching_prefix(
         missing.clone(),
         healthy().into_iter().skip(missing.start.raw() as usize / 2).take(3).collect(),
     )
@@ -202,7 +202,7 @@ fn history(seed: u64) {
     // The registry notices a directory of which nothing is left.
     let is_blank = LogDir::is_blank(&disk, Path::new(DIR))
         || (files(&disk, DIR, "checkpoint").is_empty()
-            && files(&disk, FOLDER, "replica.json").iter().all(|(_, len)| *len < 80));
+            && files(&disk, LOG_PATH, "replica.json").iter().all(|(_, len)| *len < 80));
     for _ in 0..rng.random_range(0..3) {
         disk.set_faults(Faults {
             crash_at: Some(disk.steps() + rng.random_range(1..120)),
@@ -257,7 +257,7 @@ fn a_flipped_bit_in_any_field_costs_one_batch_and_none_outside_the_checksum() {
     for within in 0..70 {
         for loses_checkpoint in [false, true] {
             let disk = written(0, Some(40));
-            let segment = files(&disk, FOLDER, ".log").remove(1);
+            let segment = files(&disk, LOG_PATH, ".log").remove(1);
             flip(&disk, &segment.0, positions(&disk, &segment)[2] + within, within as u8 % 7);
             if loses_checkpoint {
                 flip(&disk, Path::new("/data/checkpoint"), 20, 0);
@@ -274,10 +274,10 @@ fn a_flipped_bit_in_any_field_costs_one_batch_and_none_outside_the_checksum() {
 
 #[test]
 fn lost_segments_keep_their_offsets_until_they_are_given_up() {
-    let count = files(&written(0, Some(40)), FOLDER, ".log").len();
+    let count = files(&written(0, Some(40)), LOG_PATH, ".log").len();
     for lost in [0..1, 2..3, count - 1..count, 1..count - 1, 0..count] {
         let disk = written(0, Some(40));
-        let segments = files(&disk, FOLDER, ".log");
+        let segments = files(&disk, LOG_PATH, ".log");
         let kept =
             |at: usize| segments[..at].iter().map(|segment| positions(&disk, segment).len() as i64 * 2).sum();
         let hole = Offset::new(kept(lost.start))..Offset::new(kept(lost.end));
@@ -310,7 +310,7 @@ fn pages_that_a_full_disk_has_dropped_are_not_served() {
     let (log, _) = crate::ten_batches(&dir);
     disk.set_faults(Faults { full_sync_in: Some(1), ..Faults::default() });
     dir.checkpoint().expect_err("no space");
-    let file = disk.open(&files(&disk, FOLDER, ".log")[0].0, OpenMode::default()).expect("opens");
+    let file = disk.open(&files(&disk, LOG_PATH, ".log")[0].0, OpenMode::default()).expect("opens");
     file.write_all_at(&[IoSlice::new(&[0; 100])], 0).expect("dropped");
     assert!(matches!(fetch(&log, Offset::ZERO), Err(LogError::Full { .. })));
     disk.set_faults(Faults::default());

@@ -1,10 +1,11 @@
-//! Logs under crashes at every step, on the simulated disk: what was flushed is there, in order, once; nothing that
-//! was cut, given up or deleted comes back, and nothing that was never appended. On the way the disk is full now and
-//! then, at a write or only at a sync, and parts of indexes can't be read. A failing seed is run again with
-//! `LOGGOS_LOG_SEED=n`; `LOGGOS_SIM_SEEDS=n` runs more of them.
+//! Logs under crashes at every step, on the simulated disk: what was flushed is there, in order, once;
+//! nothing that was truncated or deleted comes back, and nothing that was never appended. The disk is also
+//! full now and then, at a write or only at a sync, and parts of indexes can't be read. `LOGGOS_LOG_SEED=n`
+//! replays a failing seed; `LOGGOS_SIM_SEEDS=n` runs more of them.
 //!
-//! Each life has its own size from which appends bypass the journal. The two halves of such a sync are steps like any
-//! other, so appends, truncations, deletions and checkpoints fall between them.
+//! Each run between two crashes has its own size from which appends bypass the journal. The two halves of
+//! such a sync are steps like any other, so appends, truncations, deletions and checkpoints fall between
+//! them.
 
 mod bypass;
 mod compaction;
@@ -25,9 +26,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 const DIR: &str = "/data";
-/// Seeds of a test run that asks for no number.
+/// The default number of seeds.
 const SEEDS: u64 = 6;
-/// Every history is cut at each of so many steps.
+/// Every history crashes at each of this many steps.
 const STEPS: u64 = 120;
 /// The most records of a batch.
 const RECORDS_MAX: i64 = 50;
@@ -72,14 +73,39 @@ struct Expected {
 #[derive(Default)]
 struct Model {
     logs: Vec<Expected>,
-    /// Logs without flushed records that a start has left out. The next one may find space for their folders.
+    /// Logs without flushed records that a start has left out. The next one may find space for their
+    /// directories.
     unmade: Vec<Expected>,
     next_value: u64,
     next_topic: u8,
-    /// A cut log has another idea of a producer's sequence than its numbers here: each cut brings a new producer.
+    /// A truncation changes a producer's expected sequence, so each one brings a new producer.
     producer: i64,
-    /// Whether a sync of this life may find the disk full.
+    /// Whether a sync of this run may find the disk full.
     may_be_full: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Violation {
+    #[error("topic {0} is gone")]
+    Gone(u8),
+    #[error("{0} came back")]
+    CameBack(loggos_log::LogId),
+    #[error("topic {0}: a crash is taken for corruption: {1:?}")]
+    FalseCorruption(u8, Vec<std::ops::Range<Offset>>),
+    #[error("topic {0}: {1}")]
+    Failed(u8, LogError),
+    #[error("found {values:?} from {start}, expected {expected:?}")]
+    WrongRecords { start: i64, values: Vec<u64>, expected: Box<Expected> },
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+/// Creates the log `t-0`.
+fn create_log(dir: &LogDir, topic: u8) -> Arc<Log> {
+    let requested = [(topic_id(topic), TopicName::new("t"), PartitionId::new(0))];
+    dir.create(&requested, &TopicConfig::default()).expect("created").remove(0)
 }
 
 fn topic_id(topic: u8) -> TopicId {
@@ -112,11 +138,11 @@ fn contents(log: &Log) -> Vec<u64> {
     try_contents(log).expect("a readable log")
 }
 
-fn try_contents(log: &Log) -> Result<Vec<u64>, String> {
+fn try_contents(log: &Log) -> Result<Vec<u64>, Violation> {
     let (mut values, mut at, end) = (Vec::new(), log.log_start(), log.log_end());
-    while let Some(mut slice) = log.read(at, end, (4096, true)).map_err(|error| error.to_string())? {
-        slice.check().map_err(|error| error.to_string())?;
-        for batch in split(slice.read().map_err(|error| error.to_string())?) {
+    while let Some(mut slice) = log.read(at, end, (4096, true))? {
+        slice.check()?;
+        for batch in split(slice.read()?) {
             let batch = batch.expect("whole");
             for record in records(&batch).expect("records") {
                 let record = record.expect("a record");
@@ -135,18 +161,18 @@ fn try_contents(log: &Log) -> Result<Vec<u64>, String> {
 }
 
 /// Whether what was found is what may be; narrows the expectation to it.
-fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), String> {
+fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), Violation> {
     let alternatives = [Some(expected.clone()), expected.or.as_deref().cloned()];
     let Some(log) = log else {
-        // One that had flushed nothing, and whose folder finds no space, is made anew by whoever asks for it.
+        // One that had flushed nothing, and whose directory finds no space, is created again on demand.
         let is_no_loss = expected.optional || expected.values.is_empty() || expected.acked == 0;
-        return if is_no_loss { Ok(()) } else { Err(format!("topic {} is gone", expected.topic)) };
+        return if is_no_loss { Ok(()) } else { Err(Violation::Gone(expected.topic)) };
     };
     if log.needs_repair() {
-        return Err(format!("topic {}: a crash is taken for corruption: {:?}", expected.topic, log.holes()));
+        return Err(Violation::FalseCorruption(expected.topic, log.holes()));
     }
     if let Some(failure) = log.failure() {
-        return Err(format!("topic {}: {failure}", expected.topic));
+        return Err(Violation::Failed(expected.topic, failure));
     }
     let (start, values) = (log.log_start().raw(), try_contents(log)?);
     for alternative in alternatives.into_iter().flatten() {
@@ -157,17 +183,17 @@ fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), String
             return Ok(());
         }
     }
-    Err(format!("topic {}: found {values:?} from {start}, expected {expected:?}", expected.topic))
+    Err(Violation::WrongRecords { start, values, expected: Box::new(expected.clone()) })
 }
 
-fn live(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Result<(), String> {
+fn run_until_crash(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Result<(), Violation> {
     let bypass_bytes = [None, Some(0), Some(1000), Some(6000)][rng.random_range(0..4)];
     let Some(dir) = open_with(disk, bypass_bytes).filter(|_| !disk.has_crashed()) else { return Ok(()) };
     for log in dir.logs() {
         if !model.logs.iter().any(|expected| topic_id(expected.topic) == log.id().topic_id) {
             let topic = log.id().topic_id.to_bytes()[0] - 1;
             let at = model.unmade.iter().position(|expected| expected.topic == topic);
-            model.logs.push(model.unmade.remove(at.ok_or_else(|| format!("{} came back", log.id()))?));
+            model.logs.push(model.unmade.remove(at.ok_or_else(|| Violation::CameBack(log.id().clone()))?));
         }
     }
     for expected in &mut model.logs {
@@ -193,7 +219,7 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Result<(), Str
     Ok(())
 }
 
-fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> Result<(), String> {
+fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> Result<(), Violation> {
     if model.logs.len() < LOGS {
         return create(dir, model);
     }
@@ -201,9 +227,9 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
     let expected = &mut model.logs[at];
     let log = match find(dir, expected.topic) {
         Some(log) => log,
-        // There was no space for its folder.
+        // There was no space for its directory.
         None if expected.optional => return Ok(()),
-        None => return Err("a log vanished".to_owned()),
+        None => return Err(Violation::Gone(expected.topic)),
     };
     match rng.random_range(0..36) {
         35 if rng.random_bool(0.5) => drop(dir.erase_journal()),
@@ -211,11 +237,14 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
         21..=30 => drop(dir.step_sync()),
         31 => log.set_config(draw_config(model.may_be_full, rng)),
         32 if rng.random_bool(0.3) => log.note_fetch(),
-        // The model can't tell whether a full disk has lost what the log is about to write again.
+        // The model can't know whether a full disk has lost what the log is about to write again.
         33 if !model.may_be_full => match try_contents(&log) {
             _ if disk.has_crashed() => {}
             Ok(found) if expected.values.starts_with(&found) => {}
-            found => return Err(format!("topic {}: read {found:?}, expected {expected:?}", expected.topic)),
+            found => {
+                let (start, expected) = (log.log_start().raw(), Box::new(expected.clone()));
+                return Err(Violation::WrongRecords { start, values: found?, expected });
+            }
         },
         20 => break_an_index(disk, &log, rng),
         0 => {
@@ -227,19 +256,19 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
         1 | 2 => {
             let to = rng.random_range(expected.start..=log.log_end().raw());
             model.producer += 1;
-            let mut cut = expected.clone();
-            // A batch is cut as a whole: the model follows the log.
+            let mut truncated = expected.clone();
+            // A batch is truncated as a whole: the model follows the log.
             let kept = batch_start(&log, to).unwrap_or(to - RECORDS_MAX);
             expected.acked = expected.acked.min(kept);
             let done = log.truncate_to(Offset::new(to)).is_ok();
-            cut.values.truncate((to - expected.start) as usize);
-            cut.acked = cut.acked.min(kept);
+            truncated.values.truncate((to - expected.start) as usize);
+            truncated.acked = truncated.acked.min(kept);
             if done {
-                cut.values.truncate((log.log_end().raw() - expected.start).max(0) as usize);
-                cut.acked = cut.acked.min(log.log_end().raw());
-                *expected = cut;
+                truncated.values.truncate((log.log_end().raw() - expected.start).max(0) as usize);
+                truncated.acked = truncated.acked.min(log.log_end().raw());
+                *expected = truncated;
             } else {
-                expected.or = Some(Box::new(cut));
+                expected.or = Some(Box::new(truncated));
             }
         }
         3 => {
@@ -265,13 +294,13 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
             expected.values.truncate((end - expected.start) as usize);
             expected.values.extend(values.clone());
             let sequence = i32::try_from(end).expect("small");
-            // An append that the crash cut short is no acknowledgement, but its bytes may be found.
+            // An append that the crash interrupted is not acknowledged, but its bytes may be found.
             let appended =
                 log.append_as_leader(batch_of(model.producer, values, sequence), LeaderEpoch::new(1), NOW);
             match appended {
                 Err(LogError::Full { .. }) | Ok(_) => {}
                 Err(_) if disk.has_crashed() => {}
-                Err(error) => return Err(format!("topic {}: {error}", expected.topic)),
+                Err(error) => return Err(Violation::Failed(expected.topic, error)),
             }
         }
     }
@@ -302,11 +331,11 @@ fn draw_config(may_be_full: bool, rng: &mut SmallRng) -> TopicConfig {
 
 /// Makes a sector of one of its indexes unreadable: they are hints.
 fn break_an_index(disk: &SimDisk, log: &Log, rng: &mut SmallRng) {
-    let folder = Path::new(DIR).join(log.id().to_string());
-    let files = disk.list(&folder).unwrap_or_default();
+    let log_path = Path::new(DIR).join(log.id().to_string());
+    let files = disk.list(&log_path).unwrap_or_default();
     let indexes: Vec<_> = files.iter().filter(|file| file.name.ends_with(".index")).collect();
     if !indexes.is_empty() {
-        disk.break_sector(&folder.join(&indexes[rng.random_range(0..indexes.len())].name), 0);
+        disk.break_sector(&log_path.join(&indexes[rng.random_range(0..indexes.len())].name), 0);
     }
 }
 
@@ -318,7 +347,7 @@ fn faults(crash_at: Option<u64>, model: &mut Model, rng: &mut SmallRng) -> Fault
     faults
 }
 
-fn create(dir: &LogDir, model: &mut Model) -> Result<(), String> {
+fn create(dir: &LogDir, model: &mut Model) -> Result<(), Violation> {
     let topic = model.next_topic;
     model.next_topic += 1;
     // The name is used again, its identity isn't.
@@ -333,18 +362,18 @@ fn create(dir: &LogDir, model: &mut Model) -> Result<(), String> {
     Ok(())
 }
 
-fn history(seed: u64, crash_at: u64) -> Result<(), String> {
+fn history(seed: u64, crash_at: u64) -> Result<(), Violation> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut model = Model::default();
     let mut disk = SimDisk::new(seed, faults(Some(crash_at), &mut model, &mut rng));
-    for life in 0..4u64 {
-        live(&disk, &mut model, &mut rng)?;
+    for run in 0..4u64 {
+        run_until_crash(&disk, &mut model, &mut rng)?;
         let crash_at = rng.random_bool(0.7).then(|| rng.random_range(1..150));
         let faults = faults(crash_at, &mut model, &mut rng);
-        disk = disk.after_crash(seed ^ (life + 1) << 40, faults);
+        disk = disk.after_crash(seed ^ (run + 1) << 40, faults);
     }
     let quiet = disk.after_crash(seed, Faults::default());
-    live(&quiet, &mut model, &mut rng)
+    run_until_crash(&quiet, &mut model, &mut rng)
 }
 
 #[test]
@@ -369,7 +398,7 @@ fn a_crash_at_any_step_loses_nothing_flushed_and_brings_nothing_back() {
 #[test]
 fn histories_that_have_found_bugs() {
     for (seed, crash_at) in [(24, 96), (109, 81), (111, 29), (312, 37), (344, 10)] {
-        assert_eq!(history(seed, crash_at), Ok(()), "seed {seed}");
+        history(seed, crash_at).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
 
@@ -377,8 +406,7 @@ fn histories_that_have_found_bugs() {
 fn a_repeated_batch_is_known_after_a_restart() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(&dir, 0);
     let first = log.append_as_leader(batch(0..3, 0), LeaderEpoch::new(0), NOW).expect("appended");
     drop((log, dir));
     let survivor = disk.after_crash(1, Faults::default());
@@ -389,16 +417,15 @@ fn a_repeated_batch_is_known_after_a_restart() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_takes_up_again_when_there_is_space() {
+fn a_full_disk_rejects_appends_until_there_is_space() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(&dir, 0);
     let epoch = LeaderEpoch::new(0);
     log.append_as_leader(batch(0..3, 0), epoch, NOW).expect("appended");
     disk.set_faults(Faults { capacity: Some(0), ..Faults::default() });
-    let refused = log.append_as_leader(batch(3..300, 3), epoch, NOW);
-    assert!(matches!(refused, Err(LogError::Full { .. })), "{refused:?}");
+    let rejected = log.append_as_leader(batch(3..300, 3), epoch, NOW);
+    assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
     assert_eq!(contents(&log), [0, 1, 2], "reads go on");
     disk.set_faults(Faults::default());
     log.append_as_leader(batch(3..5, 3), epoch, NOW).expect("there is space again");
@@ -406,17 +433,17 @@ fn a_full_disk_refuses_and_takes_up_again_when_there_is_space() {
 }
 
 #[test]
-fn a_checkpoint_that_the_full_disk_cut_short_forgets_no_log() {
+fn a_checkpoint_that_a_full_disk_interrupts_loses_no_log() {
     let disk = SimDisk::new(0, Faults::default());
     // A file that is closed for another one's sake is synced first: here nothing is.
-    let roomy = LogDirOptions { open_files: 100, ..options() };
-    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), roomy, || NOW).expect("opens");
-    let wanted =
+    let many_files = LogDirOptions { open_files: 100, ..options() };
+    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), many_files, || NOW).expect("opens");
+    let requested =
         [0, 1, 2].map(|topic| (topic_id(topic), TopicName::new(format!("t{topic}")), PartitionId::new(0)));
-    let logs = dir.create(&wanted, &TopicConfig::default()).expect("made");
-    dir.checkpoint().expect("room");
+    let logs = dir.create(&requested, &TopicConfig::default()).expect("created");
+    dir.checkpoint().expect("space");
     for log in &logs {
-        // The checkpoint stores the index, for which there must be room.
+        // The checkpoint stores the index, for which there must be space.
         log.set_config(TopicConfig { index_interval_bytes: 1, ..TopicConfig::default() });
         for n in 0..3 {
             let batch = batch(n * 100..n * 100 + 100, n as i32 * 100);
@@ -424,10 +451,10 @@ fn a_checkpoint_that_the_full_disk_cut_short_forgets_no_log() {
         }
     }
     disk.set_faults(Faults { capacity: Some(0), ..Faults::default() });
-    dir.checkpoint().expect_err("no room");
+    dir.checkpoint().expect_err("no space");
     disk.set_faults(Faults::default());
     // Enough for the journal's part with the records to be used again.
-    dir.checkpoint().expect("room again");
+    dir.checkpoint().expect("space again");
     for seed in 0..20 {
         let disk = disk.after_crash(seed, Faults::default());
         let dir = open(&disk).expect("opens");
@@ -442,8 +469,7 @@ fn a_checkpoint_that_the_full_disk_cut_short_forgets_no_log() {
 fn what_a_follower_took_before_the_disk_was_full_is_flushed() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(&dir, 0);
     let of_leader = |values: std::ops::Range<u64>| {
         let mut batch = batch(values.clone(), values.start as i32);
         batch.header.base_offset = Offset::new(values.start as i64);
@@ -451,26 +477,25 @@ fn what_a_follower_took_before_the_disk_was_full_is_flushed() {
         batch
     };
     log.append_as_follower(&[of_leader(0..3)], NOW).expect("appended");
-    // Room for the first and not for the second, however much is used already.
+    // Space for the first and not for the second, however much is used already.
     let both = [of_leader(3..4), of_leader(4..1_000_000)];
     for mib in 0..64 {
         disk.set_faults(Faults { capacity: Some(mib << 20), ..Faults::default() });
-        let refused = log.append_as_follower(&both, NOW);
-        assert!(matches!(refused, Err(LogError::Full { .. })), "{refused:?}");
+        let rejected = log.append_as_follower(&both, NOW);
+        assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
         if log.log_end() > Offset::new(3) {
             break;
         }
     }
     assert_eq!(contents(&log), [0, 1, 2, 3], "one of the two went in");
-    assert_eq!(log.flushed_end(), log.log_end(), "or a follower would never ask for more");
+    assert_eq!(log.flushed_end(), log.log_end(), "or a follower would never fetch more");
 }
 
 #[test]
-fn rot_in_the_middle_is_told_with_file_and_position_and_the_rest_is_served() {
+fn corruption_is_reported_with_file_and_position_and_the_rest_is_served() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(&dir, 0);
     for n in 0..10 {
         log.append_as_leader(batch(n * 7..n * 7 + 1, n as i32), LeaderEpoch::new(0), NOW).expect("appended");
     }
@@ -483,20 +508,22 @@ fn rot_in_the_middle_is_told_with_file_and_position_and_the_rest_is_served() {
     let log = find(&dir, 0).expect("there");
     let mut before = log.read(Offset::ZERO, log.log_end(), (1 << 20, true)).expect("read").expect("some");
     before.check().expect("the first batches are whole");
-    assert_eq!(before.len() as u64, each * 4, "what lies before the damage is served");
+    assert_eq!(before.len() as u64, each * 4, "what lies before the corruption is served");
     let mut at = log.read(Offset::new(4), log.log_end(), (1 << 20, true)).expect("read").expect("some");
-    let told = at.check().expect_err("damage").to_string();
-    assert!(told.contains("00000000000000000000.log") && told.contains(&(each * 4).to_string()), "{told}");
-    let mut behind = log.read(Offset::new(5), log.log_end(), (1 << 20, true)).expect("read").expect("some");
-    behind.check().expect("the rest is served");
+    let message = at.check().expect_err("corruption").to_string();
+    assert!(
+        message.contains("00000000000000000000.log") && message.contains(&(each * 4).to_string()),
+        "{message}"
+    );
+    let mut after = log.read(Offset::new(5), log.log_end(), (1 << 20, true)).expect("read").expect("some");
+    after.check().expect("the rest is served");
 }
 
 #[test]
-fn a_damaged_index_is_made_anew_from_its_segment() {
+fn a_corrupt_index_is_rebuilt_from_its_segment() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(&dir, 0);
     log.set_config(TopicConfig { segment_bytes: 2000, index_interval_bytes: 1, ..TopicConfig::default() });
     for n in 0..60 {
         log.append_as_leader(batch(n..n + 1, n as i32), LeaderEpoch::new(0), NOW).expect("appended");
@@ -505,13 +532,13 @@ fn a_damaged_index_is_made_anew_from_its_segment() {
     drop((log, dir));
     let path = Path::new(DIR).join("t-0");
     let indexes =
-        disk.list(&path).expect("a folder").into_iter().filter(|entry| entry.name.ends_with(".index"));
-    let mut damaged = 0;
+        disk.list(&path).expect("a directory").into_iter().filter(|entry| entry.name.ends_with(".index"));
+    let mut corrupt = 0;
     for index in indexes {
         disk.rot(&path.join(&index.name), 5);
-        damaged += 1;
+        corrupt += 1;
     }
-    assert!(damaged > 5, "segments have rolled");
+    assert!(corrupt > 5, "segments have rolled");
     let dir = open(&disk).expect("opens");
     let log = find(&dir, 0).expect("there");
     assert_eq!(contents(&log), (0..60).collect::<Vec<u64>>());
@@ -523,10 +550,10 @@ fn a_damaged_index_is_made_anew_from_its_segment() {
     }
 }
 
-/// A log on a disk where this goes wrong from now on, ten batches of a record each, and the bytes of each of them.
+/// A log on a disk where this goes wrong from now on, ten batches of a record each, and the bytes of each of
+/// them.
 fn ten_batches(dir: &LogDir) -> (Arc<Log>, u64) {
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(dir, 0);
     for n in 0..10 {
         log.append_as_leader(batch(n * 7..n * 7 + 1, n as i32), LeaderEpoch::new(0), NOW).expect("appended");
     }
@@ -535,11 +562,10 @@ fn ten_batches(dir: &LogDir) -> (Arc<Log>, u64) {
 }
 
 #[test]
-fn a_sector_that_can_not_be_read_is_damage_of_its_batch() {
+fn an_unreadable_sector_makes_its_batch_corrupt() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
-    let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    let log = create_log(&dir, 0);
     for n in 0..40 {
         // More than half a KiB each.
         let batch = batch(n * 7 + 6..n * 7 + 7, n as i32);
@@ -549,30 +575,30 @@ fn a_sector_that_can_not_be_read_is_damage_of_its_batch() {
     dir.close();
     drop((log, dir));
     disk.break_sector(&Path::new(DIR).join("t-0/00000000000000000000.log"), 9000);
-    let dir = open(&disk).expect("a bad sector of a log keeps nobody from starting");
+    let dir = open(&disk).expect("a bad sector of a log doesn't prevent a start");
     let log = find(&dir, 0).expect("there");
     // Pages are read as a whole.
-    let damaged = (8192 / each) as i64;
+    let corrupt = (8192 / each) as i64;
     let mut at = Offset::ZERO;
-    while let Scrubbed::Whole { next, .. } = log.scrub(at, 1 << 20).expect("damage is no failure") {
+    while let Scrubbed::Intact { next, .. } = log.scrub(at, 1 << 20).expect("corruption is no failure") {
         at = next;
     }
     assert_eq!(
-        log.scrub(at, 1 << 20).expect("damage is no failure"),
-        Scrubbed::Damaged(Offset::new(damaged))
+        log.scrub(at, 1 << 20).expect("corruption is no failure"),
+        Scrubbed::Corrupt(Offset::new(corrupt))
     );
     let read = |from| log.read(Offset::new(from), log.log_end(), (1 << 20, true));
     let mut before = read(0).expect("read").expect("some");
     before.check().expect("the first batches are whole");
-    assert_eq!(before.len() as u64, damaged as u64 * each);
-    let at = read(damaged).and_then(|slice| slice.expect("some").check());
+    assert_eq!(before.len() as u64, corrupt as u64 * each);
+    let at = read(corrupt).and_then(|slice| slice.expect("some").check());
     assert!(matches!(at, Err(LogError::Corrupt { .. })), "{at:?}");
-    let mut behind = read(30).expect("read").expect("some");
-    behind.check().expect("the rest is served");
+    let mut after = read(30).expect("read").expect("some");
+    after.check().expect("the rest is served");
 }
 
 #[test]
-fn what_a_full_disk_takes_back_after_the_acknowledgement_is_written_again() {
+fn acknowledged_records_that_a_full_disk_drops_are_rewritten() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed, Faults::default());
         let dir = open(&disk).expect("opens");
@@ -580,12 +606,12 @@ fn what_a_full_disk_takes_back_after_the_acknowledgement_is_written_again() {
         assert_eq!(log.flushed_end(), Offset::new(10));
         disk.set_faults(Faults { full_sync_in: Some(1), ..Faults::default() });
         dir.checkpoint().expect_err("no space");
-        let refused = log.append_as_leader(batch(1..2, 10), LeaderEpoch::new(0), NOW);
-        assert!(matches!(refused, Err(LogError::Full { .. })), "{refused:?}");
+        let rejected = log.append_as_leader(batch(1..2, 10), LeaderEpoch::new(0), NOW);
+        assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
         disk.set_faults(Faults::default());
         dir.checkpoint().expect("there is space again");
         log.append_as_leader(batch(1..2, 10), LeaderEpoch::new(0), NOW).expect("it goes on");
-        // The journal may forget now: once more, so that its files are used again.
+        // The journal can be released now: once more, so that its files are reused.
         dir.checkpoint().expect("a checkpoint");
         let disk = disk.after_crash(seed, Faults::default());
         let log = find(&open(&disk).expect("opens"), 0).expect("there");
@@ -594,24 +620,24 @@ fn what_a_full_disk_takes_back_after_the_acknowledgement_is_written_again() {
 }
 
 #[test]
-fn a_full_disk_keeps_nobody_from_starting_and_making_room() {
+fn a_full_disk_allows_a_start_and_deletions() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let (log, _) = ten_batches(&dir);
-    dir.checkpoint().expect("room");
+    dir.checkpoint().expect("space");
     // Something for the next start to do again.
     log.delete_records_before(Offset::new(1)).expect("deleted");
     drop((log, dir));
     let mut disk = disk;
-    for life in 0..3 {
-        disk = disk.after_crash(life, Faults { capacity: Some(0), ..Faults::default() });
+    for run in 0..3 {
+        disk = disk.after_crash(run, Faults { capacity: Some(0), ..Faults::default() });
         let dir = open(&disk).expect("what is there can be read");
         let log = find(&dir, 0).expect("there");
         assert_eq!(contents(&log).len(), 9);
-        let refused = log.append_as_leader(batch(1..300, 10), LeaderEpoch::new(0), NOW);
-        assert!(matches!(refused, Err(LogError::Full { .. })), "{refused:?}");
-        if life == 2 {
-            dir.delete(&log).expect("that takes no room");
+        let rejected = log.append_as_leader(batch(1..300, 10), LeaderEpoch::new(0), NOW);
+        assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
+        if run == 2 {
+            dir.delete(&log).expect("that takes no space");
         }
     }
     let disk = disk.after_crash(3, Faults::default());
@@ -619,14 +645,14 @@ fn a_full_disk_keeps_nobody_from_starting_and_making_room() {
 }
 
 #[test]
-fn a_start_after_a_sync_that_failed_believes_no_page_cache() {
+fn a_start_after_a_failed_sync_does_not_trust_the_page_cache() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed, Faults::default());
         let dir = open(&disk).expect("opens");
         let (log, _) = ten_batches(&dir);
         disk.set_faults(Faults { full_sync_in: Some(1), ..Faults::default() });
         dir.checkpoint().expect_err("no space");
-        // The process ends, the machine goes on: what memory holds looks as if it stood on the disk.
+        // The process ends, the machine goes on: the page cache holds what the disk lacks.
         if seed % 2 == 0 {
             dir.close();
         }

@@ -41,7 +41,8 @@ impl ConsumerState {
         // It is persisted only together with its response.
         self.dirty.remove(&id);
         if let Some(earlier) = self.new_members.add(now, id, request) {
-            let error = (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has asked again.".to_owned());
+            let error =
+                (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has sent another request.".to_owned());
             replies.push(Action::Reply(earlier, Reply::ConsumerHeartbeat(Err(error))));
         }
     }

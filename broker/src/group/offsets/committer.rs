@@ -128,7 +128,7 @@ impl Committer {
                         |part: &InFlight| part.group != group || part.committed.fence.version() != version;
                     let (retried, fenced): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
                     if !fenced.is_empty() {
-                        tracing::info!(%group, "an offset commit was fenced by another claim of the group; its members are told to retry");
+                        tracing::info!(%group, "an offset commit was fenced by another claim of the group; its members must retry");
                     }
                     self.fail(fenced, ErrorCode::NOT_COORDINATOR);
                     work.push(retried);
@@ -144,7 +144,7 @@ impl Committer {
                     work.extend([half, parts]);
                 }
                 Err(RoundFailure::Part(_, error) | RoundFailure::Whole(error)) => {
-                    tracing::warn!(%error, parts = parts.len(), "offset commits failed in the registry; the clients are told to retry");
+                    tracing::warn!(%error, parts = parts.len(), "offset commits failed in the registry; the clients must retry");
                     self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
                 }
             }

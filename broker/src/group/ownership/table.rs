@@ -145,7 +145,7 @@ pub struct Groups {
 }
 
 pub(crate) fn code_of(error: &RegistryError) -> ErrorCode {
-    tracing::warn!(%error, "can't access a group's state in the registry; clients are told to retry");
+    tracing::warn!(%error, "can't access a group's state in the registry; clients must retry");
     ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
 

@@ -9,7 +9,8 @@
 //! | `rounds` | batches of reads and writes |
 //! | `markers` | queues of markers |
 //!
-//! Any number of coordinators may serve one id at the same time without harm, so none needs a lease or a loading phase.
+//! Any number of coordinators may serve one id at the same time without harm, so none needs a lease or a
+//! loading phase.
 
 mod entry;
 mod event;
@@ -40,7 +41,8 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Takes an event. Its effects come out of the next [`Coordinator::poll`], so that events in a row share their writes.
+    /// Takes an event. Its effects come out of the next [`Coordinator::poll`], so that events in a row share
+    /// their writes.
     pub fn handle(&mut self, now: Now, event: Event) {
         let Self { entries, outbox } = self;
         let at = now.instant;

@@ -1,5 +1,6 @@
-//! Compaction on the simulated disk. `model` has the invariants: offsets stay contiguous, each key's latest committed
-//! record stays, nothing deleted or aborted comes back, and a tombstone lasts for `delete.retention.ms`.
+//! Compaction on the simulated disk. `model` has the invariants: offsets stay contiguous, each key's latest
+//! committed record stays, nothing deleted or aborted comes back, and a tombstone lasts for
+//! `delete.retention.ms`.
 
 mod model;
 mod replica;
@@ -11,7 +12,7 @@ use loggos_log::LogError;
 use loggos_protocol::ids::Offset;
 
 use model::{DELETE_RETENTION_MS, Outcome, ensure, fetch, latest};
-use replica::{Bug, FOLDER, has_file};
+use replica::{Bug, LOG_PATH, has_file};
 use world::{KEYS, World};
 
 fn run(seed: u64, bug: Option<Bug>) -> Outcome {
@@ -127,7 +128,7 @@ fn corruption_is_reported_and_never_rewritten() -> Outcome {
     for position in [7, 9, 66] {
         let World { leader, now, .. } = filled(20, None)?;
         let (bounds, size) = (leader.prepare(true, now)?, leader.log.size());
-        leader.disk.rot(&Path::new(FOLDER).join("00000000000000000000.log"), position);
+        leader.disk.rot(&Path::new(LOG_PATH).join("00000000000000000000.log"), position);
         assert!(matches!(leader.clean(bounds, false, &mut |_| {}), Err(LogError::Corrupt { .. })));
         assert_eq!(leader.log.size(), size);
     }

@@ -15,7 +15,7 @@ use loggos_storage::disk_sim::{Faults, SimDisk};
 use super::model::{DELETE_RETENTION_MS, Outcome};
 use crate::{DIR, NOW, options, topic_id};
 
-pub const FOLDER: &str = "/data/t-0";
+pub const LOG_PATH: &str = "/data/t-0";
 /// An offset map for seven keys.
 const SMALL_MAP: usize = 200;
 
@@ -58,7 +58,7 @@ impl Replica {
         };
         if dir.logs().is_empty() {
             dir.create(&[(topic_id(0), TopicName::new("t"), PartitionId::new(0))], &config)?;
-            disk.open(&Path::new(FOLDER).join("replica.json"), OpenMode::default())?.sync_data()?;
+            disk.open(&Path::new(LOG_PATH).join("replica.json"), OpenMode::default())?.sync_data()?;
         }
         let log = dir.logs().remove(0);
         log.set_config(config);
@@ -98,7 +98,8 @@ impl Replica {
 }
 
 pub fn has_file(disk: &SimDisk, suffix: &str) -> bool {
-    disk.list(Path::new(FOLDER)).is_ok_and(|entries| entries.iter().any(|entry| entry.name.ends_with(suffix)))
+    disk.list(Path::new(LOG_PATH))
+        .is_ok_and(|entries| entries.iter().any(|entry| entry.name.ends_with(suffix)))
 }
 
 /// A disk that skips the directory syncs of a swap, so that old segments can go before its commit is durable.

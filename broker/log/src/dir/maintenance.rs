@@ -1,4 +1,5 @@
-//! A log directory's background thread: timed flushes, early writeback, disk measurements, checkpoints and erasure.
+//! A log directory's background thread: timed flushes, early writeback, disk measurements, checkpoints and
+//! erasure.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -7,15 +8,15 @@ use std::time::{Duration, Instant};
 use super::Inner;
 use crate::LogError;
 
-/// How often the upkeep looks whether a flush is due, while one is waited for; and otherwise.
+/// The thread's interval while a flush or writeback is pending, and otherwise.
 const TICK: Duration = Duration::from_millis(10);
 const TICK_IDLE: Duration = Duration::from_millis(100);
-/// How long a checkpoint that failed rests before it is tried again.
+/// The backoff after a failed checkpoint.
 const RETRY: Duration = Duration::from_secs(1);
-/// Checkpoints that logs ask for take at most one part in so many of the time.
+/// Checkpoints that logs request take at most one part in this many of the time.
 const REST_FACTOR: u32 = 10;
 
-/// When the next checkpoint is made.
+/// When the next checkpoint is due.
 struct Schedule {
     last: Instant,
     /// How long a requested one waits after the last.
@@ -25,15 +26,15 @@ struct Schedule {
 }
 
 impl Inner {
-    pub(super) fn start_upkeep(inner: &Arc<Self>) -> Result<JoinHandle<()>, LogError> {
+    pub(super) fn start_maintenance(inner: &Arc<Self>) -> Result<JoinHandle<()>, LogError> {
         let mine = Arc::clone(inner);
         std::thread::Builder::new()
             .name("log-upkeep".to_owned())
-            .spawn(move || mine.keep_up())
-            .map_err(|error| LogError::io("start the upkeep of", &inner.path, error))
+            .spawn(move || mine.maintain())
+            .map_err(|error| LogError::io("start the maintenance thread of", &inner.path, error))
     }
 
-    fn keep_up(&self) {
+    fn maintain(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
         let (mut pause, mut erased_at) = (TICK_IDLE, Instant::now());
