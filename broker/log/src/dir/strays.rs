@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::LogDir;
-use crate::entries::STRAYS;
+use crate::replica_dir::STRAYS;
 use crate::{Log, LogError};
 
 /// How long a stray replica is kept: seven days.
