@@ -1,6 +1,6 @@
-//! The agent beside Debian's rsyslog with its output to Kafka (package rsyslog-kafka): the same files of real lines, the
-//! same broker. First as fast as each goes; then a thousand lines a second go into one more file while the others
-//! stay idle. Prints a Markdown table of medians with their ranges for each number of files.
+//! The agent beside Debian's rsyslog with its output to Kafka (package rsyslog-kafka): the same files of real
+//! lines, the same broker. First as fast as each goes; then a thousand lines a second go into one more file
+//! while the others stay idle. Prints a Markdown table of medians with their ranges for each number of files.
 //!
 //! `cargo bench -p loggos-benches --bench agent -- --runs 3`
 
@@ -20,9 +20,9 @@ use loggos_benches::text;
 use loggos_harness::binary;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 
-/// Lines a second of the steady measure.
+/// Lines per second in the steady measurement.
 const PACE: u64 = 1_000;
-/// A shipper that has just started is left alone for so long before a steady measure.
+/// How long a new shipper runs before a steady measurement.
 const SETTLING: Duration = Duration::from_secs(3);
 
 #[derive(Parser)]
@@ -36,10 +36,10 @@ struct Options {
     /// Lines of each run
     #[arg(long, default_value_t = 1_000_000)]
     lines: u64,
-    /// Files that they stand in; a table for each number
+    /// Numbers of input files; a table for each
     #[arg(long, value_delimiter = ',', default_values = ["1", "1000", "50000"])]
     files: Vec<u64>,
-    /// A limit of descriptors for the shippers, soft and hard
+    /// The shippers' limit on open files, soft and hard
     #[arg(long)]
     descriptors: Option<u64>,
     /// Seconds at a thousand lines a second; 0 leaves that out
@@ -53,9 +53,9 @@ struct Options {
 /// A shipper that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Who {
-    /// `loggos agent` as it comes: LZ4, each record with its host, path, offset and time.
+    /// `loggos agent` on its defaults: LZ4, and each record has its host, path, offset and time.
     Loggos,
-    /// imfile and omkafka as they come: nothing is compressed, a record is the line alone.
+    /// imfile and omkafka on their defaults: no compression, and a record is only the line.
     Rsyslog,
     /// The same with LZ4.
     RsyslogLz4,
@@ -70,7 +70,7 @@ impl Who {
         }
     }
 
-    /// Has it follow `*.log` in `dir`, with its own files in `state`.
+    /// Starts it on `*.log` in `dir`, with its own files in `state`.
     fn start(
         self,
         bootstrap: &str,
@@ -127,7 +127,7 @@ fn main() {
 }
 
 fn measure(who: Who, options: &Options, lines: &Path, figures: &mut Figures) -> Result<(), String> {
-    // A new broker for each: nobody finds a page cache that another one has filled.
+    // A new broker for each, so that no shipper finds a warm page cache.
     let broker =
         Broker::start(&Kind::Loggos, Path::new("target/peers")).map_err(|error| error.to_string())?;
     let failed = |error: std::io::Error| error.to_string();
@@ -181,7 +181,7 @@ fn pace<'a>(
     Ok(())
 }
 
-/// Waits until the topic holds so many records.
+/// Waits until the topic has `count` records.
 fn wait_for(bootstrap: &str, topic: &str, count: u64) -> Result<(), String> {
     let end = |consumer: &BaseConsumer| consumer.fetch_watermarks(topic, 0, PATIENCE).map(|(_, end)| end);
     arrived(bootstrap, count, |consumer| end(consumer).map_err(|error| error.to_string())).map(drop)

@@ -1,5 +1,6 @@
-//! The journal and the log against raw durable writes of the same disk: the same bytes, 64 KiB at a time, first
-//! while the ring lasts, then over many rings, when each byte is written twice. Prints a Markdown table.
+//! The journal and the log against raw durable writes of the same disk: the same bytes, 64 KiB at a time,
+//! first while the ring lasts, then over many rings, when each byte is written twice. Prints a Markdown
+//! table.
 //!
 //! `cargo bench -p loggos-benches --bench append -- --runs 5 --dir .`
 
@@ -21,7 +22,7 @@ use loggos_storage::journal::{Entry, Journal, JournalOptions, Space};
 
 /// Bytes of one append.
 const CHUNK: usize = 64 << 10;
-/// Appends that may wait for the disk at the same time: what a busy broker has.
+/// Appends in flight at once, as on a busy broker.
 const OUTSTANDING: usize = 16;
 
 #[derive(Parser)]
@@ -29,13 +30,13 @@ struct Options {
     /// Runs of each
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// On which disk
+    /// A directory on the disk to measure
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     /// The ring, in MiB
     #[arg(long, default_value_t = 64)]
     ring: u64,
-    /// Rings of the sustained measure
+    /// Passes over the ring in the sustained measurement
     #[arg(long, default_value_t = 20)]
     rings: u64,
     /// Cargo passes this to every bench
@@ -47,7 +48,7 @@ struct Options {
 fn main() -> io::Result<()> {
     let options = Options::parse();
     let ring = options.ring << 20;
-    // A little less than the ring, so that nothing has to be waited for.
+    // Slightly less than the ring, so that no append waits for space.
     let (short, long) = (ring / 4, ring * options.rings);
     let names = [
         "raw, one write after the other",
@@ -109,7 +110,7 @@ fn journal(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
     let append = |_| {
         let tell = tell.clone();
         let done = Box::new(move |result: Result<_, _>| {
-            // Room for the answer was counted before the append.
+            // The channel has capacity for every outstanding append.
             let _ = tell.send(result.is_ok());
         });
         journal.append(vec![Entry { head: Vec::new(), body: body.clone() }], done).map_err(io::Error::other)
@@ -121,7 +122,7 @@ fn journal(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
     Ok(rate(bytes, began.elapsed()))
 }
 
-/// Runs `count` appends with a bounded number under way.
+/// Runs `count` appends with a bounded number in flight.
 fn window(
     count: u64,
     mut append: impl FnMut(u64) -> io::Result<()>,
@@ -142,7 +143,7 @@ fn window(
     Ok(())
 }
 
-/// Tells when the log has flushed so far.
+/// Reports each advance of the flushed end.
 struct Flushed(mpsc::Sender<Offset>);
 
 impl LogListener for Flushed {

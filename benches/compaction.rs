@@ -1,5 +1,6 @@
-//! Compaction beside Apache Kafka: its CPU time per GB, and the latency of a producer to the same partition while it runs.
-//! A topic is filled under `cleanup.policy=delete` and then switched to `compact`. Prints a Markdown table.
+//! Compaction beside Apache Kafka: its CPU time per GB, and the latency of a producer to the same partition
+//! while it runs. A topic is filled under `cleanup.policy=delete` and then switched to `compact`. Prints a
+//! Markdown table.
 //!
 //! `cargo bench -p loggos-benches --bench compaction -- --runs 3`
 
@@ -22,7 +23,7 @@ use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, FutureProducer, FutureRecord, Producer};
 
 const VALUE: [u8; 200] = [b'v'; 200];
-/// Each key is written so many times on average.
+/// Writes per key, on average.
 const VERSIONS: usize = 10;
 const CALM: Duration = Duration::from_secs(4);
 /// The pause between an acknowledgement and the probe's next record.
@@ -79,7 +80,7 @@ fn measure(broker: &Broker, topic: &str, megabytes: usize, figures: &mut Figures
     let inode = last.metadata()?.ino();
     topic_command(broker, &format!("alter {topic} --config cleanup.policy=compact"))?;
     let busy = probe(broker, &producer, topic, &|_| !last.metadata().is_ok_and(|file| file.ino() == inode))?;
-    // The last swap is still under way.
+    // The last swap of segments is still in progress.
     std::thread::sleep(Duration::from_millis(500));
 
     let cpu_seconds = busy.cpu_seconds - calm.cpu_seconds / calm.acks.len() as f64 * busy.acks.len() as f64;

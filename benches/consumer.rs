@@ -1,5 +1,5 @@
-//! Consumers of one broker: the Rust client's beside librdkafka's, each in a process of its own, so that its CPU time is
-//! known. Prints a Markdown table of medians with their ranges.
+//! Consumers of one broker: the Rust client's beside librdkafka's, each in a process of its own, so that its
+//! CPU time is known. Prints a Markdown table of medians with their ranges.
 //!
 //! `cargo bench -p loggos-benches --bench consumer -- --runs 3`
 
@@ -19,7 +19,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 
 /// Partitions of each topic.
 const PARTITIONS: i32 = 6;
-/// Records that one `poll` of the Rust client may give.
+/// The most records that one `poll` of the Rust client returns.
 const POLL: usize = 500;
 
 #[derive(Parser)]
@@ -33,7 +33,7 @@ struct Options {
     /// Bytes of a record's value; the paper's consumer had 200
     #[arg(long, value_delimiter = ',', default_value = "100,200,1024")]
     sizes: Vec<usize>,
-    /// Be one consumer: who, `host:port`, topic, records
+    /// Run as one consumer: kind, `host:port`, topic, records
     #[arg(long, hide = true, num_args = 4)]
     be: Option<Vec<String>>,
     /// Cargo passes this to every bench
@@ -48,9 +48,9 @@ enum Who {
     Loggos,
     /// `GroupConsumer::recv`, a record at a time.
     LoggosRecv,
-    /// `rd_kafka_consumer_poll`, a record at a time, as librdkafka comes.
+    /// `rd_kafka_consumer_poll`, a record at a time, on librdkafka's defaults.
     Librdkafka,
-    /// The same with the checksums compared, as the Rust client does.
+    /// The same with `check.crcs`, as the Rust client does.
     LibrdkafkaCrcs,
 }
 
@@ -153,7 +153,7 @@ fn consume(who: Who, bootstrap: &str, topic: &str, count: u64) {
     assert!(bytes > count, "values were read");
 }
 
-/// A group of its own: everything is read anew.
+/// A new group, so that it reads from the beginning.
 fn group() -> String {
     format!("bench-{}", rand::random::<u64>())
 }

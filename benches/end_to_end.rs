@@ -1,5 +1,5 @@
-//! Loggos beside Apache Kafka, end to end: the same machine, the same run, the same client, one broker at a time, in
-//! turn. Prints a Markdown table of medians with their ranges.
+//! Loggos beside Apache Kafka, end to end: the same machine, the same run, the same client, one broker at a
+//! time, in turn. Prints a Markdown table of medians with their ranges.
 //!
 //! `cargo bench -p loggos-benches --bench end_to_end -- --runs 5 loggos kafka kafka-flushed`
 
@@ -126,7 +126,7 @@ fn throughput(broker: &Broker, count: u64, bytes: usize, figures: &mut Figures) 
     Ok(())
 }
 
-/// A consumer reads along, so the records go through the page cache.
+/// A consumer tails the topic, so the records go through the page cache.
 fn with_consumer(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let (shape, count, bootstrap) = (shape("read", 6, 1024, 5), options.records, &broker.bootstrap);
     load::create_topic(bootstrap, &shape)?;
@@ -169,7 +169,7 @@ fn small_batches(broker: &mut Broker, options: &Options, figures: &mut Figures) 
     bare(broker, options.records / 2, 15, figures)
 }
 
-/// The broker is idle: this is the disk at the time of its turn.
+/// The broker is idle, so this measures the disk alone at the time of the broker's run.
 fn raw_disk(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let latencies = raw_disk::overwrite_latencies(broker.dir(), 5_000).map_err(failed)?;
     note_latencies(figures, "the disk alone: a durable page", &latencies);
@@ -251,7 +251,7 @@ fn linger0(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Res
     at_rate(broker, &shape("linger0", 6, 1024, 0), 5_000, options.seconds, "5,000/s 1 KiB linger 0", figures)
 }
 
-/// From exec to the first acknowledged record, on an empty directory and on one that holds something.
+/// From exec to the first acknowledged record, on an empty directory and on one with data.
 fn cold_start(broker: &mut Broker, _options: &Options, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("first", 1, 100, 0);
     let began = Instant::now();
@@ -282,7 +282,8 @@ fn twelve_partitions(broker: &mut Broker, options: &Options, figures: &mut Figur
     Ok(())
 }
 
-/// The 2011 paper's messages of 200 bytes, from two producers at once: how near to a million a second.
+/// The 2011 paper's messages of 200 bytes, from two producers at once, against its goal of a million per
+/// second.
 fn million(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("million", 6, 200, 5);
     load::create_topic(&broker.bootstrap, &shape)?;
@@ -301,7 +302,7 @@ fn million(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Res
     Ok(())
 }
 
-/// The cost of many partitions: to create them, to start with them, to keep them.
+/// The cost of creating, recovering and keeping many partitions.
 fn ten_thousand_partitions(
     broker: &mut Broker,
     _options: &Options,

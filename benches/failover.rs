@@ -1,7 +1,7 @@
-//! How long producers wait when one of three servers is killed, paused or stopped, beside Apache Kafka: the same
-//! machine, the same client, a thousand partitions with three replicas each. Prints a Markdown table: the longest time
-//! between two acknowledgements of a partition and the longest that a record waited for its own, over all partitions
-//! and runs.
+//! How long producers wait when one of three servers is killed, paused or stopped, beside Apache Kafka: the
+//! same machine, the same client, a thousand partitions with three replicas each. Prints a Markdown table:
+//! the longest time between two acknowledgements of a partition and the longest that a record waited for its
+//! own, over all partitions and runs.
 //!
 //! `cargo bench -p loggos-benches --bench failover -- --runs 30 --events killed,paused,stopped loggos kafka`
 
@@ -19,7 +19,7 @@ use loggos_benches::table::markdown;
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
 use loggos_protocol::ids::{PartitionId, TopicName};
 
-/// Before and after each event.
+/// The quiet time before and after each event.
 const CALM: Duration = Duration::from_secs(2);
 const TOPIC: &str = "gaps";
 
@@ -44,7 +44,7 @@ struct Options {
     /// The producer's first pause before a retry, in ms; Kafka's clients default to 100
     #[arg(long, default_value_t = 10)]
     retry_backoff_ms: u64,
-    /// Where the servers' logs are kept in the end (say what they log with LOGGOS_BENCH_LOG)
+    /// A directory that keeps the servers' logs (LOGGOS_BENCH_LOG sets their level)
     #[arg(long)]
     logs: Option<PathBuf>,
     /// Where Kafka's jars are
@@ -58,11 +58,11 @@ struct Options {
 /// The observations of one partition.
 #[derive(Clone, Copy, Default)]
 struct Known {
-    /// When it was acknowledged last.
+    /// The time of its last acknowledgement.
     last: Option<Instant>,
     /// The longest time between two acknowledgements.
     gap: Duration,
-    /// The longest that a record waited for its own.
+    /// The longest that a record waited for its acknowledgement.
     wait: Duration,
     /// When that record was sent.
     waited_from: Option<Instant>,
@@ -87,8 +87,8 @@ fn acknowledged(partitions: &Partitions, partition: usize, sent: Instant) {
     known.last = Some(now);
 }
 
-/// Produces until it's told to stop. By our own client: librdkafka sends each partition's records in a request of their
-/// own, five at a time, which a thousand replicated partitions outrun without any loss of a server.
+/// Produces until stopped. It uses our own client, because librdkafka sends one request per partition, five
+/// at a time, and so falls behind on a thousand replicated partitions even without a failure.
 fn produce(
     bootstrap: &str,
     options: &Options,
@@ -137,7 +137,7 @@ fn produce(
 struct Seen {
     gaps: Latencies,
     waits: Latencies,
-    /// Of those partitions alone that the server led to which it happened.
+    /// Only of the partitions that the victim led.
     hit: Latencies,
     /// The longest gap of each event.
     longest: Latencies,
@@ -169,8 +169,8 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Waits until the cluster is whole and `victim` leads its part, lets `event` happen to it, and waits until every
-    /// partition is acknowledged again.
+    /// Waits until the cluster is healthy and `victim` leads its share, applies `event` to it, and waits
+    /// until every partition is acknowledged again.
     fn once(&mut self, event: &str, victim: usize) -> Result<(), String> {
         let asked = (victim + 1) % SERVERS;
         let id = victim as i32 + 1;
@@ -204,7 +204,8 @@ impl Run<'_> {
         self.seen.note(&known, &leaders, id);
         tell(event, id, (at, began), &known, &leaders);
         match event {
-            // A broker that was paused asks for a longer session for five minutes: pause a fresh process each time.
+            // A broker that was paused requests a longer session for five minutes, so each pause needs a
+            // fresh process.
             "paused" => {
                 self.cluster.resume(victim);
                 self.cluster.stop(victim).map_err(failed)?;
@@ -223,7 +224,7 @@ impl Run<'_> {
     }
 }
 
-/// Says on stderr when an event was, as the servers' logs tell the time, and when the longest gaps ended after it.
+/// Prints the time of an event, in the format of the servers' logs, and when the longest gaps ended after it.
 #[expect(clippy::print_stderr, reason = "a bench tells its progress on stderr")]
 fn tell(event: &str, victim: i32, (at, began): (SystemTime, Instant), known: &[Known], leaders: &[i32]) {
     let millis = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();

@@ -1,5 +1,5 @@
-//! Fetches of a megabyte each from a running broker, whose bytes the kernel sends from the segment files, against
-//! the same bytes written from memory over the same loopback. Prints a Markdown table.
+//! Fetches of a megabyte each from a running broker, whose bytes the kernel sends from the segment files,
+//! against the same bytes written from memory over the same loopback. Prints a Markdown table.
 //!
 //! `cargo bench -p loggos-benches --bench fetch -- --runs 5`
 
@@ -17,9 +17,9 @@ use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::{decode_response, encode_request};
 
-/// Bytes that one fetch asks for.
+/// The size of one fetch.
 const FETCH_BYTES: usize = 1 << 20;
-/// Records of 1 KiB that lie ready.
+/// Records of 1 KiB in the topic.
 const RECORDS: u64 = 200_000;
 /// Fetches of one run.
 const FETCHES: usize = 2_000;
@@ -107,7 +107,7 @@ fn fetch_from_broker() -> io::Result<f64> {
     call(&mut socket, 0)?;
     let began = Instant::now();
     for number in 0..FETCHES {
-        // Somewhere in the first half: never at the end, where there would be less.
+        // Stay in the first half, since a fetch near the end would be short.
         moved += call(&mut socket, (number as i64 * 977) % (RECORDS as i64 / 2))?;
     }
     let took = began.elapsed();

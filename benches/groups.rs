@@ -1,5 +1,6 @@
-//! Groups: Loggos (on its own coordinator and on a ZooKeeper) beside Apache Kafka, and registries on our coordinator beside
-//! registries on a ZooKeeper; the same members and clients everywhere. Prints Markdown tables of medians with ranges.
+//! Groups: Loggos (on its own coordinator and on a ZooKeeper) beside Apache Kafka, and registries on our
+//! coordinator beside registries on a ZooKeeper; the same members and clients everywhere. Prints Markdown
+//! tables of medians with ranges.
 //!
 //! `cargo bench -p loggos-benches --bench groups -- --runs 3 commits registry settle death`
 
@@ -36,13 +37,13 @@ use tokio::time::timeout;
 
 /// The topic whose partitions are shared.
 const TOPIC: &str = "shared";
-/// Nothing is waited for longer.
+/// The longest wait.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Commits under way.
+/// Commits in flight.
 const IN_FLIGHT: usize = 64;
-/// How long a member may be silent before it is given up, in all that measure a death.
+/// The session timeout, in all measurements of a member's death.
 const SESSION: Duration = Duration::from_secs(6);
-/// How often members show life.
+/// The heartbeat interval.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Parser)]
@@ -57,7 +58,7 @@ struct Options {
     /// Seconds of each load
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Seconds of commits before they count: a JVM compiles what it runs often
+    /// Seconds of commits before the measurement, to warm up a JVM
     #[arg(long, default_value_t = 30)]
     warm: u64,
     /// Only these systems; may be repeated
@@ -66,13 +67,13 @@ struct Options {
     /// Groups that commit, where there are many
     #[arg(long, default_value_t = 1000)]
     groups: usize,
-    /// Members of the group that settles
+    /// Members of the group in `settle`
     #[arg(long, default_value_t = 1000)]
     members: usize,
     /// Where the peers' jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
-    /// Be one member that will be killed: kind, `host:port`, coordinator, group
+    /// Run as the member that will be killed: kind, `host:port`, coordinator, group
     #[arg(long, hide = true, num_args = 4)]
     be: Option<Vec<String>>,
     /// Cargo passes this to every bench
@@ -80,7 +81,7 @@ struct Options {
     bench: bool,
 }
 
-/// The system that runs the groups.
+/// The system that coordinates the groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Kind {
     Loggos,
@@ -100,7 +101,7 @@ impl Kind {
         }
     }
 
-    /// Starts it, with members that show life every [`INTERVAL`] and may be silent for [`SESSION`].
+    /// Starts it, with a heartbeat interval of [`INTERVAL`] and a session timeout of [`SESSION`].
     fn start(self, options: &Options) -> Result<Running, Failure> {
         let (session, interval) = (SESSION.as_millis().to_string(), INTERVAL.as_millis().to_string());
         let settings = [
@@ -196,7 +197,7 @@ fn note(figures: &mut Figures, name: &str, all: &Latencies, time: Duration, cpu:
     figures.note(format!("{name}: servers' CPU µs"), cpu.as_secs_f64() * 1e6 / count);
 }
 
-/// OffsetCommit, one offset in each, durable before it is answered where the broker does so.
+/// OffsetCommit of one offset each. Brokers that make commits durable do so before they respond.
 fn commits(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figures) -> Result<(), Failure> {
     let running = kind.start(options)?;
     running.create(IN_FLIGHT as i32)?;
@@ -282,7 +283,7 @@ async fn members_commit(
             registry.commit_as(member, &BTreeMap::from([(partition, record)])).await
         }
     };
-    // Each group has committed before: what is measured is the common case.
+    // Each group commits once beforehand, so that the common case is measured.
     let first: Vec<_> = futures::stream::iter((0..groups).map(commit)).buffer_unordered(64).collect().await;
     first.into_iter().collect::<Result<Vec<()>, _>>()?;
     let end = Instant::now() + time;
@@ -324,7 +325,7 @@ fn settle(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figure
     Ok(())
 }
 
-/// Members that are killed and inherited from.
+/// The client of the member that is killed, and of its successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heir {
     /// librdkafka.
@@ -345,7 +346,7 @@ impl Heir {
     }
 }
 
-/// A member is killed: from then to the first record of its partition at the other member.
+/// The time from a member's kill to the first record of its partition at the other member.
 fn death(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figures) -> Result<(), Failure> {
     let running = kind.start(options)?;
     running.create(2)?;
@@ -392,10 +393,10 @@ fn inherit(heir: Heir, bootstrap: &str, coordinator: &str, runtime: &Runtime) ->
             .stdin(Stdio::null()),
     )?;
     let mut reader = Reader::start(heir, bootstrap, coordinator, &group, runtime)?;
-    // Both read, each its own: for a while this one is handed one partition alone.
+    // Wait until the partitions are split: for a while this member gets records of only one.
     let began = Instant::now();
     let (mut mine, mut since) = (None, Instant::now());
-    // Their heartbeats are a beat that no death keeps time with.
+    // A random delay, so that the kill is not in phase with the heartbeats.
     let calm = SESSION / 2 + INTERVAL.mul_f64(rand::random());
     while since.elapsed() < calm {
         if began.elapsed() > PATIENCE {
@@ -419,7 +420,7 @@ fn inherit(heir: Heir, bootstrap: &str, coordinator: &str, runtime: &Runtime) ->
     Err("nobody inherits".into())
 }
 
-/// One of the clients, whichever.
+/// A consumer of any of the clients.
 enum Reader {
     Classic(BaseConsumer),
     Consumer(Box<GroupConsumer>),

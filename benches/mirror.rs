@@ -1,7 +1,9 @@
-//! `loggos mirror` beside Apache Kafka's MirrorMaker 2: a full topic from one broker to another, as fast as each goes. Both
-//! brokers are Loggos, so that only the mirror differs. Prints a Markdown table of medians with their ranges.
+//! `loggos mirror` beside Apache Kafka's MirrorMaker 2: a full topic from one broker to another, as fast as
+//! each goes. Both brokers are Loggos, so that only the mirror differs. Prints a Markdown table of medians
+//! with their ranges.
 //!
-//! `cargo bench -p loggos-benches --bench mirror -- --runs 3`, or ten gigabytes: `-- loggos --runs 1 --records 10000000`
+//! `cargo bench -p loggos-benches --bench mirror -- --runs 3`, or ten gigabytes: `-- loggos --runs 1
+//! --records 10000000`
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,7 +35,7 @@ struct Options {
     /// Bytes of each
     #[arg(long, default_value_t = 1_024)]
     bytes: usize,
-    /// Partitions that they stand in
+    /// Partitions of the topic
     #[arg(long, default_value_t = 6)]
     partitions: i32,
     /// Where MirrorMaker's jars are
@@ -47,7 +49,7 @@ struct Options {
 /// A mirror that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Who {
-    /// `loggos mirror` as it comes.
+    /// `loggos mirror` on its defaults.
     Loggos,
     /// MirrorMaker 2 in its dedicated mode, with a task for each core.
     MirrorMaker,
@@ -110,7 +112,7 @@ fn main() {
 
 fn measure(who: Who, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let failed = |error: std::io::Error| error.to_string();
-    // New brokers for each: nobody finds a page cache that another one has filled.
+    // New brokers for each, so that no mirror finds a warm page cache.
     let from = Broker::start(&Kind::Loggos, &options.peers).map_err(failed)?;
     let to = Broker::start(&Kind::Loggos, &options.peers).map_err(failed)?;
     let shape = Shape {
@@ -140,10 +142,10 @@ fn measure(who: Who, options: &Options, figures: &mut Figures) -> Result<(), Str
     Ok(())
 }
 
-/// When the topic holds so many records.
+/// Returns when the topic has `count` records.
 fn filled(bootstrap: &str, topic: &str, partitions: i32, count: u64) -> Result<Instant, String> {
     arrived(bootstrap, count, |consumer| {
-        // Before the mirror has made the topic there is nothing to be found.
+        // The topic doesn't exist until the mirror has created it.
         let end = |partition| consumer.fetch_watermarks(topic, partition, PATIENCE).map_or(0, |(_, end)| end);
         Ok((0..partitions).map(end).sum())
     })

@@ -2,7 +2,8 @@
 //! acks=all, the same machine, the same client. Prints a Markdown table of medians with their ranges: records
 //! a second, and the CPU time of all three processes for each record.
 //!
-//! `cargo bench -p loggos-benches --bench replication -- --runs 3 loggos loggos-unflushed kafka kafka-flushed`
+//! `cargo bench -p loggos-benches --bench replication -- --runs 3 loggos loggos-unflushed kafka
+//! kafka-flushed`
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use loggos_benches::table::{Figures, in_turn};
 
 /// Partitions of each topic: four for each server.
 const PARTITIONS: i32 = 12;
-/// Producers of the load that asks how near it comes to a million records a second.
+/// Producers of the load that aims at a million records per second.
 const PRODUCERS: u64 = 2;
 
 #[derive(Parser)]
@@ -60,7 +61,7 @@ fn create(cluster: &Cluster, shape: &Shape) -> Result<(), String> {
         .map(|_| ())
 }
 
-/// As fast as it goes, from one producer.
+/// The throughput of one producer.
 fn throughput(cluster: &Cluster, bytes: usize, count: u64, figures: &mut Figures) -> Result<(), String> {
     let shape = shape(&format!("throughput-{bytes}"), bytes, 5);
     create(cluster, &shape)?;
@@ -74,7 +75,7 @@ fn throughput(cluster: &Cluster, bytes: usize, count: u64, figures: &mut Figures
     Ok(())
 }
 
-/// The 2011 paper's records from several producers at once: how near to a million a second.
+/// The 2011 paper's records from several producers at once, against its goal of a million per second.
 fn million(cluster: &Cluster, count: u64, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("million", 200, 5);
     create(cluster, &shape)?;
@@ -93,7 +94,7 @@ fn million(cluster: &Cluster, count: u64, figures: &mut Figures) -> Result<(), S
     Ok(())
 }
 
-/// At a rate that all can carry.
+/// At a rate that every system sustains.
 fn paced(cluster: &Cluster, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("paced", 1024, 5);
     create(cluster, &shape)?;

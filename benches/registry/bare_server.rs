@@ -1,4 +1,5 @@
-//! The lower bound for any server: it answers pings and sets with the fewest system calls, and keeps no state.
+//! The lower bound for any server: it answers pings and sets with the fewest system calls, and keeps no
+//! state.
 
 use std::io::{self, Read, Write};
 use std::mem::MaybeUninit;
@@ -62,7 +63,7 @@ pub fn serve() -> io::Result<()> {
 
 fn answer(xid: i32, quorum: &mut BareQuorum, out: &mut BytesMut) -> io::Result<()> {
     match xid {
-        // A connect request has its protocol version in this place.
+        // A connect request has its protocol version at this position.
         0 => {
             let (session, timeout_ms) = (SessionId::new(1), SESSION_TIMEOUT.as_millis() as i32);
             ConnectResponse { session, timeout_ms, ..ConnectResponse::refused(Some(false)) }.encode(out);

@@ -1,4 +1,4 @@
-//! Requests as fast as they are answered: how many a second, and how long each waits.
+//! Closed-loop loads: requests per second, and their latencies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,9 +20,9 @@ const TRANSACTION_BYTES: usize = 300;
 /// How long a load runs.
 #[derive(Clone, Copy)]
 pub struct Span {
-    /// Before it counts.
+    /// The warm-up.
     pub warm: Duration,
-    /// While it does.
+    /// The measured part.
     pub counts: Duration,
 }
 
@@ -33,7 +33,7 @@ struct Load {
     /// Bytes of a value.
     bytes: usize,
     connections: usize,
-    /// Requests under way on each of them.
+    /// Requests in flight on each connection.
     depth: usize,
 }
 
@@ -44,9 +44,9 @@ enum Work {
     Create,
     /// One set, then nine gets.
     Mixed,
-    /// A sync, and the get behind it at once: a round trip for both.
+    /// A sync and a pipelined get: one round trip for both.
     SyncedGet,
-    /// So many sets in one request; each counts as an operation.
+    /// This many sets in one request; each counts as an operation.
     Multi(usize),
 }
 
@@ -68,7 +68,7 @@ impl Work {
     }
 }
 
-/// All loads that are wanted, one after the other.
+/// Runs the selected loads in turn.
 pub async fn all(
     ensemble: &Ensemble,
     options: &Options,
@@ -119,8 +119,7 @@ pub async fn all(
     Ok(())
 }
 
-/// The connections are spread over the servers; the first one goes to the server that stands so many places behind the
-/// leader.
+/// The connections are spread over the servers. The first goes to the server at this offset from the leader.
 async fn run(
     ensemble: &Ensemble,
     load: Load,
@@ -158,7 +157,7 @@ async fn run(
     Ok(())
 }
 
-/// A lone client's threads would wake one another for each request: that isn't what is measured.
+/// A single client's threads would wake one another for each request, which would dominate the measurement.
 fn on_one_thread(
     driving: impl Future<Output = Result<Latencies, Failure>> + Send + 'static,
 ) -> JoinHandle<Result<Latencies, Failure>> {
@@ -251,7 +250,7 @@ async fn drive(driver: Driver, depth: usize, from: Instant, to: Instant) -> Resu
     Ok(all)
 }
 
-/// Makes so many nodes, each by a write of its own.
+/// Creates `count` nodes, each with its own write.
 pub async fn create(ensemble: &Ensemble, nodes: usize) -> Result<(), Failure> {
     const LOAD: Load = Load { work: Work::Create, bytes: SMALL, connections: 8, depth: 32 };
     let addresses: Vec<String> = ensemble.addresses().split(',').map(str::to_owned).collect();
@@ -271,7 +270,7 @@ pub async fn create(ensemble: &Ensemble, nodes: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A client that writes, one time after the other.
+/// A client that writes sequentially.
 pub struct Writer {
     stop: Arc<AtomicBool>,
     writing: JoinHandle<Result<Vec<Write>, Failure>>,
@@ -284,7 +283,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// Whether it was under way at some time between these.
+    /// Whether it was in flight at some time in this interval.
     pub fn is_within(&self, from: Instant, to: Instant) -> bool {
         self.began < to && self.began + self.took > from
     }
@@ -310,7 +309,7 @@ impl Writer {
         Ok(Self { stop, writing })
     }
 
-    /// Ends it, and gives what it wrote.
+    /// Stops it, and returns its writes.
     pub async fn end(self) -> Result<Vec<Write>, Failure> {
         self.stop.store(true, Ordering::Relaxed);
         self.writing.await?

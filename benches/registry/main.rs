@@ -8,7 +8,8 @@
 //! | `bare_server`, `bare_quorum` | the least that a ping and a write can cost |
 //! | `outages` | a leader that gives way or dies, servers that come back |
 //!
-//! `cargo bench -p loggos-benches --bench registry -- --runs 3`, or a part of it: `-- loggos --only set --only idle`
+//! `cargo bench -p loggos-benches --bench registry -- --runs 3`, or a part of it: `-- loggos --only set
+//! --only idle`
 
 mod bare_quorum;
 mod bare_server;
@@ -28,11 +29,11 @@ use crate::loads::Span;
 
 const LASTING: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
 const PASSING: CreateOptions<'static> = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
-/// Bytes of a value, where nothing else is said.
+/// The default size of a value.
 const SMALL: usize = 100;
 /// The client pings after 15 to 20 % of this time.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nothing is waited for longer.
+/// The longest wait.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Parser)]
@@ -52,7 +53,7 @@ struct Options {
     /// Seconds of each load that count
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Seconds of each load before they count: a JVM compiles what it runs often
+    /// Seconds of each load before the measurement, to warm up a JVM
     #[arg(long, default_value_t = 5)]
     warm: u64,
     /// A file that keeps the figures, so that runs can be spread over several windows
@@ -70,13 +71,13 @@ struct Options {
     /// Sessions that expire together
     #[arg(long, default_value_t = 5_000)]
     expiring: usize,
-    /// Nodes that a server missed, or that all come back with
+    /// Nodes that a server has missed, or that all servers recover
     #[arg(long, default_value_t = 1_000_000)]
     nodes: usize,
     /// Where ZooKeeper's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
-    /// Be a server that keeps no state
+    /// Run as a server that keeps no state
     #[arg(long, hide = true)]
     bare_server: bool,
     /// Cargo passes this to every bench
@@ -102,7 +103,7 @@ enum Measure {
     SyncedGet,
     /// Many sets in one request, as the transaction coordinator writes
     Multi,
-    /// Sessions begun and ended
+    /// Sessions opened and closed
     Churn,
     /// Many watches of a few nodes
     FanOut,
@@ -112,15 +113,15 @@ enum Measure {
     Idle,
     /// The same sessions on servers that only answer pings
     IdleBound,
-    /// Many sessions silent at the same time, with ephemeral nodes
+    /// Many sessions with ephemeral nodes that expire together
     Expiry,
-    /// The lead given to another server; only ours do that
+    /// A transfer of leadership; Loggos only
     Transfer,
     /// The leader killed
     FailOver,
-    /// A server comes back that missed very many writes
+    /// A server rejoins after missing many writes
     Rejoin,
-    /// All servers come back with very many nodes
+    /// All servers restart with many nodes
     ColdStart,
 }
 

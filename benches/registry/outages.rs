@@ -1,4 +1,4 @@
-//! A leader that gives way or dies, and servers that come back: how long clients wait.
+//! How long clients wait when a leader steps down or dies, and when servers restart.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use loggos_benches::table::Figures;
 use crate::loads::{self, Writer};
 use crate::{Failure, LASTING, PATIENCE, SMALL, connect};
 
-/// The lead is given to another server ten times, while a client of each server writes.
+/// Leadership is transferred ten times, while a client of each server writes.
 pub async fn transfer(ensemble: &Ensemble, figures: &mut Figures) -> Result<(), Failure> {
     const TRANSFERS: usize = 10;
     const PAUSE: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ pub async fn fail_over(ensemble: &mut Ensemble, figures: &mut Figures) -> Result
     Ok(())
 }
 
-/// So many nodes are made while a server is down: from its start to a read there of the last one.
+/// Nodes are created while a server is down. Measures from its start until it serves the last one.
 pub async fn rejoin(ensemble: &mut Ensemble, nodes: usize, figures: &mut Figures) -> Result<(), Failure> {
     let behind = (ensemble.leader().ok_or("nobody leads")? + 1) % ensemble.size();
     ensemble.stop(behind)?;
@@ -78,8 +78,8 @@ pub async fn rejoin(ensemble: &mut Ensemble, nodes: usize, figures: &mut Figures
     Ok(())
 }
 
-/// All servers are stopped and started again: until one answers a read and a write, and what the nodes take then.
-/// `empty` is the memory of each server before there were any.
+/// All servers restart. Measures the time until one serves a read and a write, and the memory per node.
+/// `empty` is each server's memory before there were nodes.
 pub async fn cold_start(
     ensemble: &mut Ensemble,
     nodes: usize,
@@ -111,7 +111,7 @@ pub async fn cold_start(
     Ok(())
 }
 
-/// Tries until it is done, so often that no client's back-off is measured.
+/// Retries so often that no client's back-off is measured.
 async fn until_done<F>(attempt: impl Fn() -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,

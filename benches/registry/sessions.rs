@@ -1,4 +1,4 @@
-//! Sessions that come, wait, watch and expire.
+//! Sessions that open, idle, watch and expire.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,7 +55,8 @@ pub async fn churn(ensemble: &Ensemble, time: Span, figures: &mut Figures) -> Re
 pub async fn fan_out(ensemble: &Ensemble, watchers: usize, figures: &mut Figures) -> Result<(), Failure> {
     const PER_CLIENT: usize = 100;
     let writer = connect(&ensemble.addresses()).await?;
-    // Each client watches its own name of the node through its own watcher: one event per connection and path.
+    // Each client watches its own name of the node through its own watcher: one event per connection and
+    // path.
     let mut waiting = Vec::new();
     let mut clients = Vec::new();
     for _ in 0..watchers.div_ceil(PER_CLIENT) {
@@ -81,7 +82,7 @@ pub async fn fan_out(ensemble: &Ensemble, watchers: usize, figures: &mut Figures
     Ok(())
 }
 
-/// One node, and so many sessions that watch it: from its change to the last event.
+/// Many sessions watch one node: from its change to the last event.
 pub async fn one_node(ensemble: &Ensemble, watchers: usize, figures: &mut Figures) -> Result<(), Failure> {
     let writer = connect(&ensemble.addresses()).await?;
     writer.create("/watched", &[], &LASTING).await?;
@@ -105,7 +106,7 @@ async fn all_told(waiting: Vec<OneshotWatcher>) -> Result<(), Failure> {
     Ok(tokio::time::timeout(PATIENCE, last).await?)
 }
 
-/// Sessions that do nothing: what they cost.
+/// The cost of idle sessions.
 pub async fn idle(ensemble: &Ensemble, sessions: usize, figures: &mut Figures) -> Result<(), Failure> {
     let resident = || ensemble.memory_mib().into_iter().sum::<f64>();
     let (empty, began) = (resident(), Instant::now());
@@ -139,15 +140,15 @@ async fn percent_of_a_core(cpu_time: impl Fn() -> Duration) -> f64 {
     (cpu_time() - before).as_secs_f64() / WATCHED.as_secs_f64() * 100.0
 }
 
-/// Sessions that are all heard of for the last time at once: from the first of their ephemeral nodes that goes to the last,
-/// and how long others' writes wait meanwhile.
+/// Sessions that all fall silent at once: the time from the first deletion of their ephemeral nodes to the
+/// last, and the latency of other clients' writes meanwhile.
 pub async fn expiry(ensemble: &Ensemble, sessions: usize, figures: &mut Figures) -> Result<(), Failure> {
     const EACH: usize = 5;
     const LOOK_EVERY: Duration = Duration::from_millis(2);
     let addresses = ensemble.addresses();
     let watcher = connect(&addresses).await?;
     watcher.create("/expiring", &[], &LASTING).await?;
-    // They are gone without a word when they are dropped.
+    // Dropping them sends no close request.
     let silent = open(&addresses, sessions, || connector().with_detached()).await?;
     let nodes = silent.iter().enumerate().flat_map(|(at, client)| (0..EACH).map(move |n| (at, n, client)));
     let making = futures::stream::iter(nodes).map(|(at, number, client)| async move {
@@ -192,7 +193,7 @@ async fn open(
     Ok(tokio::time::timeout(PATIENCE, all).await??)
 }
 
-/// Ends these sessions, and waits until the servers are done with them: the next measure isn't about that.
+/// Closes these sessions and waits for the servers, so that the next measurement is not disturbed.
 async fn part(ensemble: &Ensemble, clients: Vec<Client>) -> Result<(), Failure> {
     let (left, deadline) = (ensemble.connections().saturating_sub(clients.len()), Instant::now() + PATIENCE);
     drop(clients);

@@ -1,7 +1,8 @@
-//! Whether memory and time per unit grow with size: each measure runs at its usual size and at ten times that.
-//! Prints a Markdown table for each, with a column per size.
+//! Whether memory and time per unit grow with size: each measure runs at its usual size and at ten times
+//! that. Prints a Markdown table for each, with a column per size.
 //!
-//! `cargo bench -p loggos-benches --bench scale -- --times 1,10 partitions connections segments records backlog moves`
+//! `cargo bench -p loggos-benches --bench scale -- --times 1,10 partitions connections segments records
+//! backlog moves`
 
 mod backlog;
 mod connections;
@@ -69,7 +70,7 @@ struct Options {
     /// Runs of each
     #[arg(long, default_value_t = 1)]
     runs: usize,
-    /// Where the servers' logs of `partitions` are kept (say what they log with LOGGOS_BENCH_LOG)
+    /// A directory that keeps the servers' logs of `partitions` (LOGGOS_BENCH_LOG sets their level)
     #[arg(long)]
     logs: Option<PathBuf>,
     /// Cargo passes this to every bench

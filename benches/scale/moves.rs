@@ -1,4 +1,5 @@
-//! A hundred partitions are reassigned under a throttle while another topic is written and read at a fixed rate.
+//! A hundred partitions are reassigned under a throttle while another topic is written and read at a fixed
+//! rate.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +13,7 @@ use loggos_harness::binary;
 
 use crate::{Options, Outcome, shape};
 
-/// `loggos topic reassign`, to its end.
+/// Runs `loggos topic reassign` to completion.
 fn reassign(cluster: &Cluster, topic: &str, brokers: &str, throttle: Option<u64>) -> Result<(), String> {
     let mut command = Command::new(binary());
     command.args(["topic", "reassign", topic, "--brokers", brokers, "--bootstrap", &cluster.bootstrap()]);
@@ -37,7 +38,7 @@ pub fn measure(options: &Options, figures: &mut Figures) -> Outcome {
             figures.note(format!("{}/s 1 KiB, {name} {label} ms", options.rate), value);
         }
     };
-    // Half of the replicas move: that takes so long at the throttle.
+    // The time that half of the replicas need at the throttled rate.
     let time = Duration::from_secs((options.mib / options.throttle_mib / 2).max(5));
     load::pace(&cluster.bootstrap(), &front, options.rate, Duration::from_secs(2))?;
     let calm = load::pace(&cluster.bootstrap(), &front, options.rate, time)?;

@@ -1,4 +1,5 @@
-//! Large records, with one replica and with three: the same number of bytes at each size, produced and read back.
+//! Large records, with one replica and with three: the same number of bytes at each size, produced and read
+//! back.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +12,9 @@ use crate::{Outcome, Run, block_on, shape, start};
 
 const TOTAL_MIB: u32 = 400;
 const PARTITIONS: i32 = 3;
-/// Records that the producer has under way.
+/// Records that the producer has in flight.
 const IN_FLIGHT: usize = 8;
-/// Room for the headers around a value.
+/// The allowance for the headers around a value.
 const OVERHEAD_BYTES: usize = 1024;
 
 pub fn measure(run: &mut Run<'_>) -> Outcome {

@@ -1,4 +1,5 @@
-//! One long log in sparse segments, with a cold page cache: the start, reads at random places, and retention.
+//! One long log in sparse segments, with a cold page cache: the start, reads at random offsets, and
+//! retention.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

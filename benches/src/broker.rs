@@ -24,9 +24,9 @@ const UNFLUSHED: [(&str, &str); 3] = [
 pub enum Kind {
     /// Loggos on its defaults: flushed before acknowledged.
     Loggos,
-    /// Loggos with Kafka's habit: the page cache counts as flushed.
+    /// Loggos with Kafka's durability: the page cache counts as flushed.
     LoggosUnflushed,
-    /// Apache Kafka 4.3.1 as it comes: the page cache counts as flushed.
+    /// Apache Kafka 4.3.1 on its defaults: the page cache counts as flushed.
     Kafka,
     /// Apache Kafka 4.3.1 with `log.flush.interval.messages=1`.
     KafkaFlushed,
@@ -64,7 +64,7 @@ impl Kind {
 pub struct Extra<'a> {
     /// Settings by Kafka's names.
     pub settings: &'a [(&'a str, &'a str)],
-    /// Another ensemble than its own, where it can have one.
+    /// An external ensemble; Loggos only.
     pub coordinator: Option<&'a str>,
     /// Listeners beside the plain one, each as `,NAME://HOST:PORT`.
     pub listeners: &'a str,
@@ -133,7 +133,7 @@ impl Broker {
 
     /// Where its own coordinator listens, if it has one.
     pub fn coordinator(&self) -> Option<String> {
-        // They are written just after the first connection is taken.
+        // The file is written just after the first connection is accepted.
         for _ in 0..250 {
             if let Ok(text) = fs::read_to_string(self.dir.path().join("data/addresses.json")) {
                 let addresses: serde_json::Value = serde_json::from_str(&text).ok()?;
@@ -160,7 +160,8 @@ pub(crate) fn serve_command(dir: &Path, log_filter: &str, settings: &[String]) -
     command
 }
 
-/// Formats a Kafka node with the JVM and the settings of all benchmarks, and returns the command that starts it.
+/// Formats a Kafka node with the JVM and the settings of all benchmarks, and returns the command that starts
+/// it.
 pub(crate) fn kafka_command(node: &kafka::Config<'_>, peers: &Path) -> io::Result<Command> {
     let properties = format!(
         "share.coordinator.state.topic.replication.factor={}\nshare.coordinator.state.topic.min.isr={}\n\

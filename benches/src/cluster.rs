@@ -1,5 +1,5 @@
-//! The cluster under test, on free loopback ports and empty directories: combined servers of Loggos, or nodes of Apache
-//! Kafka that are each broker and controller.
+//! The cluster under test, on free loopback ports and empty directories: combined servers of Loggos, or nodes
+//! of Apache Kafka that are each broker and controller.
 
 use std::fs;
 use std::io;
@@ -19,9 +19,9 @@ use crate::kernel;
 
 /// Servers of a cluster.
 pub const SERVERS: usize = 3;
-/// Nothing that a cluster should come to takes longer.
+/// The longest wait for a state of the cluster.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// One question about the cluster.
+/// The timeout of one Metadata request.
 const ASK: Duration = Duration::from_secs(5);
 const METADATA_VERSION: i16 = 12;
 /// The variable with the servers' log filter (default: warnings); `info` shows each step of a failover.
@@ -33,12 +33,12 @@ pub struct Cluster {
     dir: TempDir,
 }
 
-/// How a topic's partitions stand.
+/// The leaders and ISRs of a topic's partitions.
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
-    /// Partitions that each broker leads, by its id; 0 is nobody.
+    /// How many partitions each broker leads, by its id; 0 counts those without a leader.
     pub led: std::collections::BTreeMap<i32, usize>,
-    /// The replicas in sync of the partition with the fewest.
+    /// The size of the smallest ISR.
     pub in_sync: usize,
     /// The leader of each partition.
     pub leaders: Vec<i32>,
@@ -105,7 +105,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Whether each server knows of all.
+    /// Whether each broker's metadata has all brokers.
     fn knows_all(&self) -> bool {
         self.servers.iter().all(|server| {
             let consumer: Result<BaseConsumer, _> =
@@ -115,7 +115,7 @@ impl Cluster {
         })
     }
 
-    /// Copies what the servers have said so far into `dir`, a file for each.
+    /// Copies the servers' logs into `dir`, a file for each.
     pub fn keep_logs(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         for (at, server) in self.servers.iter().enumerate() {
@@ -179,7 +179,7 @@ impl Cluster {
         self.servers[server].start()
     }
 
-    /// How the partitions of `topic` stand, as `server` sees it.
+    /// The state of `topic` in the metadata of `server`.
     pub fn standing(&self, server: usize, topic: &str) -> Result<Standing, String> {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", self.servers[server].address().to_string())
@@ -200,7 +200,7 @@ impl Cluster {
         Ok(standing)
     }
 
-    /// The id of the broker that is the controller, as `server` says; Loggos alone says so truly.
+    /// The controller's id in the metadata of `server`. Only Loggos reports the real one.
     pub fn controller(&self, server: usize) -> io::Result<usize> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
         let answer =
@@ -208,7 +208,7 @@ impl Cluster {
         usize::try_from(answer.controller_id.0).map_err(io::Error::other)
     }
 
-    /// Waits until `topic` stands as `wanted`, asking `server`; the time that took.
+    /// Polls `server` until `topic` satisfies `condition`, and returns the time that took.
     pub fn wait(
         &self,
         server: usize,
@@ -225,7 +225,7 @@ impl Cluster {
                 Ok(standing) => last = format!("led {:?}, in sync {}", standing.led, standing.in_sync),
                 Err(error) => last = error,
             }
-            // Asking about a large topic takes CPU time from the servers.
+            // The metadata of a large topic costs the servers CPU time.
             std::thread::sleep(asked.elapsed().clamp(Duration::from_millis(20), Duration::from_millis(200)));
         }
         Err(format!("{what}: not within {PATIENCE:?}: {last}"))

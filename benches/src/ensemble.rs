@@ -18,7 +18,7 @@ use crate::{kernel, peer_java};
 pub enum Kind {
     /// `loggos coordinator`.
     Loggos,
-    /// Apache ZooKeeper 3.9.5, fsync on, as both are.
+    /// Apache ZooKeeper 3.9.5, with fsync on, like Loggos.
     ZooKeeper,
 }
 
@@ -110,7 +110,7 @@ impl Ensemble {
         self.pids().map(|pid| kernel::memory_mib(pid).0).collect()
     }
 
-    /// Which server leads, or stands alone.
+    /// The leader, or the standalone server.
     pub fn leader(&self) -> Option<usize> {
         let leads = |mode: String| mode == "leader" || mode == "standalone";
         (0..self.servers.len()).find(|server| self.says(*server, "Mode: ").is_some_and(leads))
@@ -141,7 +141,7 @@ impl Ensemble {
         said.lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
     }
 
-    /// Has the leader of ours give its place to another server, as `loggos coordinator transfer` does.
+    /// Transfers Loggos' leadership to another server, as `loggos coordinator transfer` does.
     pub fn transfer(&self) -> io::Result<()> {
         let request = "POST /commands/transfer HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
         let said = four_letter(self.addresses[0].http, request);

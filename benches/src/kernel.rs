@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// The kernel counts CPU time in these many ticks a second on every Linux of today (USER_HZ).
+/// USER_HZ: the unit of CPU time in `/proc` on every current Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU time that process `pid` and its threads have used so far, user and system.
 pub fn cpu_time(pid: u32) -> Duration {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The second field is the name in parentheses and may hold anything; count from behind it.
+    // The second field is the name in parentheses and may hold anything, so count from after it.
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
     Duration::from_secs_f64((ticks(11) + ticks(12)) / TICKS_PER_SECOND)

@@ -1,4 +1,5 @@
-//! Loads by librdkafka: as fast as it goes, at a fixed rate with latencies, many producers with one record in flight.
+//! Loads by librdkafka: as fast as it goes, at a fixed rate with latencies, many producers with one record in
+//! flight.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,7 +17,8 @@ use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 /// No load waits longer than this for what is outstanding.
 pub const PATIENCE: Duration = Duration::from_secs(120);
-/// A producer's sleep. The crate's `poll` spins through any wait below a millisecond, and takes a core from the broker.
+/// A producer's sleep. The crate's `poll` spins through any wait below a millisecond, and takes a core from
+/// the broker.
 const PAUSE: Duration = Duration::from_micros(130);
 /// Latencies are kept in microseconds, up to this many.
 const LATENCY_LIMIT_US: u64 = 120_000_000;
@@ -30,7 +32,7 @@ pub struct Shape {
     pub partitions: i32,
     /// Bytes of a record's value.
     pub record_bytes: usize,
-    /// Milliseconds that a record may wait for company.
+    /// `linger.ms`.
     pub linger_ms: u32,
 }
 
@@ -42,12 +44,12 @@ pub fn latencies() -> Latencies {
     Histogram::new_with_bounds(1, LATENCY_LIMIT_US, 3).expect("bounds in order")
 }
 
-/// Makes the topic, with one replica of each partition.
+/// Creates the topic with one replica.
 pub fn create_topic(bootstrap: &str, shape: &Shape) -> Result<(), String> {
     create_replicated(bootstrap, shape, 1)
 }
 
-/// Makes the topic, with so many replicas of each partition; all but one of them must be in sync.
+/// Creates the topic with this replication factor, and a `min.insync.replicas` of one less.
 pub fn create_replicated(bootstrap: &str, shape: &Shape, replicas: i32) -> Result<(), String> {
     let admin: AdminClient<DefaultClientContext> = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
@@ -139,7 +141,7 @@ fn flush(producer: &BaseProducer<Acknowledge>) {
     }
 }
 
-/// Sends `count` records as fast as it goes; gives the time until the last is acknowledged.
+/// Sends `count` records as fast as possible, and returns the time until the last is acknowledged.
 pub fn produce(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, String> {
     let producer = producer(bootstrap, shape, false).map_err(|error| error.to_string())?;
     let payloads = payloads(shape.record_bytes);
@@ -163,7 +165,7 @@ pub fn produce(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, S
     if delivered == count { Ok(took) } else { Err(format!("{delivered} of {count} acknowledged")) }
 }
 
-/// Reads `count` records of all partitions from the beginning; gives the time it took.
+/// Reads `count` records of all partitions from the beginning, and returns the time that took.
 pub fn consume(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, String> {
     let consumer = consumer(bootstrap, shape, Offset::Beginning)?;
     let began = Instant::now();
@@ -202,11 +204,11 @@ fn consumer(bootstrap: &str, shape: &Shape, from: Offset) -> Result<BaseConsumer
 pub struct Paced {
     /// From `send` to the acknowledgement, microseconds.
     pub acknowledged: Latencies,
-    /// From `send` to the consumer's hands, microseconds.
+    /// From `send` to the consumer's `poll`, microseconds.
     pub consumed: Latencies,
 }
 
-/// Sends `rate` records a second for `time`, while a consumer of all partitions reads along.
+/// Sends `rate` records per second for `time`, while a consumer tails all partitions.
 pub fn pace(bootstrap: &str, shape: &Shape, rate: u64, time: Duration) -> Result<Paced, String> {
     let stop = Arc::new(AtomicBool::new(false));
     let reading = {
@@ -214,7 +216,7 @@ pub fn pace(bootstrap: &str, shape: &Shape, rate: u64, time: Duration) -> Result
         let consumer = consumer(&bootstrap, &shape, Offset::End)?;
         std::thread::spawn(move || read_along(&consumer, &stop))
     };
-    // The consumer must stand at the end before the first record comes.
+    // The consumer must be at the log end before the first record arrives.
     std::thread::sleep(Duration::from_secs(2));
     let producer = Arc::new(producer(bootstrap, shape, true).map_err(|error| error.to_string())?);
     // Connecting is not part of a record's latency.

@@ -1,5 +1,5 @@
-//! Members of groups as bare requests: no client's threads or timers are measured, and thousands fit into a process.
-//! The same for every broker.
+//! Members of groups as bare requests: no client's threads or timers are measured, and thousands fit into a
+//! process. The same for every broker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,13 +28,13 @@ use crate::load::{Latencies, latencies};
 
 /// No request waits longer.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// A member may be silent for so long; JVMs need their time.
+/// The session timeout, long enough for a JVM broker.
 const SESSION_MS: i32 = 45_000;
-/// And has so long to come when others join.
+/// The rebalance timeout.
 const REBALANCE_MS: i32 = 120_000;
 /// The one protocol that members offer.
 const PROTOCOL: &str = "range";
-/// Pause before something is asked for again.
+/// The back-off before a retry.
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// Committed offsets grow across loads, as a consumer's do.
@@ -56,7 +56,7 @@ pub async fn open(bootstrap: &str) -> Result<Connection, ClientError> {
     Connection::open(bootstrap, "bench", tokio::time::Instant::now() + PATIENCE).await
 }
 
-/// Waits until the broker runs the group, which has committed something then.
+/// Waits until the broker coordinates the group, by committing an offset.
 pub async fn ready(connection: &Connection, group: &str, topic: &str) -> Result<(), Failure> {
     let began = Instant::now();
     let mut said = ErrorCode::NONE;
@@ -75,7 +75,7 @@ pub async fn ready(connection: &Connection, group: &str, topic: &str) -> Result<
     Err(format!("nobody runs group '{group}': {said}").into())
 }
 
-/// Commits one offset as a consumer without a group; what the broker says.
+/// Commits one offset without being a member, and returns the error code.
 async fn commit(
     connection: &Connection,
     group: &str,
@@ -103,7 +103,7 @@ async fn commit(
 pub struct CommitLoad {
     /// The groups that take turns.
     pub groups: usize,
-    /// Commits under way, each for a partition of its own.
+    /// Commits in flight, each for its own partition.
     pub in_flight: usize,
     /// The connections that they share.
     pub connections: usize,
@@ -121,7 +121,7 @@ pub async fn commits(
     for _ in 0..load.connections {
         connections.push(Arc::new(open(bootstrap).await?));
     }
-    // Each group has committed before: what is measured is the common case.
+    // Each group commits once beforehand, so that the common case is measured.
     let each = (0..groups).map(|group| {
         let connection = Arc::clone(&connections[group % connections.len()]);
         async move { ready(&connection, &format!("commits-{group}"), topic).await }
@@ -154,7 +154,7 @@ pub async fn commits(
     Ok(all)
 }
 
-/// State shared by the members, which shows when all have settled.
+/// State shared by the members, which shows when the group is stable.
 #[derive(Debug)]
 struct Board {
     members: usize,
@@ -201,8 +201,8 @@ impl Protocol {
     }
 }
 
-/// So many members join at once, one partition for each: from the first request until all are in one generation with their
-/// partition, or how far they came.
+/// All members join at once, one for each partition. Returns the time from the first request until the group
+/// is stable, or how far it got.
 pub async fn settle(
     bootstrap: &str,
     topic: &str,
@@ -260,7 +260,7 @@ struct Member {
 }
 
 impl Member {
-    /// Joins, syncs, and shows life until the task is ended.
+    /// Joins, syncs and heartbeats until the task is aborted.
     async fn classic(self) -> Result<(), Failure> {
         let mut id = String::new();
         loop {
@@ -318,7 +318,7 @@ impl Member {
             .with_protocols(vec![offered])
     }
 
-    /// The leader's work: a partition for each.
+    /// The leader's assignment: a partition for each member.
     fn assign(&self, joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
         let each = joined.members.iter().zip(0..).map(|(member, partition)| {
             let given = [(TopicName::from(self.topic.as_str()), [PartitionId::new(partition)].into())];
@@ -337,7 +337,7 @@ impl Member {
         Ok(self.connection.call_at(&request, 4, PATIENCE).await?.error_code == 0)
     }
 
-    /// Heartbeats, each partition taken as soon as it is given.
+    /// Heartbeats, and acknowledges each assignment at once.
     async fn consumer(self) -> Result<(), Failure> {
         let id = format!("member-{}", self.number);
         let request = MetadataRequest::default().with_topics(None);

@@ -1,4 +1,4 @@
-//! What the disk takes without a broker.
+//! The disk's performance without a broker.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -38,7 +38,8 @@ pub fn append_rate(dir: &Path, files: u64, bytes: u64) -> io::Result<f64> {
     Ok((each * files) as f64 / began.elapsed().as_secs_f64())
 }
 
-/// Latencies of `count` durable writes of a page each, over blocks that were written before, as the journal's are.
+/// Latencies of `count` durable writes of a page each, over blocks that were written before, as the journal's
+/// are.
 pub fn overwrite_latencies(dir: &Path, count: usize) -> io::Result<Latencies> {
     let memory = incompressible(2 * WRITE_BYTES);
     let file =

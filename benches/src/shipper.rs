@@ -1,4 +1,4 @@
-//! A program that brings records to a broker: started, waited for, ended.
+//! A program that ships records to a broker.
 
 use std::fs::File;
 use std::io;
@@ -12,14 +12,14 @@ use rdkafka::consumer::BaseConsumer;
 
 use crate::load::PATIENCE;
 
-/// Between looks at how much has arrived.
+/// The interval between checks of how much has arrived.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A running shipper, ended with its measure.
+/// A running shipper, killed when dropped.
 pub struct Shipper(Process);
 
 impl Shipper {
-    /// Starts `command`; what it says goes to `log` in `dir`.
+    /// Starts `command`, with its output in the file `log` in `dir`.
     pub fn start(mut command: Command, dir: &Path) -> io::Result<Self> {
         let log = File::create(dir.join("log"))?;
         Ok(Self(Process::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?))
@@ -31,7 +31,7 @@ impl Shipper {
     }
 }
 
-/// When the broker holds `count` records, as `ends` tells; an error if no more come.
+/// Returns when `ends` reports `count` records, or an error if they stop arriving.
 pub fn arrived(
     bootstrap: &str,
     count: u64,

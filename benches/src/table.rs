@@ -10,14 +10,14 @@ impl Runs {
         self.0.push(figure);
     }
 
-    /// The middle one.
+    /// The median.
     pub fn median(&self) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
         sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
     }
 
-    /// `median (min–max)` with as many digits as the size deserves.
+    /// `median (min–max)`, with fewer decimals for larger figures.
     pub fn show(&self) -> String {
         let least = self.0.iter().copied().fold(f64::INFINITY, f64::min);
         let most = self.0.iter().copied().fold(f64::NEG_INFINITY, f64::max);
@@ -85,7 +85,7 @@ fn digits(figure: f64) -> String {
     }
 }
 
-/// Measures each of `kinds` so many times, in turn, and prints their figures side by side. A failure is
+/// Measures each of `kinds` in turn for each run, and prints their figures side by side. A failure is
 /// reported, and the others go on.
 #[expect(
     clippy::print_stdout,

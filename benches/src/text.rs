@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 /// Where Debian's packages keep text.
 const HOMES: [&str; 4] = ["/var/log", "/usr/include", "/usr/lib/python3", "/usr/share"];
-/// Longer lines are left out: rsyslog would cut them.
+/// Longer lines are left out, since rsyslog would truncate them.
 const LINE_LIMIT: usize = 4_000;
 
-/// Writes so many lines into so many files, `0.log` and so on, of equal numbers; gives the bytes. Where the machine has
-/// too few lines, they come again.
+/// Spreads lines evenly over the files `0.log` and so on, and returns their bytes. Lines repeat if the
+/// machine has too few.
 pub fn write_lines(dir: &Path, files: u64, lines: u64) -> io::Result<u64> {
     let mut texts = Vec::new();
     HOMES.iter().for_each(|home| find(Path::new(home), &mut texts));

@@ -1,5 +1,6 @@
-//! Transactions beside Apache Kafka: three servers each, three replicas, the same client. A transaction is one record of
-//! 100 bytes and a commit. At most `--workers` are under way at once; each worker takes its ids in turn.
+//! Transactions beside Apache Kafka: three servers each, three replicas, the same client. A transaction is
+//! one record of 100 bytes and a commit. At most `--workers` are under way at once; each worker takes its ids
+//! in turn.
 //!
 //! `cargo bench -p loggos-benches --bench transactions -- loggos kafka`
 
@@ -30,7 +31,7 @@ struct Options {
     /// Numbers of transactional ids under load
     #[arg(long, value_delimiter = ',', default_value = "1,100,10000")]
     ids: Vec<usize>,
-    /// The most transactions under way at once
+    /// The most transactions in flight at once
     #[arg(long, default_value_t = 200)]
     workers: usize,
     /// Seconds of each load

@@ -16,7 +16,7 @@ pub struct Ensemble {
 }
 
 impl Ensemble {
-    /// Three that have formed a cell, with options that `change` makes of the usual ones.
+    /// Forms an ensemble of three, with the default options as `change` modifies them.
     pub async fn form(change: impl Fn(&mut CoordinatorOptions)) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let addresses = [(); 9].map(|()| free_address());

@@ -1,5 +1,5 @@
-//! A server to test against: one of ours in this process, or what `LOGGOS_ZOOKEEPER` names as HOST:PORT, with a
-//! folder of the tree for each test.
+//! A server to test against: ours in this process, or the HOST:PORT in `LOGGOS_ZOOKEEPER`, with a subtree for
+//! each test.
 
 #![allow(dead_code, reason = "each test binary uses some of it")]
 
@@ -16,7 +16,7 @@ use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
 use tempfile::TempDir;
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions};
 
-/// Longer than anything takes on a busy machine: its passing is a failure.
+/// Longer than anything takes on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A persistent node that anyone may do anything to.
@@ -43,7 +43,7 @@ impl Server {
         Self { folder, ..Self::start_of_our_own(|_| {}).await }
     }
 
-    /// Starts ours, with options that `change` makes of the usual ones.
+    /// Starts ours, with the default options as `change` modifies them.
     pub async fn start_of_our_own(change: impl FnOnce(&mut CoordinatorOptions)) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let mut options = options(&dir, free_address());
@@ -58,7 +58,7 @@ impl Server {
         &self.address
     }
 
-    /// The test's own folder of the tree; made by [`Server::client`].
+    /// The test's own subtree; created by [`Server::client`].
     pub fn folder(&self) -> &str {
         &self.folder
     }
@@ -68,7 +68,7 @@ impl Server {
         self.own.is_some()
     }
 
-    /// A client whose root is the test's folder.
+    /// A client whose root is the test's subtree.
     pub async fn client(&self) -> Client {
         let client = within(Client::connect(&self.address)).await.expect("a client connects");
         match within(client.create(&self.folder, b"", &OPEN)).await {
@@ -78,7 +78,8 @@ impl Server {
         client.chroot(self.folder.clone()).expect("an absolute path")
     }
 
-    /// Another server on a copy of what this one has on its disk now, as a crash of the machine would leave it.
+    /// Another server on a copy of what this one has on its disk now, as a crash of the machine would leave
+    /// it.
     pub async fn crashed_copy(&self) -> Self {
         let (_, dir) = self.own.as_ref().expect("a server of this process");
         let copy = tempfile::tempdir().expect("a folder");

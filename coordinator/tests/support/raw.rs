@@ -1,4 +1,4 @@
-//! A client that sends and shows bytes as they are, for what no client library can say.
+//! A bare ZooKeeper client, for bytes that no client library can send.
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::frame::{FrameDecoder, put_frame};
@@ -17,7 +17,7 @@ pub struct Raw {
 }
 
 impl Raw {
-    /// Connects, and says nothing.
+    /// Connects without sending anything.
     pub async fn connect(address: &str) -> Self {
         let stream = within(TcpStream::connect(address)).await.expect("somebody listens");
         Self { stream, buffer: BytesMut::new() }
@@ -63,7 +63,7 @@ impl Raw {
         let _ = within(self.stream.write_all(&frame)).await;
     }
 
-    /// Says that nothing more comes.
+    /// Closes the sending half.
     pub async fn hang_up(&mut self) {
         let _ = within(self.stream.shutdown()).await;
     }

@@ -13,7 +13,7 @@ use loggos_protocol::kafka::KafkaRequest;
 use loggos_protocol::kafka::messages::*;
 use loggos_trust::sasl::scram::Hash;
 
-/// A plain listener for the test's own administration, and one that wants a login.
+/// A plain listener for the test's own administration, and one that requires a login.
 pub const WITH_SASL: &str = "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0";
 
 /// The options for these configs.
@@ -50,7 +50,7 @@ pub fn authenticate(client: &mut Client, message: impl Into<Bytes>) -> SaslAuthe
     client.call(2, &SaslAuthenticateRequest::default().with_auth_bytes(message.into()))
 }
 
-/// Whether the broker tells this client of itself.
+/// Whether the broker serves this client's Metadata request.
 pub fn is_served(client: &mut Client) -> bool {
     client.try_call(9, &MetadataRequest::default()).is_ok_and(|answer| answer.cluster_id.is_some())
 }
@@ -93,7 +93,7 @@ impl Secured {
     }
 }
 
-/// Runs a shell script in a directory; gives its output and its errors.
+/// Runs a shell script in a directory, and returns its stdout and stderr.
 pub fn shell(directory: &Path, script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("a shell");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()

@@ -169,7 +169,7 @@ async fn an_acl_works_on_another_broker_at_once_and_concurrent_ones_are_all_kept
     let shop = connect(&second, &fixture.security(Some("shop"))).await;
     assert_eq!(call(&shop, 12, &metadata("t0")).await.topics[0].error_code, 29);
     for round in 0..10 {
-        // The broker finds the request and the news of the ACL at the same time.
+        // The request and the ACL's notification reach the broker at the same time.
         second.pause();
         fixture.allow("shop", &format!("describe topic t{round}")).await;
         let request = metadata(&format!("t{round}")).with_allow_auto_topic_creation(false);

@@ -1,4 +1,5 @@
-//! 10,000 seeded random cases, decided by our authorizer and by both of Kafka's. Kafka's answers are recorded.
+//! 10,000 seeded random cases, decided by our authorizer and by both of Kafka's. Kafka's decisions are
+//! recorded.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -47,7 +48,7 @@ impl Random {
     }
 }
 
-/// The input of Decide.java, and each question with our answer.
+/// The input of Decide.java, and each case with our decision.
 fn cases() -> (String, Vec<(String, bool)>) {
     let (mut random, mut script, mut answers) = (Random(21), String::new(), Vec::new());
     for set in 0..ACL_SETS {
@@ -84,7 +85,7 @@ fn cases() -> (String, Vec<(String, bool)>) {
     (script, answers)
 }
 
-/// One letter a question: both say `y` or `n`, or only `S`tandardAuthorizer or only `A`clAuthorizer allows it.
+/// One letter per case: both say `y` or `n`, or only `S`tandardAuthorizer or only `A`clAuthorizer allows it.
 fn recording() -> PathBuf {
     root().join("tests/interop/authorizer/answers.txt")
 }

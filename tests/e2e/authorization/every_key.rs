@@ -1,4 +1,4 @@
-//! Every served key, in its lowest and highest version, against the rights that Kafka asks for.
+//! Every served key, in its lowest and highest version, against the permissions that Kafka requires.
 
 use futures::future::{LocalBoxFuture, join_all};
 use loggos_broker::api::served;
@@ -376,7 +376,8 @@ async fn a_connection_without_a_login_gets_nothing_even_if_every_user_may_do_all
 #[tokio::test]
 async fn each_right_is_necessary_and_together_they_suffice() {
     let (fixture, id) = populated().await;
-    // For each case: a user with just its needs, and for each need one with all operations on the resource but that.
+    // For each case: a user with just its needs, and for each need one with all operations on the resource
+    // but that.
     let (mut users, mut all) = (Vec::new(), Vec::new());
     for (key, version) in cases() {
         let rules = needs(key, version);

@@ -51,7 +51,7 @@ fn who_listens_on_all_addresses_tells_each_client_one_that_it_can_dial() {
     let inside = run(&network, 0, &["broker", "list", "--bootstrap", "127.0.0.1:9092"]);
     assert!(inside.contains(" 127.0.0.1:9092 "), "{inside}");
 
-    // Another broker and its clients are told where the first one is from there.
+    // Another broker and its clients get the first one's address as seen from their host.
     let ensemble = format!("{}:2181", network.hosts[0]);
     let second = server(&network, 1, &dir, [9092, 2181], &["--coordinator", &ensemble]);
     let elsewhere = SocketAddr::new(network.hosts[1].parse().expect("an address"), 9092);
@@ -87,7 +87,7 @@ fn a_second_server_on_one_machine_finds_a_port_for_peers_and_keeps_it() {
     assert_eq!(peer(&first), "127.0.0.1:2888");
     let taken = peer(&second);
     assert_ne!(taken, "127.0.0.1:2888");
-    // Others may know it by now.
+    // Other servers may know the port by now.
     first.stop();
     second.stop();
     second.restart();

@@ -1,5 +1,5 @@
-//! Every API key that is advertised is called in each of its versions: an answer comes, it decodes in that
-//! version, and says what it should.
+//! Every advertised API key is called in each of its versions: a response arrives, decodes in that version,
+//! and has the expected content.
 
 use loggos_harness::wire::{Client, batch, describe_quorum, name, set_password, text};
 use loggos_harness::{Server, loggos_ok};
@@ -297,7 +297,8 @@ fn cluster(client: &mut Client) {
     );
 }
 
-/// Calls the group APIs; by version, JoinGroup gives a newcomer an id to return with, or admits it.
+/// Calls the group APIs. Depending on its version, JoinGroup returns MEMBER_ID_REQUIRED or admits a new
+/// member.
 fn groups(client: &mut Client, id: [u8; 16]) {
     let topic_id = loggos_protocol::ids::TopicId::from_bytes(id).raw();
     let group = |name: &str| GroupId(text(name));
@@ -439,7 +440,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
             assert_eq!(answer.error_code, 0, "ConsumerGroupHeartbeat {version}: {:?}", answer.error_message);
             assert_eq!(answer.member_epoch, i32::from(version) + 1, "ConsumerGroupHeartbeat {version}");
             let given = answer.assignment.expect("an assignment").topic_partitions;
-            // The first member gives its partition up when it hears of the second.
+            // The first member revokes its partition once the second has joined.
             assert_eq!(given.len(), usize::from(version == 0), "ConsumerGroupHeartbeat {version}");
         },
     );
@@ -478,7 +479,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
     );
 }
 
-/// Elections and reassignments on the one broker that there is.
+/// Elections and reassignments on a single broker.
 fn moves(client: &mut Client) {
     let broker = client.call(1, &DescribeClusterRequest::default()).brokers[0].broker_id;
     client.sweep::<ElectLeadersRequest>(

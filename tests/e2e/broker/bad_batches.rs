@@ -1,5 +1,4 @@
-//! Batches, topics and offsets that are wrong, each answered with the protocol's own code; and what is right goes on
-//! being taken.
+//! Invalid batches, topics and offsets each get their own error code, and valid ones are still accepted.
 
 use bytes::Bytes;
 use loggos_harness::wire::{Client, batch, name};

@@ -1,4 +1,5 @@
-//! Bytes that no client should send: each gets a clear answer or a closed connection, and costs nobody else anything.
+//! Bytes that no client should send: each gets a clear response or a closed connection, and other clients are
+//! not affected.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,7 +12,7 @@ fn connect(server: &Server) -> TcpStream {
     socket
 }
 
-/// Sends `bytes` and reads until the broker closes; gives what it said before.
+/// Sends `bytes`, and returns what the broker sent before it closed the connection.
 fn said_before_closing(server: &Server, bytes: &[u8]) -> Vec<u8> {
     let mut socket = connect(server);
     let _ = socket.write_all(bytes);
@@ -73,7 +74,7 @@ fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
     for _ in 0..50 {
         said_before_closing(&server, &tls_hello);
     }
-    // The last one is through when another kind of refusal is told.
+    // The last one has been processed once another kind of rejection is logged.
     said_before_closing(&server, &frame(3, 99, &[]));
     assert!(server.log().matches("TLS").count() <= 2, "{}", server.log());
 }

@@ -1,6 +1,6 @@
-//! A few hundred questions about configs, asked of our server and of Apache Kafka 4.3.1: how a value may be written, how
-//! it reads then, what is refused and with which words. `configs.txt` holds what Kafka said; `make interop` has it say
-//! that again, and with `LOGGOS_CONFIGS=write` write it anew.
+//! A few hundred config requests, sent to our server and to Apache Kafka 4.3.1: how a value may be written,
+//! how it is read back, and what is rejected with which message. `configs.txt` has Kafka's responses. `make
+//! interop` checks it against Kafka, and with `LOGGOS_CONFIGS=write` regenerates it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -58,7 +58,7 @@ const LEVELS: &[&str] = &[" 1", "9", "17", "22", "0", "-1", "-131072", "-131073"
 /// Configs that Kafka 4 has removed.
 const FORGOTTEN: &[&str] = &["message.format.version", "message.downconversion.enable"];
 
-/// Topic configs by what they take.
+/// Topic configs, by the values that they accept.
 const VALUES: &[(&[&str], &[&str])] = &[
     (
         &[
@@ -210,10 +210,10 @@ const TOOLS: &[(&str, &[(&str, &str)])] = &[
     ("lags that contradict each other", &[("max.compaction.lag.ms", "5"), ("min.compaction.lag.ms", "10")]),
 ];
 
-/// The server under test, and its answers.
+/// The server under test, and the transcript of its responses.
 struct Asked {
     client: Client,
-    /// How long a change of brokers' configs may take to show: Kafka tells of it before it obeys.
+    /// How long a change of broker configs may take to show: Kafka acknowledges it before it applies it.
     settling: Duration,
     told: String,
 }
@@ -280,13 +280,14 @@ impl Asked {
         Ok(configs)
     }
 
-    /// How a value reads once it's there.
+    /// How a value is read back once it is set.
     fn value(&mut self, kind: i8, owner: &str, key: &str, source: i8) -> String {
         eventually("the change shows", || {
             let found = self.describe(kind, owner, Some(&[key])).expect("described");
             found.iter().any(|config| config.config_source == source)
         });
-        // A second change of a key leaves its source as it is. Kafka applies a topic's sooner than a broker's.
+        // A second change of a key leaves its source as it is. Kafka applies a topic's sooner than a
+        // broker's.
         std::thread::sleep(if kind == BROKER { self.settling } else { self.settling / 3 });
         let found = self.describe(kind, owner, Some(&[key])).expect("described");
         format!("{:?}", found[0].value.as_deref())
@@ -523,7 +524,7 @@ fn plain(topic: &str) -> CreatableTopic {
     CreatableTopic::default().with_name(name(topic)).with_num_partitions(1).with_replication_factor(1)
 }
 
-/// All that is said of a config.
+/// All that DescribeConfigs reports of a config.
 fn shown(config: &DescribeConfigsResourceResult) -> String {
     if ["log.dirs", "advertised.listeners"].contains(&config.name.as_str()) {
         return format!("type {}, of this machine", config.config_type);
@@ -558,12 +559,12 @@ fn kept() -> PathBuf {
     root().join("tests/e2e/broker/configs.txt")
 }
 
-/// Answers by their questions.
+/// Responses by their requests.
 fn answers(told: &str) -> BTreeMap<&str, &str> {
     told.lines().filter_map(|line| line.split_once(" -> ")).collect()
 }
 
-/// Where ours differs on purpose: how the question begins, and why.
+/// Where ours differs on purpose: the request's prefix, and why.
 const DIFFERENT: &[(&str, &str)] = &[
     ("topic segment.bytes=", "small segments are taken, as by Kafka before 4.0"),
     ("topic message.format.version=", "old tools send it still"),
@@ -585,7 +586,8 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("broker made.up=", "a name that nothing reads is a typing error"),
 ];
 
-/// Whether two answers say the same. Less is read-only here, and where Kafka gives a code alone we may say more.
+/// Whether two responses agree. Fewer configs are read-only here, and we may add a message where Kafka sends
+/// only a code.
 fn agree(ours: &str, theirs: &str) -> bool {
     let code = theirs.strip_suffix(" \")");
     ours == theirs

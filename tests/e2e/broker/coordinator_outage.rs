@@ -1,4 +1,4 @@
-//! A coordinator that is away for a moment: brokers keep their sessions, and still learn of what changes afterwards.
+//! A short outage of the coordinator: brokers keep their sessions, and still see later changes.
 
 use loggos_harness::{Coordinator, Server, eventually, loggos, loggos_ok};
 

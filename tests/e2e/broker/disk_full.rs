@@ -7,7 +7,7 @@ use rdkafka::producer::{FutureProducer, FutureRecord};
 use crate::support::disk_image::Image;
 use crate::support::produce_load::read_numbers;
 
-/// Room for a small journal ring and a few segments.
+/// Enough for a small journal ring and a few segments.
 const IMAGE_MIB: u64 = 160;
 
 #[test]

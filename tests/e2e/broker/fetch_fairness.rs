@@ -1,4 +1,4 @@
-//! Partitions that always have more must not keep the others from being fetched: each is first in its turn.
+//! Partitions that always have more records must not starve the others in a fetch.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::support::requests::written;
 
 const TOPICS: [&str; 3] = ["one", "three", "two"];
 
-/// A fetch whose answer has room for one batch.
+/// A fetch whose response fits only one batch.
 fn fetch(session: i32, epoch: i32, topics: &[&str]) -> FetchRequest {
     let asked = |topic: &&str| {
         let partition = fetch_request::FetchPartition::default()
@@ -28,7 +28,7 @@ fn fetch(session: i32, epoch: i32, topics: &[&str]) -> FetchRequest {
         .with_topics(topics.iter().map(asked).collect())
 }
 
-/// The topics that an answer has records of.
+/// The topics that have records in a response.
 fn given(answer: &FetchResponse) -> Vec<String> {
     let has_records = |topic: &&fetch_response::FetchableTopicResponse| {
         topic.partitions.iter().any(|one| one.records.as_ref().is_some_and(|records| !records.is_empty()))
@@ -44,14 +44,14 @@ fn every_partition_is_first_in_its_turn() {
         loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
         written(&mut client, topic, -1);
     }
-    // In a session, whose client moves on in none of them.
+    // In a fetch session whose client advances no offset.
     let first = client.call(11, &fetch(0, 0, &TOPICS));
     let mut seen = given(&first);
     for epoch in 1..TOPICS.len() as i32 {
         seen.extend(given(&client.call(11, &fetch(first.session_id, epoch, &[]))));
     }
     assert_eq!(seen.iter().map(String::as_str).collect::<BTreeSet<_>>(), TOPICS.into(), "{seen:?}");
-    // Without one the client takes turns.
+    // Without a session, the client rotates the order.
     for topics in [["two", "one", "three"], ["three", "two", "one"]] {
         assert_eq!(given(&client.call(11, &fetch(0, -1, &topics))), [topics[0]]);
     }

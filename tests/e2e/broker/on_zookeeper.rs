@@ -1,4 +1,4 @@
-//! The same broker on a real ZooKeeper, Debian's: nothing in it knows which ensemble it talks to.
+//! The same broker on Debian's ZooKeeper: it works the same on any ensemble.
 
 use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{Server, loggos, loggos_ok};

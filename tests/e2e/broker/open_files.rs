@@ -12,7 +12,8 @@ use crate::support::produce_load::{Plan, ProduceLoad, check};
 const PARTITIONS: i32 = 300;
 /// Fewer than one for each partition.
 const DESCRIPTORS: u32 = 200;
-/// Acknowledgements between two kills: each partition has some, and each costs a sync where so few files are open.
+/// Acknowledgements between two kills: each partition has some, and each costs a sync where so few files are
+/// open.
 const RECORDS: usize = 400;
 
 #[test]
@@ -38,7 +39,7 @@ fn a_broker_with_more_partitions_than_descriptors_starts_again_after_each_kill()
         server.restart();
     }
     storm.wait_for(RECORDS);
-    // Some of them stand for all: each takes a consumer of its own.
+    // Check only a sample, since each partition needs its own consumer.
     let mut acknowledged = storm.end();
     acknowledged.retain(|partition, _| partition % 10 == 0);
     check(&plan, &acknowledged);

@@ -1,12 +1,12 @@
-//! Requests for partitions that were emptied, deleted or placed elsewhere, and fetches that wait for bytes: each is answered
-//! as Kafka answers it.
+//! Requests for partitions that were emptied, deleted or assigned elsewhere, and fetches that wait for bytes:
+//! each gets Kafka's response.
 
 use loggos_harness::wire::{Client, batch, name};
 use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
-/// Longer than a test waits for any answer: a fetch that waits it out fails the test.
+/// Longer than a test waits for any response, so a fetch that waits it out fails the test.
 const FOR_EVER_MS: i32 = 120_000;
 
 fn start() -> (Server, Client) {

@@ -1,12 +1,12 @@
-//! The broker's connection to its coordinator breaks and comes back while the session lives: what it watches must be
-//! watched again, and what changed meanwhile must be read.
+//! The broker reconnects to its coordinator within its session: it must set its watches again, and read what
+//! changed meanwhile.
 
 use std::time::Duration;
 
 use loggos_harness::{Server, eventually, loggos, loggos_ok};
 use rustix::process::Signal;
 
-/// Longer than a broker's client waits for an answer, shorter than its session lasts.
+/// Longer than the broker's read timeout, shorter than its session timeout.
 const PAUSE: Duration = Duration::from_millis(1500);
 
 #[test]
@@ -24,7 +24,7 @@ fn a_broker_watches_again_after_its_connection_broke() {
             let made = loggos(&["topic", "create", &topic, "--bootstrap", &bootstrap]);
             made.status.success() || String::from_utf8_lossy(&made.stderr).contains("already exists")
         });
-        // Made elsewhere, it is seen here by a watch alone.
+        // It is created through another broker, so only a watch can show it here.
         let elsewhere = format!("elsewhere-{round}");
         eventually("a topic is made by the other broker", || {
             let other = coordinator.bootstrap();

@@ -1,5 +1,5 @@
-//! A broker that was killed comes back at once: it ends its last life's registration itself, whatever time the ensemble
-//! would have given that. A copy of its directory can't. One that is stopped says goodbye.
+//! A killed broker restarts at once: it removes its previous incarnation's registration without waiting for
+//! the session to expire. A copy of its directory cannot. A broker that is stopped closes its session.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -21,7 +21,7 @@ fn a_killed_broker_does_not_wait_for_its_old_session() {
         broker.restart();
         loggos_ok(&["topic", "describe", "kept", "--bootstrap", &bootstrap]);
     }
-    // A copy that looks like the directory itself, while the original lives.
+    // A copy that looks like the directory itself, while the original runs.
     let copy = tempfile::tempdir().expect("a directory");
     let to = copy.path().join("data");
     let copied = Command::new("cp").arg("-a").arg(broker.data_dir()).arg(&to).status().expect("cp");
@@ -35,7 +35,7 @@ fn a_killed_broker_does_not_wait_for_its_old_session() {
     loggos_ok(&["topic", "describe", "kept", "--bootstrap", &bootstrap]);
 }
 
-/// How many sessions the coordinator there knows.
+/// The number of sessions on the coordinator.
 fn sessions(coordinator: SocketAddr) -> u64 {
     let answer = four_letter(coordinator, "mntr");
     let count = answer.lines().find_map(|line| line.strip_prefix("zk_global_sessions\t"));

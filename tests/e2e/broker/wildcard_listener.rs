@@ -1,5 +1,5 @@
-//! A broker that listens on all interfaces and was given no address to tell: each client is told the one by which it
-//! reached the broker, for that one works.
+//! A broker that listens on all interfaces without an advertised address: it advertises to each client the
+//! address that the client connected to.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -19,7 +19,7 @@ fn everywhere(dir: &TempDir, first: &Server, extra: &[&str]) -> Server {
     server
 }
 
-/// Broker 11's address as advertised to a client that connects to `own`, in each answer that names brokers.
+/// Broker 11's address as advertised to a client that connects to `own`, in each response that names brokers.
 fn told(server: &Server, own: [u8; 4]) -> Vec<String> {
     let address = SocketAddr::new(IpAddr::from(own), server.addresses().kafka.port());
     let mut client = Client::try_connect(address, DEADLINE).expect("it listens there");
@@ -28,7 +28,7 @@ fn told(server: &Server, own: [u8; 4]) -> Vec<String> {
     told.extend(metadata.brokers.iter().map(|one| (one.node_id.0, one.host.to_string(), one.port)));
     let cluster = client.call(1, &DescribeClusterRequest::default());
     told.extend(cluster.brokers.iter().map(|one| (one.broker_id.0, one.host.to_string(), one.port)));
-    // One of these groups is run by it.
+    // It coordinates one of these groups.
     let keys = (0..64).map(|number| text(&format!("group-{number}"))).collect();
     let found = client.call(4, &FindCoordinatorRequest::default().with_coordinator_keys(keys));
     let own = found.coordinators.iter().find(|one| one.node_id.0 == 11).expect("it runs some groups");

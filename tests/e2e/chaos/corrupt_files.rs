@@ -1,4 +1,4 @@
-//! Corrupts files of a stopped server, and tells when its segments are whole again.
+//! Corrupts files of a stopped server, and detects when its segments are repaired.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -40,7 +40,7 @@ impl fmt::Display for Corruption {
 }
 
 impl Corruption {
-    /// Whether a server may ask for an operator: the file says who it is, and is not a part of a log.
+    /// Whether a server may need an operator: the file holds its identity, and is not a part of a log.
     pub fn may_prevent_a_start(&self) -> bool {
         let name = self.path.file_name().and_then(OsStr::to_str).unwrap_or_default();
         ["identity", "promise", "secret", "security.json", "broker.json", "journal.id"].contains(&name)
@@ -52,7 +52,8 @@ impl Corruption {
     }
 }
 
-/// Corrupts one to three files below `dir`. Each kind of file is equally likely, and a segment three times so.
+/// Corrupts one to three files below `dir`. Each kind of file is equally likely, and a segment three times
+/// so.
 pub fn corrupt(dir: &Path, rng: &mut SmallRng) -> Vec<Corruption> {
     let mut kinds: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
     for path in files(dir) {
@@ -116,7 +117,8 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log")
 }
 
-/// The offset before which a replica's batches are intact and consecutive from 0, in leader epochs that never fall.
+/// The offset before which a replica's batches are intact and consecutive from 0, in leader epochs that never
+/// fall.
 fn whole_until(replica: &Path) -> i64 {
     let (mut next, mut epoch) = (0, i32::MIN);
     for segment in files(replica).iter().filter(|path| is_segment(path)) {

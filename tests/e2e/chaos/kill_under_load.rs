@@ -1,4 +1,4 @@
-//! kill -9 in the middle of a produce storm, twenty times; `LOGGOS_KILLS=n` kills more often (`make chaos`).
+//! kill -9 under a produce load, twenty times; `LOGGOS_KILLS=n` kills more often (`make chaos`).
 
 use loggos_harness::{Server, loggos_ok};
 

@@ -1,6 +1,6 @@
-//! Three combined servers on a disk each, and the power goes: of one after the other, and of all at once.
-//! Acknowledged data is there, records and groups' offsets, on the defaults; with flushing switched off, or
-//! on older disks, it isn't, or these tests could not fail.
+//! Power cuts of three combined servers with a disk each: one after the other, and all at once. On the
+//! defaults, acknowledged records and offsets survive. With flushing off, or on older disks, they must not,
+//! or these tests could not fail.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,11 +25,11 @@ use crate::support::replica_files::{joined, same};
 const TOPIC: &str = "cut";
 const PARTITIONS: i32 = 6;
 const RECORDS: usize = 3_000;
-/// Offsets that are committed between two cuts.
+/// Offset commits between two power cuts.
 const MARKS: usize = 20;
 const IMAGE_MIB: u64 = 256;
 
-/// The victims when nobody is spared.
+/// The victims of a power cut of all.
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// Servers with their disks, and a topic on all of them.
@@ -59,7 +59,7 @@ impl Powered {
         Place { bootstrap: self.bootstrap(), topic: TOPIC.to_owned(), partitions: PARTITIONS }
     }
 
-    /// The power of these is cut; they come back on what their disks held.
+    /// Cuts the power of these servers, and restarts them on what their disks held.
     fn cut(&mut self, victims: &[usize]) -> Option<()> {
         victims.iter().for_each(|&victim| self.servers[victim].kill());
         let held = self.held(victims)?;
@@ -101,7 +101,8 @@ impl Powered {
     }
 }
 
-/// A group without members whose offsets rise all the time, so that every cut comes right behind an acknowledgement.
+/// A group without members that commits constantly, so that every power cut closely follows an
+/// acknowledgement.
 struct Marks {
     over: Arc<AtomicBool>,
     /// How many have been acknowledged.
@@ -128,7 +129,7 @@ impl Marks {
             }
             let mut mark = 0;
             while !ended.load(Ordering::Acquire) {
-                // Of one partition after the other: the next commit doesn't cover what has become of the last one.
+                // One partition at a time, so that the next commit doesn't hide the loss of the last one.
                 mark += 1;
                 let partition = (mark % i64::from(place.partitions)) as i32;
                 if commit(partition, mark) {
@@ -149,7 +150,7 @@ impl Marks {
         eventually("offsets are committed", || self.count.load(Ordering::Relaxed) >= goal);
     }
 
-    /// Ends; panics if one was taken back.
+    /// Stops, and panics if an acknowledged commit was lost.
     fn end(self) {
         self.over.store(true, Ordering::Release);
         self.thread.join().expect("no mark was taken back");
@@ -160,8 +161,8 @@ fn plan(bootstrap: String) -> Plan {
     Plan { bootstrap, topic: TOPIC.to_owned(), partitions: PARTITIONS, idempotent: false, record_bytes: 300 }
 }
 
-/// Cuts the power of these victims, some after others, while idempotent producers write and groups read. Every record must
-/// be there, once and in order, every group must stand where it should, and all replicas must be the same.
+/// Cuts the power of each set of victims in turn, while idempotent producers write and groups read. Every
+/// record must be there once and in order, every group must have its offsets, and all replicas must be equal.
 fn survive(cuts: &[&[usize]]) {
     let Some(mut powered) = Powered::form(&[]) else { return };
     let place = powered.place();
@@ -237,7 +238,7 @@ fn lost_when_all_lose_power(settings: &[&str]) -> Option<usize> {
     let mut powered = Powered::form(settings)?;
     let storm = ProduceLoad::start(plan(powered.bootstrap()));
     storm.wait_for(RECORDS);
-    // The acknowledgements counted here came before the images are copied: a cut can excuse none of them.
+    // These acknowledgements came before the images are copied, so all of them must survive.
     let acknowledged = storm.snapshot();
     powered.cut(&ALL)?;
     storm.abandon();

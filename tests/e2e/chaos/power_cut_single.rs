@@ -1,6 +1,5 @@
-//! The power cut: the data directory on an ext4 image, the image copied in the instant of a kill under load,
-//! the copy mounted and served. Acknowledged data must be there; with flushing switched off it must not be,
-//! or this test could not fail.
+//! A power cut: the data directory is on an ext4 image, which is copied at a kill under load, mounted and
+//! served. Acknowledged data must survive; with flushing off it must not, or this test could not fail.
 
 use loggos_harness::{Server, is_root, loggos_ok};
 
@@ -27,7 +26,7 @@ fn lost_after_a_cut(settings: &[&str]) -> Option<usize> {
     };
     let storm = ProduceLoad::start(plan);
     storm.wait_for(RECORDS);
-    // The acknowledgements counted here came before the image is copied: a cut can excuse none of them.
+    // These acknowledgements came before the image is copied, so all of them must survive.
     let acknowledged = storm.snapshot();
     server.kill();
     let cut = image.cut()?;

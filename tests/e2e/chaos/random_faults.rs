@@ -1,5 +1,5 @@
-//! Combined servers, each on a host and a disk of its own, and the faults of a `schedule` done to them. A failed test keeps
-//! their logs and data. Needs root, for the network namespaces and the disks.
+//! Combined servers, each on a host and a disk of its own, and the faults of a `schedule` done to them. A
+//! failed test keeps their logs and data. Needs root, for the network namespaces and the disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -27,7 +27,7 @@ use crate::support::network::Network;
 pub(super) const PARTITIONS: i32 = 6;
 /// Each server's disk: a small ring and the storm's records.
 const IMAGE_MIB: u64 = 1_536;
-/// Each wait of an event for the cluster; longer than a start on a machine that has other work.
+/// The longest that an event waits for the cluster; longer than a start on a busy machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(240);
 
 /// The servers with their hosts and disks.
@@ -37,7 +37,7 @@ pub(super) struct World {
     images: Vec<Image>,
     pub(super) bootstrap: String,
     topics: Vec<&'static str>,
-    /// Why a server may end by itself.
+    /// Why a server may exit by itself.
     ended: BTreeMap<usize, String>,
     /// The servers whose disks are full or have failed.
     sick: BTreeSet<usize>,
@@ -83,7 +83,8 @@ impl World {
                     ["--peer-listen", &peer],
                     ["--bulk-listen", &bulk],
                     ["--broker-id", &id],
-                    // Patience for a machine that runs all of them, and for the faults' sake not too much of it.
+                    // Long enough for a machine that runs all servers, short enough for the faults to expire
+                    // sessions.
                     ["--session-timeout-ms", "1500"],
                     ["--lease-ms", "900"],
                     ["--heartbeat-ms", "150"],
@@ -93,7 +94,7 @@ impl World {
                     ["--set", "log.cleaner.backoff.ms=500"],
                     ["--set", "default.replication.factor=3"],
                     ["--set", "min.insync.replicas=2"],
-                    // Shorter than most faults, so that followers fall out of sync, too, and not only away.
+                    // Shorter than most faults, so that followers also leave the ISR by lag.
                     ["--set", "replica.lag.time.max.ms=2000"],
                 ];
                 let data_dir = images[at].path().join("data");
@@ -171,8 +172,8 @@ impl World {
         }
     }
 
-    /// A server may end by itself only when its coordinator's disk is full or has failed, or when a twin registered before it. It is
-    /// started again when that fault is over.
+    /// A server may exit by itself only if its coordinator's disk is full or has failed, or if a twin
+    /// registered before it. It is restarted when that fault ends.
     fn look_after(&mut self, at: usize) {
         if self.sick.contains(&at) || self.twins.contains_key(&at) {
             return;
@@ -202,12 +203,12 @@ impl World {
             }
             Fault::Drain => {
                 let id = (event.victim + 1).to_string();
-                // It may be refused while others are gone: then nothing happens.
+                // It may be rejected while other servers are down, and then has no effect.
                 let drained = loggos(&["broker", "drain", &id, "--bootstrap", &self.bootstrap]);
                 eprintln!("chaos: drained: {}", drained.status.success());
             }
             Fault::NewDisk => {
-                // A disk and another replica at once is more than replicas promise to survive.
+                // Losing a disk and another replica at once is more than replication guarantees to survive.
                 self.wait_in_sync();
                 let server = &mut self.servers[event.victim];
                 server.kill();
@@ -270,7 +271,7 @@ impl World {
         }
     }
 
-    /// Gives a stopped server what its failed disk held.
+    /// Restores a stopped server's data from its failed disk.
     fn remount(&mut self, at: usize) {
         self.images[at] = self.images[at].cut().expect("a loop device, as before");
         self.servers[at].move_to(&self.images[at].path().join("data"));
@@ -280,7 +281,7 @@ impl World {
         self.servers.iter_mut().filter(|server| !server.is_started()).for_each(|server| drop(server.spawn()));
     }
 
-    /// Starts a corrupted server and waits for its repair. If it refuses to start, it gets an empty disk.
+    /// Starts a corrupted server and waits for its repair. If it won't start, it gets an empty disk.
     fn recover(&mut self, at: usize) {
         self.start_stopped();
         let (server, mut ended) = (&mut self.servers[at], None);
@@ -309,7 +310,7 @@ impl World {
         self.wait_for_vote(at);
     }
 
-    /// Waits until a server that has lost data counts in the cell again, or the next such fault would take a majority.
+    /// Waits until a server that has lost data votes again, or the next such fault would cost the quorum.
     fn wait_for_vote(&mut self, at: usize) {
         self.wait_in_sync();
         let server = &mut self.servers[at];
@@ -325,12 +326,14 @@ impl World {
         (self.servers[at].data_dir().join("broker"), self.shelf.path().join(format!("backup{at}")))
     }
 
-    /// Two servers are killed and find each other's logs: each must refuse them. Then they get their own again.
+    /// Two servers are killed and get each other's logs, which each must reject. Then they get their own
+    /// again.
     fn exchange(&mut self, at: usize) {
         let pair = [at, (at + 1) % self.servers.len()];
         pair.iter().for_each(|at| self.servers[*at].kill());
         let dirs = pair.map(|at| self.backup(at).0);
-        // A directory stays on its own disk: it would come back as a copy, and two untrusted replicas can be the whole ISR.
+        // A directory stays on its own disk: it would come back as a copy, and two untrusted replicas can be
+        // the whole ISR.
         let kept = pair.map(|at| self.images[at].path().join("own"));
         for (dir, kept) in dirs.iter().zip(&kept) {
             move_durably(dir, kept);
@@ -354,7 +357,7 @@ impl World {
         pair.iter().for_each(|at| drop(self.servers[*at].spawn()));
     }
 
-    /// Starts a second broker with a server's number.
+    /// Starts a second broker with a server's id.
     fn twin(&self, at: usize) -> Child {
         let (host, id) = (&self.network.hosts[at], (at + 1).to_string());
         let ensemble: Vec<String> = self.network.hosts.iter().map(|host| format!("{host}:2181")).collect();
@@ -404,7 +407,8 @@ impl World {
             Fault::Twin => {
                 let mut twin = self.twins.remove(&event.victim).expect("it was started");
                 match twin.try_wait().expect("a child to ask") {
-                    // Other faults may have ended the true one's session first: then it has its number for a moment, or waits.
+                    // Other faults may have expired the real broker's session first: then the twin has its id
+                    // for a moment, or waits.
                     None => {
                         twin.kill().expect("a killable child");
                         twin.wait().expect("a killed child ends");
@@ -425,7 +429,7 @@ impl World {
         }
     }
 
-    /// Lives through all of it, and heals. `progress` checks the workload and counts its records.
+    /// Runs the whole schedule, and heals the cluster. `progress` checks the workload and counts its records.
     pub(super) fn run(&mut self, events: &[Event], progress: &dyn Fn() -> u64) {
         let mut due: Vec<(Duration, bool, Event)> = events
             .iter()
@@ -486,7 +490,8 @@ impl Drop for World {
     }
 }
 
-/// Moves a directory and syncs it: between file systems `mv` copies, and a later power cut would empty the copies.
+/// Moves a directory and syncs it: between file systems `mv` copies, and a later power cut would empty the
+/// copies.
 fn move_durably(from: &Path, to: &Path) {
     let moved = Command::new("mv").args([from, to]).status().expect("mv");
     assert!(moved.success(), "{} is moved to {}", from.display(), to.display());

@@ -1,5 +1,6 @@
-//! Idempotent producers write and groups read while the servers of `random_faults` fail or are upgraded. Nothing that was
-//! acknowledged is lost, doubled or swapped, every group stands where it should, and no broker reports an impossible state.
+//! Idempotent producers write and groups read while the servers of `random_faults` fail or are upgraded. No
+//! acknowledged record is lost, duplicated or reordered, every group has its offsets, and no broker reports
+//! an impossible state.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,5 @@
-//! Draws a schedule of faults from a seed. `LOGGOS_CHAOS_SEED`, `LOGGOS_CHAOS_SECONDS` and `LOGGOS_CHAOS_FAULTS` choose it.
+//! Draws a schedule of faults from a seed. `LOGGOS_CHAOS_SEED`, `LOGGOS_CHAOS_SECONDS` and
+//! `LOGGOS_CHAOS_FAULTS` choose it.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::support::network::Cut;
 
 /// How long the faults go on by default.
 const SECONDS: u64 = 60;
-/// The first event comes when everybody works.
+/// The delay before the first event, by which all clients are working.
 const CALM: Duration = Duration::from_secs(3);
 
 /// The faults of every run. The first two of a list are the frequent ones.
@@ -53,21 +54,22 @@ pub(super) enum Fault {
     Cut(Cut),
     /// Its disk is full.
     Full,
-    /// Others lead what it led, because an operator says so.
+    /// An operator moves its leaderships away.
     Drain,
     /// Killed, and comes back on an empty disk. Nothing else happens meanwhile.
     NewDisk,
-    /// A copy of its broker's directory takes its place, some seconds old. Nothing else happens meanwhile.
+    /// Its broker's directory is replaced by a copy that is some seconds old. Nothing else happens meanwhile.
     Backup,
     /// It and its neighbour get each other's directory, and their own again. Nothing else happens meanwhile.
     Exchange,
-    /// A second broker with its number is started, on an empty directory.
+    /// A second broker with its id is started, on an empty directory.
     Twin,
     /// All are killed, and started again. Nothing else happens meanwhile.
     KillAll,
     /// All are stopped cleanly and started again, one at a time. Nothing else happens meanwhile.
     RollingRestart,
-    /// Its replicas are removed, and then assigned again as preferred leaders. The next fault may meet their first copy.
+    /// Its replicas are removed, and then assigned again as preferred leaders. The next fault may meet their
+    /// first copy.
     Reassign,
     /// Its disk completes no write.
     Hang,
@@ -75,11 +77,12 @@ pub(super) enum Fault {
     Fail,
     /// Killed, and some of its files are corrupted. Nothing else happens until it has repaired them.
     Corrupt,
-    /// All lose power at once, and its files are corrupted too. Nothing else happens until it has repaired them.
+    /// All lose power at once, and its files are corrupted too. Nothing else happens until it has repaired
+    /// them.
     PowerCut,
 }
 
-/// Something that happens: when, for how long, to whom.
+/// A fault with its start, its duration and its victim.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
     pub at: Duration,
@@ -101,7 +104,7 @@ fn schedule(seed: u64, length: Duration, servers: usize, kinds: &[Fault]) -> Vec
     let mut events: Vec<Event> = Vec::new();
     let (mut at, mut turn) = (CALM, 0_usize);
     while at < length {
-        // Each kind comes in its turn now and then, the frequent ones also in between.
+        // Each kind occurs in turn, and the frequent ones also in between.
         let fault = match rng.random_range(0..3) {
             0 => rng.random_range(0..2),
             _ => {
@@ -145,7 +148,7 @@ fn schedule(seed: u64, length: Duration, servers: usize, kinds: &[Fault]) -> Vec
     events
 }
 
-/// Whether the environment asks for more than the basic faults.
+/// Whether the environment selects more than the basic faults.
 pub(super) fn has_disk_faults() -> bool {
     kinds() != BASIC
 }
@@ -163,7 +166,7 @@ fn kinds() -> Vec<Fault> {
     }
 }
 
-/// The seed and the schedule that the environment asks for.
+/// The seed and the schedule that the environment selects.
 pub(super) fn planned_faults(servers: usize) -> (u64, Vec<Event>) {
     planned_faults_of(servers, &kinds())
 }

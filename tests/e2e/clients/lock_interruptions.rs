@@ -1,5 +1,5 @@
-//! Locks and places whose connection breaks at the worst moment, or whose taker loses interest: nothing of them may stay
-//! behind while the process lives, for nobody else would ever get them.
+//! Locks and semaphores whose connection breaks at the worst moment, or whose caller gives up: no node may be
+//! left over while the session lives, or it would block all other contenders.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ async fn service(address: &str) -> LockService {
     LockService::connect(address, LockOptions::default()).await.expect("a service")
 }
 
-/// The names below a node, as soon as there are so many.
+/// Waits until a node has `count` children.
 async fn settled(service: &LockService, path: &str, count: usize) {
     let deadline = Instant::now() + DEADLINE;
     let done = |names: &[String]| names.len() == count;
@@ -40,7 +40,7 @@ fn who_gave_up_while_the_connection_broke_is_in_nobodys_way() {
         wire.close();
         let gave_up = waiting.await.expect("no panic");
         assert!(matches!(gave_up, Err(LockError::Timeout)), "{gave_up:?}");
-        // The session lives on, and what it left behind with it.
+        // The session survives, and so would any node that it left.
         wire.open();
         settled(&other, "/doubts/lock", 1).await;
         held.release().await;

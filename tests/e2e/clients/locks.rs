@@ -16,10 +16,10 @@ use loggos_registry::{Op, RegistryError};
 
 use crate::support::tree_client::runtime;
 
-/// Too short for anything that isn't free.
+/// So short that only a free lock is acquired.
 const IMPATIENT: Duration = Duration::from_millis(300);
 
-/// A wire that can be cut.
+/// A TCP proxy that can be disconnected.
 struct Wire {
     address: String,
     ends: Arc<Mutex<Option<Vec<TcpStream>>>>,
@@ -35,7 +35,7 @@ impl Wire {
             for client in listener.incoming().map_while(Result::ok) {
                 let Ok(server) = TcpStream::connect(&server) else { continue };
                 let mut ends = kept.lock().expect("no panic under the lock");
-                // Cut for good: whoever comes is turned away.
+                // Once disconnected, it closes every new connection.
                 let Some(ends) = ends.as_mut() else { continue };
                 for (from, to) in [(&client, &server), (&server, &client)] {
                     let (from, to) = (from.try_clone().expect("a clone"), to.try_clone().expect("a clone"));
@@ -72,7 +72,7 @@ async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, work).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
-/// All that any ensemble serves.
+/// The checks that every ensemble must pass.
 async fn everything(address: &str) {
     let (one, two) = (service(address).await, service(address).await);
     locks(&one, &two).await;
@@ -104,10 +104,10 @@ async fn locks(one: &LockService, two: &LockService) {
     let beside = mine.acquire(Mode::Shared, b"one", DEADLINE).await.expect("shared");
     assert!(matches!(mine.acquire(Mode::Exclusive, b"one", IMPATIENT).await, Err(LockError::Timeout)));
     shared.release().await;
-    // Dropped is given back too.
+    // Dropping a lock releases it too.
     drop(beside);
     let alone = mine.acquire(Mode::Exclusive, b"one", DEADLINE).await.expect("free");
-    // Somebody removes the node by hand: the holder learns of it.
+    // An operator deletes the node, and the holder is notified.
     two.session().delete(&alone.sequencer().path()).await.expect("deleted");
     within("the loss", alone.lost()).await;
     assert!(!alone.is_held());
@@ -237,7 +237,7 @@ fn kazoo_contends_for_the_same_locks() {
     });
 }
 
-/// Waits until the lease of `service` is as wanted.
+/// Waits until the lease of `service` is in this state.
 async fn lease(service: &LockService, wanted: LeaseState) {
     let mut lease = service.lease();
     within("the lease", lease.wait_for(|view| view.state == wanted)).await.expect("a keeper");
@@ -313,7 +313,7 @@ fn the_tree_is_shown_as_files() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary starts");
-    // It says nothing when it begins: so we write until it has seen enough.
+    // It prints nothing when it starts, so write until it has seen enough.
     let deadline = Instant::now() + DEADLINE;
     while watching.try_wait().expect("a child to ask").is_none() {
         assert!(Instant::now() < deadline, "it sees nothing");

@@ -1,5 +1,5 @@
-//! Our clients on ensembles that aren't as ours is: an older ZooKeeper, a slow one, a busy one, one whose root is closed,
-//! and lists of servers as people write them. The server is ours, with a wire in front that makes it so.
+//! Our clients on ensembles unlike ours: an older ZooKeeper, a slow one, a busy one, and one whose root is
+//! closed; and connect strings as people write them. A proxy in front of our server simulates each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ fn a_broker_on_zookeeper_3_5_asks_once_for_what_it_does_not_have() {
         loggos_ok(&["topic", "create", topic, "--partitions", "3", "--bootstrap", &bootstrap]);
     }
     let before = old.connections.load(Ordering::Acquire);
-    // A few rounds of looking at everything.
+    // A few rounds of polling.
     std::thread::sleep(Duration::from_secs(4));
     assert!(loggos_ok(&["topic", "list", "--bootstrap", &bootstrap]).contains("two"));
     assert_eq!(refused.load(Ordering::Acquire), 1, "of each server once, as each refusal ends a connection");
@@ -47,7 +47,7 @@ fn a_broker_on_zookeeper_3_5_asks_once_for_what_it_does_not_have() {
 #[test]
 fn a_session_begins_on_an_ensemble_that_takes_its_time() {
     let coordinator = Coordinator::start();
-    // Longer than two fifths of what is asked for, which is what the client library waits for.
+    // Longer than two fifths of the requested session timeout, which is the client library's connect timeout.
     let slow = Proxy::start(coordinator.address(), Duration::from_millis(700), |_| Fate::Pass);
     runtime().block_on(async {
         Registry::connect(&slow.address, SESSION).await.expect("a session");
@@ -84,7 +84,7 @@ fn a_closed_root_is_no_obstacle_where_our_own_part_stands() {
         registry.session().create_if_absent("/x", b"").await.expect("our own part is open");
         let whole = Registry::connect(&address, SESSION).await.expect("a session");
         whole.session().create_if_absent("/kafka", b"").await.expect("it is there");
-        // Nobody may delete below the root: what is said of that proves that the session lives.
+        // Deleting below the root is denied, and that error proves that the session is alive.
         whole.session().prove().await.expect("a living session");
         let service = LockService::connect(&address, LockOptions::default()).await.expect("a service");
         let lock = service.lock("/kafka/locks/a").expect("a lock");
@@ -107,7 +107,7 @@ fn lists_of_servers_may_have_blanks_and_empty_places() {
 #[test]
 fn announced_config_changes_are_removed_when_they_are_old() {
     let coordinator = Coordinator::start();
-    // A node's ctime stands behind two zxids.
+    // A node's ctime follows two zxids.
     let age = |stat: &mut [u8]| {
         let made = i64::from_be_bytes(*stat[16..].first_chunk().expect("a stat"));
         stat[16..24].copy_from_slice(&(made - 16 * 60 * 1000).to_be_bytes());

@@ -1,6 +1,7 @@
-//! Real input: the sources in Cargo's registry folder, hundreds of MB of real lines, shipped by `loggos produce` and by
-//! kcat in every codec, over 1 and 12 partitions, with segments rolling, and read back by kcat, librdkafka, Java's
-//! console consumer and `loggos consume`, byte-identical. Run by `make interop`; `LOGGOS_INTEROP_MIB` bounds it.
+//! Real input: the sources in Cargo's registry folder, hundreds of MB of real lines, shipped by `loggos
+//! produce` and by kcat in every codec, over 1 and 12 partitions, with segments rolling, and read back by
+//! kcat, librdkafka, Java's console consumer and `loggos consume`, byte-identical. Run by `make interop`;
+//! `LOGGOS_INTEROP_MIB` bounds it.
 
 use std::fs;
 use std::io::{BufWriter, Write};
@@ -76,7 +77,7 @@ fn digest(path: &Path, in_order: bool) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Runs a program with its input from one file and its output to another; says how fast it was.
+/// Runs a program with stdin from one file and stdout to another, and prints its throughput.
 fn pipe(what: &str, command: &mut Command, input: Option<&Path>, output: &Path, bytes: usize) {
     let stdin = input.map_or_else(Stdio::null, |path| Stdio::from(fs::File::open(path).expect("a file")));
     let began = Instant::now();
@@ -138,7 +139,7 @@ fn the_registry_s_sources_come_back_byte_identical_by_every_way() {
     for partitions in [1, 12] {
         let expected = if partitions == 1 { &in_order } else { &sorted };
         for (number, codec) in ["none", "gzip", "snappy", "lz4", "zstd"].into_iter().enumerate() {
-            // A new server for each: the disk is not to be filled.
+            // A new server for each, so that the disk doesn't fill up.
             let server = Server::start(&[]);
             let bootstrap = server.bootstrap();
             let create = |topic: &str| {

@@ -1,5 +1,5 @@
-//! A round with each kind of real client, as its users start it. `make setup` fetches them, pinned; a client that
-//! this machine can't have is skipped with a sentence.
+//! A round trip with each real client, started as its users do. `make setup` fetches pinned versions; the
+//! test of a missing client is skipped.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -54,7 +54,7 @@ fn a_pass_that_fills_the_disk_is_reported_and_retried() {
     for key in [0, 1, 2, 3, 4, 0] {
         write(&server, &format!("{key}={}", "x".repeat(500_000)));
     }
-    // Room for a checkpoint and for a part of the cleaned segment.
+    // Space for a checkpoint and for a part of the cleaned segment.
     let room = image.path().join("room");
     std::fs::write(&room, vec![1; 600_000]).expect("space");
     alter(&server, TOPIC, &[("segment.bytes", "1000")]);

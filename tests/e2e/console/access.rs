@@ -1,4 +1,4 @@
-//! What the console refuses: by its options, for foreign pages, and by its user's ACLs.
+//! What the console denies: by its options, to foreign pages, and by its user's ACLs.
 
 use loggos_client::{Cluster, ClusterConfig, Offset, PartitionId, Security, TopicPartition};
 use loggos_harness::{DEADLINE, Server, http, loggos_ok};
@@ -127,7 +127,7 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
     alice.expect_status(403, "topics/public/delete", json!({ "confirm": "public" }));
     alice.expect_status(403, "cell/transfer", json!({ "servers": 1 }));
 
-    // The brokers filter, so asking them directly shows no more.
+    // The brokers filter, so direct requests show no more.
     let sees = |user| {
         let facts = facts_about_hush(&server, user);
         let has_history = facts.history.iter().any(|points| !points.is_empty());

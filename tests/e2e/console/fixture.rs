@@ -100,7 +100,7 @@ impl Api {
         serde_json::from_str(&body).expect("JSON")
     }
 
-    /// Asks until the body is as `wanted`.
+    /// Polls until the body satisfies `condition`.
     #[track_caller]
     pub fn wait_text(&self, path: &str, wanted: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + DEADLINE;

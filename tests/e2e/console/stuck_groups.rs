@@ -1,4 +1,5 @@
-//! Groups of librdkafka consumers that are really stuck: the finding appears, its fix works, and the group goes on.
+//! Groups of librdkafka consumers that are really stuck: the finding appears, its fix works, and the group
+//! goes on.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ fn catches_up(api: &Api, group: &str) {
     api.wait(&format!("groups/{group}"), |group| group["lag_seconds"] == 0 && group["findings"] == json!([]));
 }
 
-/// The whole story of a poison record; Apache Kafka goes through it too.
+/// A poison record, from its finding to its fix. This also runs on Apache Kafka.
 pub fn skip_a_poison_record(api: &Api, while_stuck: impl FnOnce()) {
     api.topic("billing", 1, 30);
     let member = api.member("billing", BlocksAt(10), &[]);

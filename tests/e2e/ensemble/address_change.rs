@@ -1,7 +1,8 @@
-//! Machines are known by their names. One is lost without a word and comes back at another address: the other coordination
-//! servers find it again, so do the brokers, and one that knows the ensemble by this name alone. Nobody is restarted.
+//! Machines are known by their host names. One disappears and comes back at another address. The other
+//! coordinators find it again, and so do the brokers, including one whose connect string has only that name.
+//! No other server is restarted.
 //!
-//! Each machine is a network namespace; all read one file of names in place of /etc/hosts. Needs root.
+//! Each machine is a network namespace; all read one file in place of /etc/hosts. Needs root.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,28 +18,28 @@ use crate::support::network::{Cut, Network};
 use crate::support::requests::{create_on, written};
 
 const TOPIC: &str = "moved";
-/// Three with a broker and a coordination server each, and a broker alone.
+/// Three combined servers, and one that is only a broker.
 const NAMES: [&str; 4] = ["anna", "bert", "cleo", "dora"];
-/// The place in `NAMES` of the machine that moves,
+/// The index in `NAMES` of the machine that moves.
 const MOVES: usize = 2;
-/// of the one that knows the ensemble by that name,
+/// The index of the broker whose connect string has only that name.
 const ALONE: usize = 3;
-/// and the host that stands by.
+/// The index of the spare host.
 const ELSEWHERE: usize = 4;
 
-/// Hosts with one file of names.
+/// Hosts that share one hosts file.
 struct NamedHosts {
     network: Network,
     names: PathBuf,
 }
 
 impl NamedHosts {
-    /// Says on which hosts the names are.
+    /// Maps the names to hosts.
     fn name(&self, hosts: [usize; 4]) {
         let line = |(name, host): (&str, usize)| format!("{} {name}\n", self.network.hosts[host]);
         let text: String = NAMES.into_iter().zip(hosts).map(line).collect();
         let file = File::options().create(true).truncate(false).write(true).open(&self.names);
-        // Over the old text, which is as long: nobody may find a name missing meanwhile.
+        // Overwrite text of the same length, so that no lookup meanwhile misses a name.
         file.and_then(|file| file.write_all_at(text.as_bytes(), 0)).expect("names are written");
     }
 
@@ -56,7 +57,7 @@ impl NamedHosts {
         let own = if name == ALONE {
             vec!["--coordinator", &ensemble]
         } else {
-            // So few words that it takes longer than anybody waits here until a socket is full of them.
+            // So little traffic that no socket buffer fills up during the test.
             let patience = ["--lease-ms", "1800", "--heartbeat-ms", "600"];
             [&["--servers", &servers, "--peer-listen", "0.0.0.0:2888"], &patience[..]].concat()
         };

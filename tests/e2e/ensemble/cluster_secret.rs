@@ -1,4 +1,5 @@
-//! The cluster secret and the security mode in cells of several servers: forming, joining, changing and rotating.
+//! The cluster secret and the security mode in cells of several servers: forming, joining, changing and
+//! rotating.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,7 +20,7 @@ fn says(server: &Running, words: &str) {
     eventually(words, || server.log().contains(words));
 }
 
-/// What a peer port answers to a plain connection with these frames after its hello.
+/// A peer port's response to a plain connection that sends these frames after its hello.
 fn peer_answer(address: &str, channel: u8, frames: &[u8]) -> String {
     let mut socket = TcpStream::connect(address).expect("the port is open");
     socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");

@@ -1,5 +1,5 @@
-//! How long writes wait when a cell's leader is lost: a client of a follower writes on, and the first write that was
-//! begun after the loss tells. The figures are printed; `make chaos` takes fifty of each kind.
+//! How long writes wait when an ensemble loses its leader: a follower's client keeps writing, and the first
+//! write that began after the loss is timed. The figures are printed; `make chaos` takes fifty of each kind.
 
 use std::time::{Duration, Instant};
 

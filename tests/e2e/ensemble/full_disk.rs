@@ -1,5 +1,5 @@
-//! A coordination server whose disk is full: it can't vote, gives the lead away, loses nothing, and goes on by itself when
-//! there is room. On a loop device, as root.
+//! A coordinator whose disk is full: it can't vote, steps down, loses nothing, and resumes by itself when
+//! there is space. On a loop device, as root.
 
 use loggos_harness::{Ensemble, Node, eventually, free_port, is_root, loggos_ok};
 use tempfile::TempDir;
@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use crate::support::disk_image::Image;
 use crate::support::tree_client::{Writer, check, connect};
 
-/// Room for a few files of the journal.
+/// Enough for a few journal files.
 const IMAGE_MIB: u64 = 160;
 /// A value near the limit of a frame, and more of them than fit into the files that are there already.
 static VALUE: [u8; 500_000] = [b'x'; 500_000];

@@ -1,7 +1,7 @@
-//! Servers that are far from one another: one of them leads and goes on leading, a write costs one round trip, no session
-//! ends that was in time, and brokers' timeouts follow the distance.
+//! Servers with a high latency between them: leadership is stable, a write costs one round trip, no live
+//! session expires, and brokers' timeouts follow the latency.
 //!
-//! The others know a server by an address where a relay holds back what it passes on.
+//! Peers reach each server through a relay that delays what it forwards.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -17,35 +17,35 @@ use zookeeper_client::{Acls, CreateMode};
 
 use crate::support::tree_client::{Writer, check, connect};
 
-/// How long everything is under way from one server to another.
+/// The one-way delay between servers.
 const WAY: Duration = Duration::from_millis(150);
 const OPTIONS: [&str; 4] = ["--heartbeat-ms", "200", "--lease-ms", "1000"];
-/// Nothing happens for so long, and nobody else leads.
+/// An idle time, in which the leader must not change.
 const CALM: Duration = Duration::from_secs(20);
 
 /// Where a server listens.
 const NEAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 1);
 /// Where the others find it, at the same port.
 const FAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-/// Pieces under way in one direction of a connection.
+/// Chunks in flight in one direction of a connection.
 const UNDER_WAY_MAX: usize = 1024;
 const PIECE_BYTES: usize = 16 << 10;
 
-/// How long the way is now; `None` during an outage.
+/// The current delay; `None` during an outage.
 type Way = watch::Receiver<Option<Duration>>;
 
 async fn travel_time(way: &mut Way) -> Duration {
     way.wait_for(Option::is_some).await.ok().and_then(|way| *way).unwrap_or(WAY)
 }
 
-/// Leads connections from `FAR` to `NEAR`.
+/// Relays connections from `FAR` to `NEAR`.
 async fn relay(port: u16, way: Way) {
     let listener = TcpListener::bind((FAR, port)).await.expect("nobody else listens there");
     loop {
         let (dialler, _) = listener.accept().await.expect("a connection");
         let mut way = way.clone();
         tokio::spawn(async move {
-            // To connect takes a round trip already.
+            // Connecting takes a round trip too.
             sleep(travel_time(&mut way).await * 2).await;
             let Ok(server) = TcpStream::connect((NEAR, port)).await else { return };
             for stream in [&dialler, &server] {
@@ -58,7 +58,7 @@ async fn relay(port: u16, way: Way) {
     }
 }
 
-/// Passes on each piece, and the end, when it has been under way for long enough.
+/// Forwards each chunk, and the end of the stream, after the delay.
 async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut way: Way) {
     let (sender, mut under_way) = mpsc::channel(UNDER_WAY_MAX);
     let reading = async move {
@@ -111,7 +111,7 @@ async fn servers_far_apart_keep_their_leader_and_their_clients() {
     let mut cell = form_apart();
     let leader = cell.wait_for_leader();
     let ballot = cell.nodes[leader].status()["ballot"].clone();
-    // Its signs of life go a long way.
+    // Its heartbeats are delayed too.
     let owner = connect(&cell.nodes[(leader + 1) % 3].client).await;
     let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
     owner.create("/mine", b"", &ephemeral).await.expect("a new node");
@@ -212,7 +212,7 @@ async fn an_outage_of_the_whole_network_costs_no_broker_its_session() {
     distance.send_replace(None);
     sleep(Duration::from_secs(4)).await;
     distance.send_replace(Some(Duration::ZERO));
-    // Longer than a session that was given up would last.
+    // Longer than an abandoned session would last.
     sleep(Duration::from_secs(7)).await;
     eventually("the same sessions go on", || sessions() == before);
 }

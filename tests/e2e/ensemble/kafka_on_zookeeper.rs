@@ -1,6 +1,6 @@
-//! Apache Kafka 3.9 in ZooKeeper mode on a cell of ours: three of its brokers elect a controller, make topics, reassign,
-//! serve producers and consumers, while a broker and each of the three coordination servers are killed in turn. Minutes
-//! long, so that `make interop` alone runs it.
+//! Apache Kafka 3.9 in ZooKeeper mode on our ensemble: three brokers elect a controller, create topics,
+//! reassign, and serve producers and consumers, while a broker and each coordinator are killed in turn. It
+//! takes minutes, so only `make interop` runs it.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 const BROKERS: usize = 3;
 const PARTITIONS: i32 = 6;
-/// A JVM beside two others on a small machine.
+/// Enough for three JVMs on a small machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 struct Cluster {
@@ -64,7 +64,7 @@ impl Cluster {
         command
     }
 
-    /// One of Kafka's own tools, to its end: what it printed.
+    /// Runs one of Kafka's tools, and returns its output.
     fn tool(&self, main: &str, arguments: &[&str]) -> String {
         let mut command = self.java("200m", main);
         command.args(arguments).args(["--bootstrap-server", &self.bootstrap()]).stdin(Stdio::null());
@@ -179,7 +179,7 @@ fn three_brokers_of_apache_kafka_live_on_our_coordinator() {
     runtime.block_on(produce(&bootstrap, 0..1000));
     consume(&bootstrap, 1000);
 
-    // The controller dies: another takes its place, in a new epoch.
+    // The controller dies, and another is elected in a new epoch.
     let controller = runtime.block_on(cluster.controller()).expect("a controller");
     let (epoch, _) = runtime.block_on(cluster.node("/controller_epoch")).expect("an epoch");
     cluster.brokers[controller].take().expect("it runs").kill();
@@ -214,7 +214,7 @@ fn three_brokers_of_apache_kafka_live_on_our_coordinator() {
     let row = described.lines().find(|line| line.contains("Partition: 0\t")).expect("a row").to_owned();
     assert!(row.contains("Replicas: 1,2"), "{described}");
 
-    // Each coordination server dies in turn and comes back: sessions live on, and nobody loses anything.
+    // Each coordinator is killed and restarted in turn: sessions survive, and no record is lost.
     let epochs = |cluster: &Cluster| runtime.block_on(cluster.node("/controller_epoch"));
     let before = epochs(&cluster);
     let mut end = 2000;

@@ -1,5 +1,5 @@
-//! Three coordination servers as real processes: they form a cell, and whatever happens to one of them, no write
-//! that was acknowledged is lost and no session ends that was in time.
+//! Three coordinator processes form an ensemble. Whatever happens to one of them, no acknowledged write is
+//! lost and no live session expires.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -203,7 +203,7 @@ fn kazoo_finds_its_recipes_in_a_cell_whose_leader_changes() {
         std::thread::sleep(Duration::from_secs(1));
         next = next % 3 + 1;
         let http = &cell.nodes[0].http;
-        // The one that leads already, or that is behind, refuses: there is another round.
+        // A server that already leads, or that lags, rejects the transfer; the next round tries again.
         let _ = loggos(&["coordinator", "transfer", &next.to_string(), "--http", http]);
     }
     let output = kazoo.wait_with_output().expect("it has ended");

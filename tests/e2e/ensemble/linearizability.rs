@@ -1,5 +1,5 @@
-//! Linearizability of three processes, as a black box: registers that are set, set by their version, and read behind a
-//! `sync` by clients of all servers, while leaders are killed and paused. Each register's history must have an order.
+//! Linearizability of three processes, as a black box: clients of all servers set registers, set them
+//! conditionally, and read them after a `sync`, while leaders are killed and paused.
 
 use std::time::{Duration, Instant};
 
@@ -16,9 +16,9 @@ use crate::support::tree_client::{OPEN, connect};
 const REGISTERS: usize = 4;
 /// Clients, each with a server of its own at first.
 const CLIENTS: usize = 6;
-/// How long the cell is left in peace after each blow.
+/// The quiet time after each fault.
 const PEACE: Duration = Duration::from_millis(500);
-/// So short that a search never grows long, and that a cell has time for other clients.
+/// The pause between a client's calls, which keeps the search short and leaves time for other clients.
 const PAUSE: Duration = Duration::from_millis(3);
 
 /// A client's history: the register, and the call.
@@ -38,7 +38,7 @@ fn refusal(error: &Error) -> Option<ErrorCode> {
     }
 }
 
-/// One call: what was asked, and what was observed.
+/// Makes one call, and returns it with its result.
 async fn call(client: &Client, register: usize, value: Bytes, version: Option<i32>) -> (Call, Observed) {
     let path = path(register);
     let (call, answer) = if rand::random_ratio(1, 3) {
@@ -56,7 +56,7 @@ async fn call(client: &Client, register: usize, value: Bytes, version: Option<i3
     (call, observed)
 }
 
-/// Uses all registers until told to stop.
+/// Uses all registers until stopped.
 async fn use_registers(
     number: usize,
     addresses: String,
@@ -80,7 +80,7 @@ async fn use_registers(
             Observed::Unknown => {}
         }
         let to = if observed == Observed::Unknown { FOREVER } else { micros() };
-        // A read that wasn't answered says nothing.
+        // A read without a response constrains nothing.
         if (&call, &observed) != (&Call::Get, &Observed::Unknown) {
             seen.push((register, Entry { call, observed, from, to }));
         }

@@ -1,5 +1,6 @@
-//! Chubby's services on a cell of three that loses its leaders, and its majority: whoever's session lives holds what it
-//! held, hears of jeopardy and then of safety, and nobody else has had it meanwhile.
+//! Locks, semaphores and elections on an ensemble that loses its leaders, and its quorum: a holder whose
+//! session survives keeps what it held, is notified of jeopardy and then of safety, and no other contender
+//! acquires it meanwhile.
 
 use std::time::Duration;
 
@@ -63,7 +64,7 @@ async fn what_is_held_is_kept_when_the_leader_is_killed_and_goes_on_in_order() {
         let path = format!("/guarded-{round}");
         let write = [sequencer.check(), Op::Create { path, data: Vec::new(), ephemeral: false }];
         let written = async {
-            // The connection may break on the way: then it has taken effect, or hasn't.
+            // If the connection breaks, the outcome is unknown.
             while let Err(error) = one.session().multi(&write).await {
                 match error.root() {
                     RegistryError::Exists => break,
@@ -115,7 +116,7 @@ async fn without_a_majority_there_is_jeopardy_and_then_safety() {
     cell.nodes[other].kill();
     until(&one, LeaseState::Jeopardy).await;
     assert!(!held.is_held(), "nothing is sure in jeopardy");
-    // Longer than the session: nobody could say that it has ended.
+    // Longer than the session timeout, but without a quorum no server can expire it.
     tokio::time::sleep(timeout * 2).await;
     cell.nodes[other].start();
     until(&one, LeaseState::Safe).await;

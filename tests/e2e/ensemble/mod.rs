@@ -1,4 +1,4 @@
-//! Coordination servers as processes.
+//! Ensembles of coordinator processes.
 
 mod address_change;
 mod certificate_kinds;

@@ -1,5 +1,4 @@
-//! Three coordination servers on hosts of their own (network namespaces), and cuts between them: in both directions,
-//! and in one. Needs root.
+//! Three coordinators in network namespaces, with symmetric and one-way partitions between them. Needs root.
 
 use loggos_harness::{Ensemble, eventually};
 
@@ -12,7 +11,7 @@ async fn a_leader_that_is_cut_off_gives_way_and_follows_when_it_is_back() {
     let cell = Ensemble::form_in(&network.hosts, &network.namespaces);
     let writer = Writer::start(connect(&cell.addresses()).await, "/cut-off");
     writer.wait_for(50).await;
-    // In both directions; then it is heard and hears nobody; then it hears all and nobody hears it.
+    // First both directions are blocked, then only its incoming traffic, then only its outgoing traffic.
     for (speaks, hears) in [(false, false), (true, false), (false, true)] {
         let leader = cell.wait_for_leader();
         for other in (0..3).filter(|other| *other != leader) {

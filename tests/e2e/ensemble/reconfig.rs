@@ -1,5 +1,5 @@
-//! ZooKeeper's clients change a cell: kazoo's `reconfig`, and ZooKeeper's own command line, both unmodified. A server
-//! that was taken out says so, and serves nobody any more.
+//! ZooKeeper's clients reconfigure an ensemble: kazoo's `reconfig` and zkCli, both unmodified. A removed
+//! server reports that, and serves no more clients.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -17,7 +17,7 @@ const FOUNDERS: usize = 3;
 
 fn kazoo(cell: &Ensemble, what: &str) {
     let Some(interpreter) = python() else { return };
-    // Not the one that joined: it drops its clients when it is taken out.
+    // Leave out the server that joined: it drops its clients when it is removed.
     let founders: Vec<_> = cell.nodes[..FOUNDERS].iter().map(|node| node.client.as_str()).collect();
     let output = Command::new(interpreter)
         .arg(root().join("tests/interop/python/kazoo_reconfig.py"))
@@ -40,7 +40,7 @@ fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
     eventually("the one that was taken out says so", || cell.nodes[joined].mode() == "removed");
 }
 
-/// Runs a script of ZooKeeper's command line: what it printed, without the log.
+/// Runs a zkCli script, and returns its output without the log.
 fn command_line(address: &str, script: &str) -> Option<String> {
     let mut child = Java::fetched(zookeeper::PEER)?
         .heap("200m")
@@ -127,7 +127,7 @@ async fn a_server_that_was_away_when_it_was_taken_out_is_told() {
         assert!(status.contains("removed"), "{status}");
         let serves = Client::connector().with_connection_timeout(Duration::from_secs(1));
         assert!(serves.connect(&cell.nodes[away].client).await.is_err(), "it serves nobody");
-        // It stays so, and the others are left alone.
+        // It stays removed, and doesn't disturb the others.
         cell.nodes[away].stop();
     }
     operator.create("/on", b"", &OPEN).await.expect("the cell goes on");

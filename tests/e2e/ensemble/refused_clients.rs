@@ -1,5 +1,5 @@
-//! ZooKeeper clients whose connection is closed for what they are or send: the log says who, why, and what helps, and
-//! doesn't fill up with those who only look whether somebody listens.
+//! ZooKeeper clients whose connection is closed for who they are or what they send: the log has the client,
+//! the reason and the remedy, and is not flooded by port probes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-//! Servers that stand by: one in the lost server's zone takes its place, by itself, after `--replace-after-ms`.
-//! An operator swaps one in with `replace`.
+//! Spare servers: one in the lost server's zone replaces it automatically after `--replace-after-ms`. An
+//! operator swaps one in with `replace`.
 
 use loggos_harness::{Ensemble, Node, eventually, free_port, loggos};
 use tempfile::TempDir;
@@ -31,7 +31,7 @@ async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
     let mut cell = Ensemble { nodes, dir };
     cell.nodes.iter_mut().for_each(Node::start);
     let leader = cell.wait_for_leader();
-    // The first spare stands where nobody will be missed, the second one beside the server that is lost.
+    // The first spare is in a zone that loses no server, the second in the zone of the lost server.
     let lost = (leader + 1) % 3;
     let zones = ["east", "north", "west"];
     for (number, zone) in [(4, zones[leader]), (5, zones[lost])] {
@@ -49,12 +49,12 @@ async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
     assert_eq!(role(&cell.nodes[leader], 4), "learner", "the other one stands by");
     assert_eq!(role(&cell.nodes[leader], lost as u64 + 1), "gone");
     writer.wait_for(50).await;
-    // It counts: of the old ones only the leader is left.
+    // It must vote now, since the leader is the only old voter left.
     let other = 3 - leader - lost;
     cell.nodes[other].kill();
     writer.wait_for(50).await;
     let (_client, written) = writer.end().await;
-    // The other spare stands in another zone: better than none.
+    // A spare in another zone is better than none.
     eventually("the other spare votes too", || role(&cell.nodes[leader], 4) == "voter");
     cell.wait_for_agreement();
     check(&cell, "/spares", &written).await;

@@ -1,5 +1,5 @@
-//! Clients that others wrote, while a cell of three loses servers: go-zookeeper keeps its session and its lock when the
-//! leader is killed; kazoo reads on where there is no majority, and writes again when there is one.
+//! Third-party clients while an ensemble of three loses servers: go-zookeeper keeps its session and its lock
+//! when the leader is killed; kazoo keeps reading without a quorum, and writes again when there is one.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use crate::support::tree_client::{OPEN, connect};
 /// A client that says nothing for this long has hung.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(120);
 
-/// A client that is told of the cell's fate, and says what it sees.
+/// A client program that is driven through stdin, and reports on stdout.
 struct Talker {
     child: Process,
     lines: mpsc::Receiver<String>,
@@ -40,13 +40,13 @@ impl Talker {
         writeln!(input, "{word}").expect("the client listens");
     }
 
-    /// The end of its input.
+    /// Closes its stdin.
     fn hush(&mut self) {
         drop(self.child.stdin.take());
     }
 }
 
-/// Writes and `sync`s that one connection has under way together: either may be ready first.
+/// Writes and `sync`s in flight together on one connection: either may complete first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_is_ready_first_each_request_is_answered() {
     const CLIENTS: usize = 6;

@@ -1,5 +1,6 @@
-//! Two full servers and a witness: whichever is lost, writes go on and nothing that was acknowledged is lost; a
-//! witness takes no clients, keeps only what a full server lacks, and can't be made or unmade by a slip.
+//! Two full servers and a witness: whichever is lost, writes go on and no acknowledged write is lost. A
+//! witness serves no clients, keeps only what a full server lacks, and no server changes its role by a
+//! mistaken flag.
 
 use loggos_harness::{Ensemble, Node, eventually, free_port, loggos, loggos_ok};
 use tempfile::TempDir;
@@ -47,7 +48,7 @@ async fn either_full_server_may_go_while_a_witness_is_there() {
     let writer = Writer::start(connect(&cell.addresses()).await, "/small");
     writer.wait_for(100).await;
     eventually("while both hold everything the witness keeps nothing", || votes_kept(&cell.nodes[2]) < 50);
-    // The leader first, then whoever leads then: each is lost while the other one is sound.
+    // First the leader, then the next leader: each is lost while the other is healthy.
     for _ in 0..2 {
         let lost = cell.wait_for_leader();
         cell.nodes[lost].kill();
@@ -62,7 +63,7 @@ async fn either_full_server_may_go_while_a_witness_is_there() {
     writer.wait_for(100).await;
     cell.nodes[2].start();
     eventually("it is a witness again", || cell.nodes[2].status()["mode"] == "witness");
-    // Everything that a full server lacked stands at the witness alone besides the one that dies now.
+    // What the other full server missed now exists only on the witness and on the server that is killed.
     let follower = 1 - cell.wait_for_leader();
     cell.nodes[follower].kill();
     writer.wait_for(100).await;
@@ -98,7 +99,7 @@ async fn a_witness_shows_what_it_is_and_takes_no_clients() {
     assert!(status.contains("witness"), "{status}");
     let members = loggos_ok(&["coordinator", "members", "--http", &witness.http]);
     assert!(members.lines().any(|line| line.starts_with("3       witness")), "{members}");
-    // A witness is never given the lead.
+    // Leadership is never transferred to a witness.
     let refused = loggos(&["coordinator", "transfer", "3", "--http", &witness.http]);
     assert_eq!(refused.status.code(), Some(1), "it says so");
     assert!(cell.wait_for_leader() < 2);

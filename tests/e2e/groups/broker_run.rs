@@ -1,5 +1,5 @@
-//! Consumer groups with real clients: partitions are shared, offsets survive their broker, and whoever leaves is
-//! replaced.
+//! Consumer groups with real clients: partitions are shared, offsets survive their broker, and a leaving
+//! member's partitions are reassigned.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -19,7 +19,7 @@ fn consumer(bootstrap: &str, group: &str) -> BaseConsumer {
     patient_consumer(bootstrap, group, 6)
 }
 
-/// A consumer that may be silent for so many seconds.
+/// A consumer with this session timeout in seconds.
 fn patient_consumer(bootstrap: &str, group: &str, seconds: u32) -> BaseConsumer {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
@@ -66,7 +66,7 @@ fn read(consumers: &[&BaseConsumer], count: usize) -> Vec<BTreeSet<u32>> {
     found
 }
 
-/// Polls until each of the consumers has so many partitions.
+/// Polls until each consumer has the expected number of partitions.
 fn settle(consumers: &[&BaseConsumer], wanted: &[usize]) {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -165,13 +165,13 @@ fn kcat_joins_a_group_and_reads_everything_once() {
     assert_eq!(join("shared"), 0, "they are committed");
 }
 
-/// Every partition's offset, as any consumer of the group is told.
+/// The group's committed offset of every partition.
 fn committed(consumer: &BaseConsumer) -> Vec<i64> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         match consumer.committed(DEADLINE) {
             Ok(told) => return told.elements().iter().filter_map(|place| place.offset().to_raw()).collect(),
-            // librdkafka looks for the group's broker again, and leaves the rest to us.
+            // librdkafka looks up the group coordinator again, but leaves the retry to us.
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
     }
@@ -186,7 +186,7 @@ fn a_lost_broker_s_groups_go_on_elsewhere_without_a_rejoin() {
     let mut others = [Server::start(&arguments), Server::start(&arguments)];
     let bootstrap = [first.bootstrap(), others[0].bootstrap(), others[1].bootstrap()].join(",");
     loggos_ok(&["topic", "create", "shared", "--partitions", "6", "--bootstrap", &first.bootstrap()]);
-    // Enough groups that each broker runs some.
+    // Enough groups that each broker coordinates some.
     let names: Vec<String> = (0..6).map(|n| format!("takeover-{n}")).collect();
     let members: Vec<BaseConsumer> =
         names.iter().map(|name| patient_consumer(&bootstrap, name, 60)).collect();
@@ -284,7 +284,7 @@ fn membership_ownership_and_offsets_stand_in_the_tree() {
     eventually("the heir holds everything", || tree.children("/consumers/seen/ids").len() == 1);
     drop(one);
     eventually("nobody holds anything", || tree.children("/consumers/seen/owners/shared").is_empty());
-    // A topic's offsets go with it, and another one of its name has none.
+    // A topic's offsets are deleted with it, so a new topic of that name has none.
     loggos_ok(&["topic", "delete", "shared", "--bootstrap", &bootstrap]);
     eventually("the offsets are gone", || tree.children("/consumers/seen/offsets").is_empty());
     eventually("nothing is left of the group", || tree.get("/consumers/seen").is_none());
@@ -335,7 +335,7 @@ fn who_comes_first_says_who_runs_a_group() {
     assert_eq!(row[1..6], ["0", "0", "0", "0", "c_1"], "{described}");
     let listed = loggos_ok(&["group", "list", "--bootstrap", &bootstrap]);
     assert!(listed.contains("theirs"), "{listed}");
-    // Consumers of Kafka 0.8 mark nothing; they are there all the same.
+    // Consumers of Kafka 0.8 set no marker, and must count all the same.
     tree.put("/consumers/old", "");
     tree.put("/consumers/old/ids", "");
     tree.put("/consumers/old/ids/c", "{}");
@@ -361,7 +361,7 @@ fn old_offsets_expire_and_what_groups_hold_is_bounded() {
     assert_eq!(client.commit("small", &[7]), vec![3], "there is no such partition");
     let tree = Tree::connect(&server.addresses().coordinator.expect("built in").to_string());
     assert_eq!(tree.children("/consumers"), vec!["large", "small"]);
-    // An offset of two weeks ago, which is longer than anybody keeps one.
+    // An offset from two weeks ago, which is past the retention.
     let old = r#"{"offset":5,"leader_epoch":-1,"timestamp":1500000000000}"#;
     let head = r#"{"version":1,"run_by":"broker","generation":4,"empty_since":1500000000000}"#;
     tree.put("/consumers/old", head);

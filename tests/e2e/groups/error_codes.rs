@@ -1,4 +1,4 @@
-//! Requests of groups that can't be granted, and the codes that Kafka gives.
+//! Group requests that must fail, and Kafka's error codes for them.
 
 use loggos_harness::wire::{Client, name, text};
 use loggos_harness::{STEADY, Server, eventually, loggos_ok};
@@ -21,7 +21,7 @@ fn join(id: &str, member: &str, protocol: &str) -> JoinGroupRequest {
         .with_protocols(vec![offered])
 }
 
-/// Joins, and takes what it gives itself; its id and generation.
+/// Joins and syncs its own assignment. Returns its member id and generation.
 pub fn member(client: &mut Client, id: &str) -> (String, i32) {
     let first = client.call(9, &join(id, "", "range"));
     assert_eq!(first.error_code, 79, "come again with an id");
@@ -85,7 +85,7 @@ fn a_commit_that_its_client_gave_up_takes_no_group_back() {
     before.hang_up();
     assert_eq!(code(&before.receive::<OffsetCommitRequest>(9).expect("an answer")), 7, "it comes too late");
     assert_eq!(committed(&mut now, "g"), 200);
-    // A client that waits for the answer means to rewind.
+    // A client that waits for the response means to rewind.
     assert_eq!(code(&now.call(9, &at(100))), 0);
     assert_eq!(committed(&mut now, "g"), 100);
 }
@@ -121,7 +121,7 @@ fn classic_groups_refuse_with_kafka_s_codes() {
     assert_eq!(commit(&mut client, "g", ("", -1), "", "there"), 25, "others are in it");
     assert_eq!(commit(&mut client, "none", ("stranger", 1), "", "there"), 22, "there is no such group");
     assert_eq!(client.heartbeat("g").error_code, 25);
-    // Its topic goes while the group runs: the group goes on, and commits for it are refused.
+    // Its topic is deleted: the group goes on, and commits for the topic are rejected.
     loggos_ok(&["topic", "delete", "there", "--bootstrap", &server.bootstrap()]);
     eventually("the topic is gone", || commit(&mut client, "g", who, "", "there") == 3);
     let beat = HeartbeatRequest::default()
@@ -169,7 +169,7 @@ fn consumer_groups_refuse_with_kafka_s_codes() {
     assert_eq!(commit(&mut client, "c", ("me", 1), "", "nowhere"), 3, "no such topic");
     assert_eq!(commit(&mut client, "c", ("me", 0), "", "there"), 113, "an old epoch");
     assert_eq!(commit(&mut client, "c", ("you", 1), "", "there"), 25, "nobody of that id");
-    // Its topic goes while the group runs: the member is told to have nothing, and the group goes on.
+    // Its topic is deleted: the member gets an empty assignment, and the group goes on.
     loggos_ok(&["topic", "delete", "there", "--bootstrap", &server.bootstrap()]);
     let mut epoch = 1;
     eventually("it has nothing to read", || {

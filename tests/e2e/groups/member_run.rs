@@ -1,5 +1,5 @@
-//! Groups that their members run, over the registries: partitions are shared, change hands and are rewound, whatever
-//! is killed, on our own coordinator and on a real ZooKeeper.
+//! Groups that their members run, over the registries: partitions are shared, change hands and are rewound,
+//! whatever is killed, on our own coordinator and on a real ZooKeeper.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -118,7 +118,7 @@ impl Cluster {
         runtime.block_on(consumer.offsets(&TopicName::from(TOPIC), OffsetSpec::Latest)).expect("ends")
     }
 
-    /// Waits until the partitions are divided evenly among so many members; gives who owns what.
+    /// Waits until the partitions are divided evenly among `count` members, and returns their owners.
     fn owned_by(&self, runtime: &Runtime, group: &str, members: usize) -> BTreeMap<TopicPartition, String> {
         runtime.block_on(async {
             let registry =
@@ -157,7 +157,8 @@ fn all_seen(cluster: &Cluster, runtime: &Runtime, members: &[&Member]) {
     });
 }
 
-/// 1 → 3 → 1 members under traffic; one leaves, one is killed; and the broker with the coordinator too, if it has one.
+/// 1 → 3 → 1 members under traffic; one leaves, one is killed; and the broker with the coordinator too, if it
+/// has one.
 fn members_come_and_go(server: &mut Server, cluster: &Cluster) {
     let runtime = runtime();
     cluster.create_topic(PARTITIONS);
@@ -182,8 +183,8 @@ fn members_come_and_go(server: &mut Server, cluster: &Cluster) {
     storm.wait_for(300);
     storm.end();
     all_seen(cluster, &runtime, &[&first, &second, &third]);
-    // While a member owns a partition it prints its records one after the other; only a change of hands makes it go back
-    // to what was committed, or on behind what others have read.
+    // An owner prints a partition's records consecutively. Only a change of owner makes it go back to the
+    // committed offset, or skip what others have read.
     for member in [&first, &second, &third] {
         let mut last: BTreeMap<i32, i64> = BTreeMap::new();
         let mut jumps = 0;

@@ -1,4 +1,4 @@
-//! The Rust consumer beside a broker that stands still: it goes on from another one, however long a request may take.
+//! The Rust consumer and a paused broker: it fails over to another one, however long its request timeout is.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 const TOPIC: &str = "doubted";
 const RECORDS: usize = 60;
 
-/// Nobody waits for a request to its end here.
+/// A request timeout that never passes in this test.
 const FOREVER: Duration = Duration::from_secs(3600);
 
 async fn produce(bootstrap: &str, round: usize) {

@@ -115,7 +115,7 @@ fn share_seek_pause_and_leave(server: &Server) {
             (0..PARTITIONS).map(|number| TopicPartition::new(TOPIC, PartitionId::new(number))).collect();
         let committed = second.committed(all.clone()).await.expect("committed");
         assert!(committed.len() == 4 && committed.values().all(|offset| offset.raw() == 25), "{committed:?}");
-        // The seek goes to the group with the last commit: its heir reads on from there.
+        // The last commit carries the seek, so the next owner continues from there.
         second.close().await.expect("left");
         let mut next: BTreeSet<(i32, i64)> = settle(&mut members).await.iter().map(place).collect();
         produce(server, 1).await;

@@ -1,6 +1,6 @@
-//! Groups whose broker is lost: another one answers their members, as if nothing had happened. Figures of how soon, for a
-//! quiet machine and a release binary:
-//! `LOGGOS_BINARY=… LOGGOS_TAKE_OVERS=30 cargo test -p loggos --test e2e -- --ignored --nocapture how_soon_groups`
+//! Groups whose broker is lost: another one serves their members without a rebalance. To measure how soon, on
+//! a quiet machine with a release binary: `LOGGOS_BINARY=… LOGGOS_TAKE_OVERS=30 cargo test -p loggos --test
+//! e2e -- --ignored --nocapture how_soon_groups`
 
 use std::time::{Duration, Instant};
 
@@ -17,20 +17,20 @@ use loggos_protocol::kafka::messages::{
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Groups in all; each broker runs its part.
+/// Groups in all; each broker coordinates its share.
 const GROUPS: usize = 24;
-/// Between two questions.
+/// Between two requests.
 const PAUSE: Duration = Duration::from_millis(2);
-/// A member may be silent for so long, which is longer than any of this takes.
+/// A session timeout that outlasts the test.
 const SESSION_MS: i32 = 60_000;
 
-/// The only member of a group, by its requests alone.
+/// The only member of a group, as bare requests.
 struct Member {
     group: String,
     id: String,
     generation: i32,
     offset: i64,
-    /// Where the group is run.
+    /// The port of its group coordinator.
     port: u16,
     connection: Option<Connection>,
 }
@@ -40,7 +40,7 @@ async fn open(port: u16) -> Option<Connection> {
     Connection::open(&format!("127.0.0.1:{port}"), "take-over", soon).await.ok()
 }
 
-/// The port of the broker that runs a group, as any of these says.
+/// The port of a group's coordinator, from any of these brokers.
 async fn runner(ports: &[u16], group: &str) -> Option<u16> {
     for port in ports {
         let Some(connection) = open(*port).await else { continue };
@@ -103,7 +103,7 @@ impl Member {
         Some(())
     }
 
-    /// The answer to a heartbeat; none when there is nobody to ask.
+    /// The response to a heartbeat; `None` if the broker is unreachable.
     async fn beat(&self) -> Option<ErrorCode> {
         let request = HeartbeatRequest::default()
             .with_group_id(self.group_id())
@@ -141,7 +141,8 @@ impl Member {
         (answer.error_code == 0).then(|| answer.topics[0].partitions[0].committed_offset)
     }
 
-    /// Looks for the new broker and shows life there; when it was heard, and whether it had to join again.
+    /// Finds the new coordinator and heartbeats there. Returns when that succeeded, and whether it had to
+    /// rejoin.
     async fn follow(&mut self, ports: &[u16], lost_at: Instant) -> Duration {
         self.connection = None;
         let deadline = lost_at + DEADLINE;
@@ -170,7 +171,7 @@ fn port(server: &Server) -> u16 {
     server.addresses().kafka.port()
 }
 
-/// Kills each server in turn, with its coordination server; how soon the groups of each were heard elsewhere.
+/// Kills each combined server in turn, and returns how soon its groups were served elsewhere.
 fn lose_each(rounds: usize) -> Vec<Duration> {
     let dir = TempDir::with_prefix("loggos-take-over-").expect("a temporary directory");
     let mut servers = cluster(&dir, &[]);
@@ -185,7 +186,7 @@ fn lose_each(rounds: usize) -> Vec<Duration> {
         let mut members: Vec<Member> = futures::future::join_all(joining).await;
         for round in 0..rounds {
             eventually("all replicas are in sync", || in_sync(&bootstrap, 3));
-            // Where they are run now: whoever came back has its part again.
+            // Look up the coordinators again: a restarted broker gets its share back.
             for member in &mut members {
                 member.follow(&ports, Instant::now()).await;
                 assert_eq!(member.commit().await, Some(ErrorCode::NONE));

@@ -1,5 +1,6 @@
-//! Groups of real clients under traffic: one member, then three, then one again. Every acknowledged record is read,
-//! in order, and a partition's next owner doesn't reread committed ones. `make setup` fetches the clients.
+//! Groups of real clients under traffic: one member, then three, then one again. Every acknowledged record is
+//! read, in order, and a partition's next owner doesn't reread committed ones. `make setup` fetches the
+//! clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -15,9 +16,9 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 const PARTITIONS: i32 = 6;
 const TOPIC: &str = "shared";
-/// Records after which it is looked who read them.
+/// Records between two checks of who reads.
 const WINDOW: usize = 20 * PARTITIONS as usize;
-/// Clients of every language settle slowly on a machine that has other work.
+/// Clients of every language rebalance slowly on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(240);
 /// Pause between two records of the traffic.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -71,7 +72,7 @@ impl Member {
     }
 }
 
-/// Numbers, one after the other, until it is told to end; what was acknowledged.
+/// Produces consecutive numbers until stopped, and counts the acknowledged ones.
 struct Traffic {
     over: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<u32>,
@@ -163,8 +164,8 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Nothing is missing, every partition's order is kept, and little is read twice: what a member had read and not yet
-/// committed when it lost a partition.
+/// Nothing is missing, every partition's order is kept, and little is read twice: what a member had read and
+/// not yet committed when it lost a partition.
 fn check(told: &[Vec<Told>], count: u32) {
     let mut places: BTreeMap<(i32, i64), u32> = BTreeMap::new();
     let mut times = 0;
@@ -183,7 +184,7 @@ fn check(told: &[Vec<Told>], count: u32) {
     assert!(twice * 4 < count as usize, "{twice} of {count} were read twice");
 }
 
-/// Settings under which members hear of each other soon.
+/// Settings under which members notice a rebalance soon.
 const QUICK: [&str; 2] = ["--set", "group.consumer.heartbeat.interval.ms=300"];
 
 /// Runs members with this command line, in which `BOOTSTRAP` stands for the address.
@@ -265,8 +266,8 @@ fn kcat_members_come_and_go() {
     let settings = ["-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=6000"];
     let commits = ["-X", "auto.commit.interval.ms=100", "-f", "%p %o %s\\n", "-u"];
     let server = Server::start(&[]);
-    // Told to end, kcat commits one record more than it prints: these members die instead, and are missed only when
-    // their sessions end. A shell passes the end of the input on as the signal.
+    // On a clean stop, kcat commits one record more than it prints. So these members are killed instead, and
+    // leave only when their sessions expire. A shell turns the end of stdin into the signal.
     one_three_one(&server, |bootstrap| {
         let mut command = Command::new("sh");
         let script = "kcat \"$@\" & read _; kill -KILL $!; wait $!";

@@ -1,5 +1,5 @@
-//! Three brokers lose each other in every way that a process can be lost: killed, paused, stopped, with its disk
-//! replaced. Nothing that was acknowledged is lost or doubled, and its order is kept.
+//! One of three brokers is killed, paused, stopped, or gets a new disk. No acknowledged record is lost,
+//! duplicated or reordered.
 
 use loggos_harness::cluster::{Cluster, brokers, segments};
 use loggos_harness::zookeeper::ZooKeeper;

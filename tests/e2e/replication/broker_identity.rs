@@ -1,6 +1,6 @@
-//! Nobody is taken for another broker: a second one with a living one's number changes nothing, and whoever comes back on
-//! an empty directory, an old copy or a backup has what that holds, and no more. The directory that has everything is taken
-//! at once when it is there again.
+//! No broker is mistaken for another: a duplicate of a live broker's id changes nothing, and a broker that
+//! returns on an empty directory, an old copy or a backup is trusted only for what that holds. The complete
+//! directory is accepted as soon as it is back.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -31,7 +31,7 @@ impl Two {
         Self { first, second, dir }
     }
 
-    /// A topic of one partition that these brokers keep, and a storm on it.
+    /// A topic of one partition on these brokers, under a produce load.
     fn storm(&self, topic: &str, brokers: &str) -> (Plan, ProduceLoad) {
         let (near, factor) = (self.first.bootstrap(), brokers.split(',').count().to_string());
         let one = ["topic", "create", topic, "--partitions", "1", "--replication-factor", &factor];
@@ -54,11 +54,11 @@ impl Two {
         (plan.clone(), ProduceLoad::start(plan))
     }
 
-    /// Its partition's description: number, leader, epoch, replicas, those in sync.
+    /// Its partition's description: number, leader, epoch, replicas, ISR.
     fn row(&self, topic: &str) -> Vec<String> {
         let said = loggos_ok(&["topic", "describe", topic, "--bootstrap", &self.first.bootstrap()]);
         let row = said.lines().find(|line| line.starts_with('0')).expect("a partition");
-        // Where nobody is in sync there is nothing between two columns.
+        // An empty ISR leaves its column blank.
         row.split_whitespace().map(str::to_owned).collect()
     }
 
@@ -88,7 +88,7 @@ impl Two {
 
 fn two(first: &Server) -> [&'static str; 4] {
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
-    // For the time of the test: it's a word of a command line.
+    // Leaked, because it must outlive the test as a command-line argument.
     ["--broker-id", "2", "--coordinator", Box::leak(coordinator.into_boxed_str())]
 }
 
@@ -159,7 +159,7 @@ fn the_only_copy_is_awaited_and_taken_when_it_is_back() {
     two.second_on(&original);
     eventually("its leader is back, with everything", || range(&two.first) == end);
     check(&plan, &acknowledged);
-    // A copy of what was stopped cleanly is as good, and from then on the newer one.
+    // A copy of a cleanly stopped directory is as good as the original, and from then on the newer one.
     assert_eq!(two.second.stop(), Some(0));
     let moved = two.place("moved");
     copy(&original, &moved);

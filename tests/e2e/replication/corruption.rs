@@ -22,15 +22,15 @@ const RECORDS: usize = 3_000;
 /// The broker with the corrupt log.
 const ROTTEN: &str = "11";
 
-/// Flips a bit at `place` of a batch in the middle of a segment of what broker 11 leads, and reads all of it. Which of its
-/// segments, `segment` says when it knows how many there are.
+/// Flips a bit at `position` of a batch in the middle of a segment that broker 11 leads, and reads the whole
+/// log. `segment` picks the segment, given their number.
 fn read_past_rot(topic: &str, segment: impl Fn(usize) -> usize, place: usize) {
     let mut cluster = Cluster::combined(&[
         "--set",
         "loggos.scrub.bytes.per.second=0",
         "--set",
         "leader.imbalance.check.interval.seconds=1",
-        // So that what is damaged is behind the segment that grows.
+        // So that the corrupt batch is not in the active segment.
         "--set",
         "log.segment.bytes=1048576",
     ]);
@@ -72,7 +72,7 @@ fn contents(server: &Server, folder: &str) -> Vec<u8> {
     segments(server, folder).into_iter().flat_map(|(_, bytes)| bytes).collect()
 }
 
-/// The first `count` numbers of a partition, by a consumer that believes whatever it is given.
+/// The first `count` numbers of a partition, read without `check.crcs`.
 fn read_unchecked(bootstrap: &str, topic: &str, partition: i32, count: usize) -> Vec<u64> {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
@@ -88,7 +88,7 @@ fn read_unchecked(bootstrap: &str, topic: &str, partition: i32, count: usize) ->
     let deadline = std::time::Instant::now() + DEADLINE;
     while numbers.len() < count {
         assert!(std::time::Instant::now() < deadline, "{} of {count} are read", numbers.len());
-        // An error is what it is told of the damage; it asks again by itself.
+        // The corruption shows as an error, and the consumer retries by itself.
         let Some(Ok(message)) = consumer.poll(std::time::Duration::from_millis(100)) else { continue };
         let text = String::from_utf8_lossy(message.payload().expect("a payload")).into_owned();
         numbers.push(text.trim_end().parse().unwrap_or_else(|_| panic!("a wrong record: {text}")));
@@ -98,7 +98,7 @@ fn read_unchecked(bootstrap: &str, topic: &str, partition: i32, count: usize) ->
 
 #[test]
 fn who_reads_a_damaged_record_from_its_leader_is_given_what_a_peer_has() {
-    // Behind the batch's header and the first record's: in its number or the blanks behind it.
+    // After the batch's header and the first record's: in its number or the padding.
     read_past_rot("rotten-record", |_| 0, 61 + 20);
 }
 
@@ -157,7 +157,7 @@ fn a_broker_that_comes_back_short_waits_for_a_healthy_one_that_is_down() {
     let mut cluster = Cluster::combined(&STEADY);
     let topics = ["tail", "emptied", "gone", "first"];
     topics.iter().for_each(|topic| fill(&cluster.brokers[0], topic, &[11, 12], "2"));
-    // A start writes a checkpoint, and with it the journal has nothing more to give.
+    // A start writes a checkpoint, after which the journal cannot restore the batch.
     cluster.brokers[0].kill();
     cluster.brokers[0].restart();
     eventually("both are in sync", || topics.iter().all(|topic| cluster.in_sync(topic) == Some(2)));

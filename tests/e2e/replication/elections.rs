@@ -1,5 +1,5 @@
-//! Elections that an administrator asks for, and producers that want to hear of more replicas than there are: Kafka's
-//! codes, and what becomes of the records.
+//! Elections that an administrator requests, and produce requests with too few replicas in sync: Kafka's
+//! error codes, and what becomes of the records.
 
 use loggos_harness::cluster::{Cluster, segments};
 use loggos_harness::wire::{Client, name};
@@ -24,7 +24,7 @@ fn elect(server: &Server, topic: &str, kind: i8) -> ErrorCode {
     ErrorCode::new(answer.replica_election_results[0].partition_result[0].error_code)
 }
 
-/// Leader and replicas in sync, as the first broker says.
+/// The leader and the ISR in the first broker's metadata.
 fn state(cluster: &Cluster, topic: &str) -> (String, String) {
     let row = cluster.rows(topic).swap_remove(0);
     let mut isr: Vec<&str> = row[4].split(',').collect();
@@ -70,7 +70,7 @@ fn an_unclean_election_loses_what_only_the_dead_had_and_nothing_else() {
     );
     eventually("it is elected", || match elect(cluster_first(&cluster), "unclean", UNCLEAN) {
         ErrorCode::NONE => true,
-        // Not everybody knows yet that it is back.
+        // Not every broker knows yet that it is back.
         ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE => false,
         other => panic!("{other:?}"),
     });
@@ -104,8 +104,8 @@ fn with_too_few_in_sync_a_producer_is_told_so_before_the_append_and_after_it() {
     eventually("both are in sync", || is(&cluster, "few", "11", "11,12"));
     let mut producer = Client::connect(&cluster.brokers[0]);
     written(&mut producer, "few", -1);
-    // Appended while there were two, and one is lost before it has it; on a busy machine it may be missed before the
-    // record comes.
+    // It is appended with two replicas in sync, and one is lost before it has the record. On a busy machine
+    // the ISR may shrink before the record arrives.
     let late = (0..20).find_map(|_| {
         cluster.brokers[1].pause();
         let late = code(&producer.call(9, &write("few", -1)));

@@ -1,5 +1,5 @@
-//! Eligible leader replicas (KIP-966): below `min.insync.replicas` the high watermark stands still, and the replicas that
-//! left the ISR last can lead.
+//! Eligible leader replicas (KIP-966): below `min.insync.replicas` the high watermark does not advance, and
+//! the replicas that left the ISR last can lead.
 
 use loggos_harness::cluster::brokers;
 use loggos_harness::wire::Client;

@@ -1,5 +1,5 @@
-//! Three brokers: what was acknowledged by all replicas in sync survives the loss of any leader, and whoever comes
-//! back catches up and counts again.
+//! Three brokers: what the whole ISR has acknowledged survives the loss of any leader, and a restarted broker
+//! catches up and rejoins the ISR.
 
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
 use loggos_harness::{DEADLINE, Server, eventually, loggos, loggos_ok};
@@ -127,7 +127,7 @@ async fn a_producer_waits_for_no_leader_that_stands_still() {
     let near = first.bootstrap();
     loggos_ok(&["topic", "create", "still", "--partitions", "6", "--bootstrap", &near]);
     eventually("all replicas are in sync", || all_in_sync(&near, "still", 3));
-    // An answer is waited for longer than this test lasts.
+    // A request timeout that outlasts this test.
     let patience = DEADLINE * 2;
     let cluster =
         ClusterConfig { request_timeout: patience, ..ClusterConfig::new(&bootstrap(&first, &others)) };

@@ -1,5 +1,5 @@
-//! A paused broker resumes and finds requests in its sockets: it must answer none of them as the leader, or
-//! the group's runner, that it was.
+//! A paused broker resumes and finds requests in its sockets: it must serve none of them as the leader or
+//! group coordinator that it was.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::support::requests::{code, create_on, end, write, written};
 const ROUNDS: usize = 3;
 /// Requests that wait in the paused broker's socket.
 const WAITING: usize = 5;
-/// The last version of Fetch that a follower doesn't answer to consumers.
+/// The last version of Fetch in which followers don't serve consumers.
 const LEADER_ONLY: i16 = 10;
 
 fn client(server: &Server) -> Client {
     Client::try_connect(server.addresses().kafka, DEADLINE).expect("it answers")
 }
 
-/// A group that broker 11 runs.
+/// A group that broker 11 coordinates.
 fn group_of(cluster: &Cluster, round: usize) -> String {
     let first = cluster.first.as_ref().expect("the coordinator's own");
     let mut asks = client(first);
@@ -110,11 +110,11 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
                 client(server).call(8, &commit(&group, 9)).topics[0].partitions[0].error_code == 0
             })
         });
-        // Long after its session: what it finds has waited for longer than anything that it knows is true.
+        // Long after its session has expired, so that all its state is stale.
         std::thread::sleep(Duration::from_millis(600));
         sleeper.resume();
         for (acks, client) in &mut produces {
-            // The connection may be closed too: nothing is acknowledged by that.
+            // It may also close the connection, which acknowledges nothing.
             let Ok(answer) = client.receive::<ProduceRequest>(9) else { continue };
             if code(&answer) == ErrorCode::NONE {
                 // It must have been elected again, and have what the others wrote.
@@ -122,7 +122,7 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
                 expected += 1;
             }
         }
-        // It may run the group again, and then the offset counts; else it says that it doesn't.
+        // If it coordinates the group again, the offset counts; otherwise it returns an error.
         let later = match commits.receive::<OffsetCommitRequest>(8) {
             Ok(answer) if answer.topics[0].partitions[0].error_code == 0 => 6,
             _ => 9,
@@ -136,7 +136,7 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
             cluster.brokers.iter().any(|server| end(server, "woken") == expected)
         });
         eventually("the offset that was taken last stays", || {
-            // The sleeper among them: the group is its own again once it has registered anew.
+            // Include the paused broker: it coordinates the group again once it has registered anew.
             let servers = [first, &cluster.brokers[1], sleeper];
             let found: Vec<i64> =
                 servers.into_iter().filter_map(|server| committed(server, &group)).collect();

@@ -1,5 +1,5 @@
-//! Partitions move between brokers while they are written, throttled or not, and can be called back; brokers are
-//! drained; consumers read near by.
+//! Partitions are reassigned under load, throttled or not, and reassignments are cancelled; brokers are
+//! drained; consumers fetch from the nearest replica.
 
 use loggos_harness::cluster::Cluster;
 use loggos_harness::{DEADLINE, Server, binary, eventually, http_get, loggos_ok};
@@ -13,7 +13,7 @@ const PARTITIONS: i32 = 4;
 const RECORDS_BETWEEN: usize = 300;
 const BULKY: [&str; 3] = ["bulky-1", "bulky-2", "bulky-3"];
 
-/// Three brokers, a topic of two replicas on them, and a storm that has begun.
+/// Three brokers, and a topic of two replicas under a produce load.
 fn stormy(topic: &str) -> (Cluster, String, Plan, ProduceLoad) {
     let cluster = Cluster::combined(&[]);
     let here = cluster.bootstrap();
@@ -159,7 +159,7 @@ fn a_move_outlives_its_tool_and_its_controller() {
 #[test]
 fn batches_larger_than_what_one_fetch_may_take_are_copied_beside_busy_partitions() {
     let (cluster, here, plan, storm) = stormy("busy");
-    // Several topics, so that some have ids behind the busy one's, whatever these are.
+    // Several topics, so that some have ids after the busy one's.
     for topic in BULKY {
         create(topic, 1, 1, &here);
         let producer: rdkafka::producer::BaseProducer = ClientConfig::new()
@@ -187,7 +187,7 @@ fn broker_ids(here: &str) -> Vec<String> {
     listed.lines().skip(1).filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect()
 }
 
-/// Sets a broker's config with librdkafka's administrator.
+/// Sets a broker's config with librdkafka's admin client.
 fn kafka_configs(here: &str, broker: &str, pair: &str) {
     use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ResourceSpecifier};
     let admin: AdminClient<_> =

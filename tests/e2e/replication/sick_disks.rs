@@ -1,4 +1,5 @@
-//! One of three servers has a failed, full, slow or hung disk: it steps aside, says why, and comes back by itself.
+//! One of three servers has a failed, full, slow or hung disk: it steps aside, says why, and comes back by
+//! itself.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -163,7 +164,7 @@ fn progresses(load: &ProduceLoad) {
     }
 }
 
-/// Has a server that `victim` picks suffer each fault in turn.
+/// Injects each fault in turn into the server that `victim` picks.
 fn survives(faults: &[(Fault, &str, &str)], victim: impl Fn(&Cluster) -> usize) {
     let cluster = Cluster::start(None);
     let load = ProduceLoad::start(cluster.plan());

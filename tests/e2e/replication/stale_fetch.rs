@@ -11,7 +11,8 @@ use crate::support::produce_load::{Plan, ProduceLoad};
 const TOPIC: &str = "quiet";
 const RECORDS: usize = 100;
 
-/// Makes a registration look like that of a version without tokens, whose fetches need no proof. Gives its epoch.
+/// Makes a registration look like that of a version without tokens, whose fetches need no proof. Gives its
+/// epoch.
 fn downgrade(cluster: &Cluster, broker: i32) -> i64 {
     let coordinator = cluster.first.as_ref().and_then(|server| server.addresses().coordinator);
     let address = coordinator.expect("a combined server").to_string();
@@ -72,7 +73,7 @@ fn a_follower_is_in_sync_again_whatever_arrives_late_of_it() {
         "a client is no replica"
     );
     let question = late_question(&known, follower, downgrade(&cluster, follower));
-    // It may say anew where it stands before anybody looks.
+    // It may send its real fetch offset again before the test checks.
     eventually("the leader believes what it hears", || {
         client.call(17, &question);
         cluster.in_sync(TOPIC) == Some(2)

@@ -1,5 +1,5 @@
-//! Topics that are deleted while a broker is away, or made anew at once: what they held goes away, everywhere, and a
-//! topic of the same name begins empty.
+//! Topics that are deleted while a broker is down, or recreated at once: their data is removed everywhere,
+//! and a new topic of the same name starts empty.
 
 use std::path::Path;
 
@@ -92,7 +92,7 @@ fn a_topic_that_is_made_anew_at_once_keeps_what_it_is_given() {
     let mut server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     let create = || {
-        // The mark of the last deletion may stand for a moment longer than the topic.
+        // The marker of the last deletion may outlast the topic for a moment.
         eventually("it is made", || {
             loggos(&["topic", "create", "anew", "--partitions", "3", "--bootstrap", &bootstrap])
                 .status
@@ -125,7 +125,7 @@ fn a_topic_that_is_made_anew_at_once_keeps_what_it_is_given() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_creation_that_was_cut_short_does_not_keep_the_name() {
-    // A topic of thousands of partitions is made in steps, the record of the topic last.
+    // A topic of thousands of partitions is created in steps, with the topic's own node last.
     let server = Server::start(&[]);
     let registry = server.addresses().coordinator.expect("a combined server").to_string();
     let client = Client::connect(&registry).await.expect("a session");
@@ -154,7 +154,8 @@ fn a_deletion_that_was_cut_short_is_seen_through() {
         let topic = format!("short{round}");
         eventually("it is made", || {
             let made = loggos(&["topic", "create", &topic, "--partitions", "40", "--bootstrap", &bootstrap]);
-            // A broker that has just started may lose the coordinator again on a busy machine, when it is made already.
+            // On a busy machine, a broker that has just started may lose its session after the topic was
+            // created.
             made.status.success() || String::from_utf8_lossy(&made.stderr).contains("already exists")
         });
         let mut deleting = std::process::Command::new(binary())
@@ -174,7 +175,7 @@ fn a_deletion_that_was_cut_short_is_seen_through() {
                 listed().lines().any(|line| line.split_whitespace().next() == Some(topic.as_str()));
             folders(server.data_dir(), &topic) == if is_there { 40 } else { 0 }
         });
-        // It may have been marked, and go by itself just now.
+        // It may have been marked for deletion, and disappear just now.
         let _ = loggos(&["topic", "delete", &topic, "--bootstrap", &server.bootstrap()]);
         eventually("it is gone", || folders(server.data_dir(), &topic) == 0);
     }

@@ -1,4 +1,5 @@
-//! While the coordinator is away, `acks=all` goes on as long as the ISR follows its leader, and committed records stay readable.
+//! While the coordinator is down, `acks=all` goes on as long as the ISR follows its leader, and committed
+//! records stay readable.
 
 use loggos_harness::cluster::{Cluster, brokers};
 use loggos_harness::wire::Client;

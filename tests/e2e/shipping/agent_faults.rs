@@ -203,7 +203,7 @@ fn a_timestamp_that_brokers_refuse_blocks_nothing() {
     let found = records(&bootstrap, "logs", 3);
     assert_eq!(values(&found), entries);
     assert_eq!((header(&found[1], "time"), &found[2]["timestamp"]), ("9000000000000", &json!(2_000)));
-    // This topic takes the agent's own clock for wrong too.
+    // This topic rejects the agent's own clock too.
     dir.ok(&format!(
         "topic create strict --config message.timestamp.before.max.ms=0 --bootstrap {bootstrap}"
     ));

@@ -1,5 +1,5 @@
-//! The inputs of `loggos agent` beside rotated files: syslog from sockets and from a real rsyslog, the
-//! journal, stdin, and more real lines than it has room for.
+//! The inputs of `loggos agent` other than rotated files: syslog from sockets and from a real rsyslog, the
+//! journal, stdin, and more real lines than its buffers hold.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -136,7 +136,7 @@ fn a_real_rsyslog_forwards_to_the_agent() {
     agent.stop();
 }
 
-/// Has systemd's own program append entries to a journal file, numbered so.
+/// Appends numbered entries to a journal file, with systemd's own program.
 fn write_journal(file: &Path, numbers: std::ops::Range<u64>) {
     let entry = |n: u64| {
         format!(
@@ -215,8 +215,8 @@ fn write_along(from: &Path, to: &Path) {
     }
 }
 
-/// Millions of lines of this machine's own packages, written while the agent reads: all of them, once, in the order of
-/// each file.
+/// Millions of lines of this machine's own packages, written while the agent reads: all of them, once, in the
+/// order of each file.
 #[test]
 fn real_lines_arrive_once_and_in_order() {
     let lines = std::env::var("LOGGOS_AGENT_LINES").map_or(LINES, |lines| lines.parse().expect("a number"));

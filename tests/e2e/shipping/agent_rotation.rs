@@ -1,5 +1,5 @@
-//! `loggos agent`: logrotate in its modes under a writer that never stops, an agent that is killed, brokers that are
-//! away. Its other inputs stand in `agent_inputs`.
+//! `loggos agent`: each mode of logrotate under a constant writer, kills of the agent, and unreachable
+//! brokers. `agent_inputs` covers its other inputs.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use crate::support::agent::{Agent, shipped};
 
-/// Numbered lines into a file, for as long as it's wanted, reopening the file when it has another inode.
+/// Writes numbered lines to a file until stopped, and reopens the file when its inode changes.
 struct Writer {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -35,7 +35,8 @@ impl Writer {
             let mut file = open();
             while !stopped.load(Ordering::Acquire) {
                 let number = count.load(Ordering::Acquire);
-                // A line in two halves now and then, as programs write them; not where a copy and a cut may come between.
+                // Sometimes write a line in two halves, as programs do; but not where `copytruncate` could
+                // come between them.
                 let line =
                     format!("{number:08} a line of the writer {}\n", "x".repeat((number % 61) as usize));
                 let (front, back) =
@@ -147,7 +148,7 @@ fn rotation(directives: &str, reopens: bool, mut meddle: impl FnMut(u64, &mut Ag
         eventually("the writer goes on", || writer.written() > before + 200);
         meddle(round, &mut agent, &mut server);
         if directives.contains("dateext") {
-            // Names go by the second.
+            // Rotated files are named by the second.
             std::thread::sleep(Duration::from_millis(1_100));
         }
         rotate(dir.path(), directives);
@@ -155,7 +156,8 @@ fn rotation(directives: &str, reopens: bool, mut meddle: impl FnMut(u64, &mut Ag
     let before = writer.written();
     eventually("the writer goes on", || writer.written() > before + 200);
     let written = writer.end();
-    // Lines that logrotate loses between copy and truncation are in no file; their number depends on the machine.
+    // Lines that logrotate loses between copy and truncation are in no file; their number depends on the
+    // machine.
     let expected = on_disk(&dir.path().join("log"));
     if directives.contains("copytruncate") {
         assert!(expected.len() as u64 > written / 4);
@@ -203,7 +205,7 @@ fn every_line_arrives_once_in_each_mode_of_logrotate() {
     }
     in_each_mode(|directives, reopens| {
         let twice = rotation(directives, reopens, |_, agent, _| {
-            // Of two copies that were made while it looked elsewhere nobody could tell which was cut first.
+            // If two copies are made between its polls, the agent cannot know which was truncated first.
             for _ in 0..2 {
                 let read = agent.status()["records_read"];
                 eventually("the agent reads on", || agent.status()["records_read"] > read);

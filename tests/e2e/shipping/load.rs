@@ -1,5 +1,5 @@
-//! `loggos load`: files that hold each record once, whatever kills the runs that write them; Parquet as pyarrow and
-//! DuckDB read it; an S3-compatible store.
+//! `loggos load`: files that hold each record once, whatever kills the runs that write them; Parquet as
+//! pyarrow and DuckDB read it; an S3-compatible store.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ use crate::support::load::{has_module, python, visible};
 
 const PARTITIONS: i32 = 3;
 
-/// A record's place.
+/// A record's partition and offset.
 type At = (i64, i64);
 
 /// A produced record.
@@ -52,7 +52,8 @@ fn record(number: i64) -> Produced {
     Produced { timestamp: 1_700_000_000_000 + number, key, value, headers }
 }
 
-/// Appends records, and gives them by place. They are numbered on from `first`, which is a multiple of the partitions.
+/// Appends records, and returns them by position. They are numbered from `first`, which is a multiple of the
+/// partitions.
 fn fill(bootstrap: &str, topic: &str, numbers: std::ops::Range<i64>) -> BTreeMap<At, Produced> {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
@@ -93,7 +94,7 @@ fn cell(object: &Value, name: &str) -> Option<Vec<u8>> {
     object[name].as_str().map(|text| text.as_bytes().to_vec())
 }
 
-/// The records of JSON lines; none may be there twice, and no line may be cut.
+/// The records of JSON lines. None may be duplicated, and no line may be truncated.
 fn parsed(texts: impl IntoIterator<Item = String>) -> BTreeMap<At, Produced> {
     let mut records = BTreeMap::new();
     for text in texts {
@@ -309,7 +310,7 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
     eventually("they have begun", || !loaded(&root).is_empty());
     kill(runs.remove(1));
     for mut run in runs {
-        // Each of them ends when all is loaded, whoever did it.
+        // Each exits when all is loaded, by whichever run.
         assert!(run.wait().expect("it ends").success());
         same(&loaded(&root), &expected);
     }
@@ -428,7 +429,7 @@ fn an_object_store_holds_each_record_once_too() {
         runs.into_iter().for_each(kill);
         check(&found(), &expected);
     }
-    // One that slept while another has gone on finds that out before anybody sees its files.
+    // A run that was paused while another went on detects that before its files become visible.
     let mut sleeper = store.load(&arguments).spawn().expect("it starts");
     std::thread::sleep(Duration::from_millis(300));
     let pid = rustix::process::Pid::from_child(&sleeper);

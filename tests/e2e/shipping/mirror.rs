@@ -1,5 +1,5 @@
-//! `loggos mirror`: the same records at the same offsets in another cluster, after kills too; groups that move with
-//! their offsets; no loops; Apache Kafka on either side (`make interop`).
+//! `loggos mirror`: the same records at the same offsets in another cluster, after kills too; groups that
+//! move with their offsets; no loops; Apache Kafka on either side (`make interop`).
 
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -207,7 +207,7 @@ fn groups_move_with_their_offsets_and_nothing_goes_in_circles() {
     assert_eq!(committed(&b, "readers", "a.orders", 1), Some(120));
     let topics = |bootstrap: &str| loggos_ok(&["topic", "list", "--bootstrap", bootstrap]);
     assert!(!topics(&a).contains("b.a.") && !topics(&b).contains("a.b."), "{} {}", topics(&a), topics(&b));
-    // The group goes on in its new home; the mirror doesn't take it back.
+    // The group goes on in the target cluster, and the mirror doesn't rewind it.
     commit(&b, "readers", "a.orders", 1, 150);
     loggos_ok(&[&["mirror"][..], &forth].concat());
     assert_eq!(committed(&b, "readers", "a.orders", 1), Some(150));
@@ -281,11 +281,11 @@ fn mirrors_in_a_group_share_the_partitions_and_take_over_from_one_that_is_killed
     let mut second = member(1);
     eventually("two share", || share_of(ports[0]) == 3 && share_of(ports[1]) == 3);
     produce(&from, "orders", 6, 20_000..40_000);
-    // One that is killed says nothing: the group finds out.
+    // A killed mirror doesn't leave the group; its session expires.
     second.child.kill();
     produce(&from, "orders", 6, 40_000..50_000);
     eventually("one has all again", || share_of(ports[0]) == 6);
-    // One that is told to stop leaves, and what comes next has no gap either.
+    // A stopped mirror leaves the group, and the records that follow have no gap either.
     let third = member(2);
     eventually("two share again", || share_of(ports[0]) == 3 && share_of(ports[2]) == 3);
     let pid = rustix::process::Pid::from_child(&first.child);
@@ -314,7 +314,7 @@ fn a_mirror_that_slept_through_its_successor_writes_nothing_twice() {
         produce(&from, "orders", 2, 40_000 + round * 20_000..50_000 + round * 20_000);
         same(&from, "orders", &to, "orders");
     }
-    // Nobody else gets in: the topic takes a record at its own offset only.
+    // No other writer gets in: the topic accepts a record only at its own offset.
     let output = Command::new(binary())
         .args(["produce", "orders", "--bootstrap", &to])
         .stdin(Stdio::from(std::fs::File::open("/proc/version").expect("readable")))

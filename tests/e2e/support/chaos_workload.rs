@@ -1,6 +1,6 @@
-//! Clients that live through anything: idempotent producers whose every record must be acknowledged in the end, and
-//! groups of consumers that share what they write, come and go. Afterwards each partition must hold what each producer
-//! sent it, once and in order, and each group must have read all of it and stand at its end.
+//! Clients that must survive any fault: idempotent producers whose every record must be acknowledged in the
+//! end, and groups whose consumers come and go. Afterwards each partition must hold each producer's records
+//! once and in order, and each group must have read and committed all of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -26,14 +26,14 @@ use crate::support::produce_load::watermarks;
 
 /// Pause between two records of one producer.
 const PACE: Duration = Duration::from_micros(1_500);
-/// Records of one producer on their way at once.
+/// Records of one producer in flight at once.
 const OUTSTANDING_LIMIT: i32 = 2_000;
-/// A record that isn't acknowledged by then never will be: long after everything is mended.
+/// The delivery timeout, which ends long after all faults.
 const DELIVERY: Duration = Duration::from_secs(600);
-/// How long the last records and commits may take when everything is mended.
+/// How long the last records and commits may take after all faults have ended.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// How often a member commits. It waits for each commit: librdkafka repeats one that was refused after it has committed
-/// further, and no broker can tell that from a wish to read again. So a group that goes back is the brokers' doing.
+/// How often a member commits. Commits are synchronous, because librdkafka retries a failed one after later
+/// ones, which no broker can distinguish from a rewind. So an offset that goes back is the brokers' fault.
 const COMMIT_EVERY: Duration = Duration::from_millis(300);
 /// How many of a partition's problems a failure lists.
 const PROBLEMS_SHOWN: usize = 10;
@@ -109,8 +109,8 @@ pub struct Producers {
 }
 
 impl Producers {
-    /// Starts two of librdkafka's, of which one sends each record by itself, and one of our own. librdkafka's debug logs go
-    /// to the directory `logs`.
+    /// Starts two of librdkafka's, of which one sends each record by itself, and one of our own. librdkafka's
+    /// debug logs go to the directory `logs`.
     pub fn start(place: &Place, logs: Option<&Path>) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let tallies: Vec<Arc<Tally>> = (0..3).map(|_| Arc::default()).collect();
@@ -141,7 +141,8 @@ impl Producers {
         }
     }
 
-    /// Waits for every record, and reads all partitions back before it judges anything. Returns their lengths.
+    /// Waits for every record, and reads all partitions back before it judges anything. Returns their
+    /// lengths.
     pub fn end(mut self) -> BTreeMap<i32, i64> {
         self.over.store(true, Ordering::Release);
         let mut problems = Vec::new();
@@ -248,8 +249,8 @@ fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
     });
 }
 
-/// Reads a partition, which must hold each producer's acknowledged records once and in order. Returns its length and all
-/// that is wrong.
+/// Reads a partition, which must hold each producer's acknowledged records once and in order. Returns its
+/// length and all that is wrong.
 fn read_back(place: &Place, partition: i32, tallies: &[Arc<Tally>]) -> (i64, Vec<String>) {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &place.bootstrap)
@@ -317,8 +318,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Starts its members; `protocol` is librdkafka's `group.protocol`. They live for some seconds each, which `seed`
-    /// says, and are replaced.
+    /// Starts its members; `protocol` is librdkafka's `group.protocol`. They live for some seconds each,
+    /// which `seed` says, and are replaced.
     pub fn start(place: &Place, protocol: &'static str, seed: u64) -> Self {
         let name = format!("crowd-{protocol}");
         let (over, progress) = (Arc::new(AtomicBool::new(false)), Arc::new(Progress::default()));
@@ -370,7 +371,7 @@ impl Group {
         Self { name, place: place.clone(), threads, over, progress, asker }
     }
 
-    /// How many records are behind its committed offsets.
+    /// How many records precede its committed offsets.
     pub fn committed(&self) -> i64 {
         self.progress.committed.load(Ordering::Relaxed)
     }
@@ -400,7 +401,7 @@ pub fn asker(place: &Place, name: &str) -> BaseConsumer {
     config.create().expect("a consumer")
 }
 
-/// A group's offsets, if its broker can be asked.
+/// A group's offsets, if its coordinator is reachable.
 pub fn committed(asker: &BaseConsumer, place: &Place) -> Option<BTreeMap<i32, i64>> {
     let mut wanted = TopicPartitionList::new();
     for partition in 0..place.partitions {
@@ -415,7 +416,7 @@ pub fn committed(asker: &BaseConsumer, place: &Place) -> Option<BTreeMap<i32, i6
     answer.elements().iter().map(offset).collect()
 }
 
-/// One member's life.
+/// Runs one member for its lifetime.
 fn live(place: &Place, name: &str, protocol: &str, life: Duration, over: &AtomicBool, progress: &Progress) {
     let mut config = ClientConfig::new();
     config
@@ -456,7 +457,7 @@ fn live(place: &Place, name: &str, protocol: &str, life: Duration, over: &Atomic
             assert!(offset <= *next, "group {name}: {partition} skips from {next} to {offset}");
             *next = (*next).max(offset + 1);
         }
-        // It may have been taken from us: then somebody else reads it again.
+        // The partition may have been revoked; its next owner then reads the record again.
         let _ = consumer.store_offset_from_message(&message);
     }
     let _ = consumer.commit_consumer_state(CommitMode::Sync);

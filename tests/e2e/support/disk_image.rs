@@ -46,7 +46,7 @@ impl Image {
         Self::mount(dir, file)
     }
 
-    /// Takes all of the disk that is left.
+    /// Fills all free space.
     pub fn fill(&self) {
         let ballast = std::fs::File::create(self.ballast()).expect("a file");
         let (mut at, mut piece) = (0, 64 << 20);
@@ -60,7 +60,7 @@ impl Image {
         let _ = ballast.sync_all();
     }
 
-    /// Gives it back.
+    /// Frees that space.
     pub fn free(&self) {
         std::fs::remove_file(self.ballast()).expect("the ballast goes");
     }
@@ -75,7 +75,8 @@ impl Image {
         let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount).output();
     }
 
-    /// Makes every read and write fail with EIO, and drops what was not flushed. Only a [`cut`](Self::cut) works again.
+    /// Makes every read and write fail with EIO, and drops what was not flushed. Only a [`Image::snapshot`]
+    /// works again.
     pub fn fail(&self) {
         // EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH, which Rust can call only as unsafe code.
         let script = "import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";

@@ -1,11 +1,11 @@
-//! The leader epochs that replicas remember, read from the checkpoints of stopped servers. By them a follower finds where
-//! its log has gone another way than its leader's: all replicas of a partition must tell the same.
+//! The replicas' leader epoch histories, read from the checkpoints of stopped servers. A follower uses them
+//! to find where its log has diverged, so all replicas of a partition must agree.
 
 use std::collections::BTreeMap;
 
 use loggos_harness::Server;
 
-/// A checkpoint, as far as it is looked at; docs/reference/formats.md has all of it.
+/// The part of a checkpoint that is checked; docs/reference/formats.md has all of it.
 #[derive(serde::Deserialize)]
 struct Checkpoint {
     logs: Vec<Replica>,
@@ -31,8 +31,8 @@ impl Replica {
     }
 }
 
-/// Panics unless the three replicas of each partition tell the same epochs for the offsets that they all have. The
-/// servers have been stopped cleanly. Gives how many epochs the partition has that has the fewest.
+/// Panics unless the three replicas of each partition have the same epochs for their common offsets. The
+/// servers must have stopped cleanly. Returns the smallest number of epochs of a partition.
 pub fn epochs_agree(servers: &[Server], topic: &str, partitions: usize) -> usize {
     let mut kept: BTreeMap<i32, Vec<Replica>> = BTreeMap::new();
     for server in servers {
@@ -53,7 +53,7 @@ pub fn epochs_agree(servers: &[Server], topic: &str, partitions: usize) -> usize
     counts.min().expect("a partition")
 }
 
-/// The epochs of the offsets that all replicas have, if all say the same.
+/// The epochs of the offsets that all replicas have, if they agree.
 fn common(replicas: &[Replica]) -> Option<Vec<(i32, i64)>> {
     let start = replicas.iter().map(|replica| replica.start).max()?;
     let end = replicas.iter().map(|replica| replica.end).min()?;

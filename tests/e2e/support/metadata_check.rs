@@ -1,9 +1,8 @@
 //! Polls Metadata, DescribeCluster and DescribeLogDirs of each broker while brokers come and go, and checks
-//! the answers against invariants.
+//! the responses against invariants.
 //!
-//! A broker that is cut off may be behind, but what it says was true once: no leader that isn't in sync, no replica in
-//! sync that isn't one, no leader that isn't there, never two leaders in one epoch, and never an older epoch after a
-//! newer one.
+//! An isolated broker may be stale, but what it reports was true once: every leader is in the ISR and among
+//! the brokers, the ISR has only replicas, no epoch has two leaders, and epochs never go back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,18 +18,18 @@ use loggos_protocol::kafka::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, MetadataRequest, MetadataResponse, metadata_request,
 };
 
-/// Between two questions to one broker.
+/// Between two requests to one broker.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long an answer is waited for.
+/// The request timeout.
 const PATIENCE: Duration = Duration::from_millis(1_000);
 
-/// Everything that was said of who leads what in which epoch.
+/// The leader that any broker has reported for each partition and epoch.
 #[derive(Default)]
 struct Said {
     leaders: BTreeMap<(i32, i32), i32>,
 }
 
-/// Asks each broker, until it is ended.
+/// Polls each broker until it is ended.
 pub struct MetadataCheck {
     over: Arc<AtomicBool>,
     answers: Arc<AtomicUsize>,
@@ -38,7 +37,7 @@ pub struct MetadataCheck {
 }
 
 impl MetadataCheck {
-    /// Begins to ask these brokers about this topic.
+    /// Starts to poll these brokers for this topic.
     pub fn watch(brokers: &[SocketAddr], topic: &str) -> Self {
         let (over, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let said = Arc::new(Mutex::new(Said::default()));
@@ -73,7 +72,7 @@ impl MetadataCheck {
         Self { threads: threads.collect(), over, answers }
     }
 
-    /// Ends; panics if anybody said what can't be. How many answers there were.
+    /// Stops, and panics if an invariant was broken. Returns the number of responses.
     pub fn end(self) -> usize {
         self.over.store(true, Ordering::Release);
         for thread in self.threads {
@@ -89,7 +88,7 @@ pub fn metadata(client: &mut Client, topic: &str) -> std::io::Result<MetadataRes
     client.try_call(12, &MetadataRequest::default().with_topics(Some(vec![wanted])))
 }
 
-/// Checks an answer's invariants; `epochs` are those that this broker has told of before.
+/// Checks a response's invariants; `epochs` are those that this broker has reported before.
 fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut Said) {
     let alive: BTreeSet<i32> = answer.brokers.iter().map(|broker| broker.node_id.0).collect();
     for topic in answer.topics.iter().filter(|topic| topic.error_code == 0) {
@@ -99,7 +98,8 @@ fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut 
             };
             let (replicas, isr) = (ids(&partition.replica_nodes), ids(&partition.isr_nodes));
             let (id, leader) = (partition.partition_index, partition.leader_id.0);
-            // The ISR is empty, with no leader, while its last member runs on another directory (decision 0015).
+            // The ISR is empty, with no leader, while its last member runs on another directory (decision
+            // 0015).
             assert!(isr.is_subset(&replicas), "an impossible ISR: {partition:?}");
             let offline = ids(&partition.offline_replicas);
             assert!(
@@ -124,8 +124,7 @@ fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut 
     }
 }
 
-/// How many replicas the partition with the fewest has in sync, as a server says that may be gone; none while one has
-/// no leader.
+/// The size of the smallest ISR, from a server that may be down; `None` while a partition has no leader.
 pub fn in_sync_at(server: &Server, topic: &str) -> Option<usize> {
     let mut client = Client::try_connect(server.addresses().kafka, PATIENCE).ok()?;
     let answer = metadata(&mut client, topic).ok()?;

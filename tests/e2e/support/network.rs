@@ -1,5 +1,5 @@
-//! Hosts of their own for servers: network namespaces on one bridge, which this process can reach, with packet filters
-//! that cut them off from one another. Needs root; whoever asks skips with a sentence where there are none.
+//! A host for each server: network namespaces on one bridge that this process can reach, with packet filters
+//! that partition them. Without root, the test is skipped.
 
 use std::process::{Command, Stdio};
 
@@ -19,18 +19,18 @@ pub struct Network {
     pub namespaces: Vec<String>,
 }
 
-/// How a host is cut off.
+/// How a host is isolated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// From everybody, clients too.
+    /// From all hosts, including clients.
     Full,
-    /// It hears nobody, and is heard.
+    /// Its incoming packets are dropped.
     Deaf,
-    /// It hears everybody, and nobody hears it.
+    /// Its outgoing packets are dropped.
     Mute,
-    /// From the coordination servers elsewhere: its broker still copies, and clients reach it.
+    /// From the other coordinators: its broker still replicates, and clients reach it.
     Coordinator,
-    /// From the other brokers: the coordinator still hears of it.
+    /// From the other brokers: it still reaches the coordinators.
     Peers,
 }
 
@@ -49,7 +49,7 @@ fn run(program: &str, arguments: &str) -> bool {
 }
 
 impl Network {
-    /// Makes `count` hosts, if this machine lets us; `number` tells the networks of this process apart.
+    /// Creates `count` hosts, if this machine allows it. `number` distinguishes the networks of this process.
     pub fn make(number: u8, count: usize) -> Option<Self> {
         if !is_root() || !have("ip") || !have("iptables") {
             return None;
@@ -103,12 +103,12 @@ impl Network {
         assert!(self.filter(at, &format!("-A {rule} -j DROP")), "a packet filter: {rule}");
     }
 
-    /// From now on `deaf` hears nothing of `speaker`.
+    /// Drops the packets from `speaker` to `deaf`.
     pub fn cut(&self, speaker: usize, deaf: usize) {
         self.add(deaf, &format!("INPUT -s {}", self.hosts[speaker]));
     }
 
-    /// From now on a host is cut off; its own servers still hear one another.
+    /// Isolates a host. The servers on it still reach one another.
     pub fn cut_off(&self, at: usize, cut: Cut) {
         match cut {
             Cut::Full => {
@@ -131,12 +131,12 @@ impl Network {
         }
     }
 
-    /// A host hears and is heard again.
+    /// Removes a host's filters.
     pub fn mend_host(&self, at: usize) {
         assert!(self.filter(at, "-F INPUT") && self.filter(at, "-F OUTPUT"), "a packet filter");
     }
 
-    /// All hear one another again.
+    /// Removes all filters.
     pub fn mend(&self) {
         (0..self.hosts.len()).for_each(|at| self.mend_host(at));
     }

@@ -14,9 +14,9 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-/// How many records may be on their way at once: enough to keep the broker busy, few enough to end soon.
+/// Records in flight at once: enough to keep the broker busy, few enough to end soon.
 const OUTSTANDING_LIMIT: usize = 2_000;
-/// A storm's own pace, so that a test's data stays small.
+/// Paces the load, so that a test's data stays small.
 const PAUSE_EVERY: u64 = 64;
 
 /// The target and settings of a load.
@@ -101,12 +101,12 @@ impl ProduceLoad {
         self.acknowledged.lock().expect("no panic holds it").clone()
     }
 
-    /// Ends the storm without waiting for what is still on its way: its broker is gone for good.
+    /// Stops the load without waiting for records in flight, for a broker that is gone for good.
     pub fn abandon(self) {
         self.stop.store(true, Ordering::Release);
     }
 
-    /// Ends the storm and gives what was acknowledged.
+    /// Stops the load, and returns what was acknowledged.
     pub fn end(self) -> BTreeMap<i32, Vec<u64>> {
         self.stop.store(true, Ordering::Release);
         self.thread.join().expect("the storm's thread ends");
@@ -124,7 +124,7 @@ fn produce(plan: &Plan, stop: &AtomicBool, acknowledged: Acknowledged) {
         .set("acks", "all")
         .set("linger.ms", "2")
         .set("message.timeout.ms", "120000")
-        // Nothing answers for a broker that is paused: whoever asked it must give up before the test does.
+        // Requests to a paused broker must time out before the test does.
         .set("socket.timeout.ms", "5000")
         .set("reconnect.backoff.ms", "10")
         .set("reconnect.backoff.max.ms", "100")
@@ -154,7 +154,7 @@ fn produce(plan: &Plan, stop: &AtomicBool, acknowledged: Acknowledged) {
     let _ = producer.flush(DEADLINE);
 }
 
-/// Every record of a partition from its start to its end, as the numbers that the storm gave them.
+/// The numbers of all records of a partition.
 pub fn read_numbers(bootstrap: &str, topic: &str, partition: i32) -> Vec<u64> {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)

@@ -12,7 +12,7 @@ pub fn joined(segments: Vec<(std::path::PathBuf, Vec<u8>)>) -> BTreeMap<String, 
     partitions
 }
 
-/// Whether all who keep a partition keep the same, three of each.
+/// Whether every partition has three identical replicas.
 pub fn same(copies: &[BTreeMap<String, Vec<u8>>], partitions: usize) -> bool {
     let mut kept: BTreeMap<&String, Vec<&Vec<u8>>> = BTreeMap::new();
     for (partition, bytes) in copies.iter().flatten() {

@@ -40,8 +40,8 @@ pub fn code(answer: &ProduceResponse) -> ErrorCode {
     ErrorCode::new(answer.responses[0].partition_responses[0].error_code)
 }
 
-/// Writes one record; a broker that has not heard yet of the topic or that it leads, or whose lease has just ended, is
-/// asked again.
+/// Writes one record. It retries while the broker doesn't know yet of the topic or that it leads, or has just
+/// lost its lease.
 pub fn written(client: &mut Client, topic: &str, acks: i16) {
     eventually("a record is written", || match code(&client.call(9, &write(topic, acks))) {
         ErrorCode::NONE => true,
@@ -50,7 +50,7 @@ pub fn written(client: &mut Client, topic: &str, acks: i16) {
     });
 }
 
-/// Where consumers see the log end.
+/// The high watermark, as ListOffsets reports it.
 pub fn end(server: &Server, topic: &str) -> i64 {
     let asked = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
     let topic =

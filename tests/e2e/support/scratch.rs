@@ -1,4 +1,5 @@
-//! A temporary directory in which agents, loads and mirrors run with their log in a file, for tests of what they say.
+//! A temporary directory in which agents, loads and mirrors run with their log in a file, for tests of their
+//! output.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use loggos_harness::{DEADLINE, Ensemble};
 use zookeeper_client::{Acls, Client, CreateMode, Error};
 
-/// A node that stays and that anybody may change.
+/// A persistent node with an open ACL.
 pub const OPEN: zookeeper_client::CreateOptions<'static> =
     CreateMode::Persistent.with_acls(Acls::anyone_all());
 
@@ -64,7 +64,7 @@ impl Writer {
                         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                     }
                     Err(error @ (Error::SessionExpired | Error::NoAuth | Error::NoNode)) => panic!("{error}"),
-                    // It may have taken effect, or not: the next number tells nothing about this one.
+                    // The outcome is unknown, so this number is not checked.
                     Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
                 }
             }
@@ -73,7 +73,7 @@ impl Writer {
         Self { stop, task, count }
     }
 
-    /// Waits until so many more are acknowledged.
+    /// Waits for `more` further acknowledgements.
     pub async fn wait_for(&self, more: usize) {
         let wanted = self.count.load(std::sync::atomic::Ordering::Relaxed) + more;
         let deadline = Instant::now() + DEADLINE;

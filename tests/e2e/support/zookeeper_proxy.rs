@@ -1,5 +1,5 @@
-//! A proxy between ZooKeeper clients and their server: a test decides the outcome of each request. So a
-//! server of ours passes for an older ZooKeeper, and a connection breaks between a write and its answer.
+//! A proxy between ZooKeeper clients and their server, in which a test decides the outcome of each request.
+//! It makes our server look like an older ZooKeeper, or breaks a connection between a write and its response.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -14,13 +14,13 @@ const HEADER: usize = 16;
 /// The proxy's treatment of a request.
 #[derive(Clone, Copy)]
 pub enum Fate {
-    /// It goes through.
+    /// It is forwarded.
     Pass,
-    /// It isn't known to the server, which says so and closes the connection, as ZooKeepers do.
+    /// It gets UNIMPLEMENTED and a closed connection, as from a ZooKeeper that lacks the operation.
     Unknown,
-    /// It isn't done, for this of ZooKeeper's codes.
+    /// It is not forwarded, and gets this error code.
     Refused(i32),
-    /// It's done, and the connection breaks before its answer is back.
+    /// It is forwarded, and the connection breaks before its response.
     Unanswered,
     /// The body of its answer is changed.
     Changed(fn(&mut [u8])),
@@ -48,14 +48,14 @@ type Rule = Arc<dyn Fn(&Asked<'_>) -> Fate + Send + Sync>;
 pub struct Proxy {
     /// Where clients connect.
     pub address: String,
-    /// Connections that there were.
+    /// The number of connections so far.
     pub connections: Arc<AtomicUsize>,
     closed: Arc<AtomicBool>,
     ends: Arc<Mutex<Vec<TcpStream>>>,
 }
 
 impl Proxy {
-    /// One to this server; a connection's first answer takes `delay`.
+    /// Starts a proxy for this server. A connection's first response takes `delay`.
     pub fn start(
         server: String,
         delay: Duration,

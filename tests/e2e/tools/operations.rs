@@ -89,7 +89,7 @@ fn a_server_that_waits_for_others_answers_health_takes_no_clients_and_heeds_sign
     let dir = TempDir::with_prefix("loggos-operations-").expect("a temporary directory");
     let [kafka, http, peer, absent] = [free_port(), free_port(), free_port(), free_port()];
     let at = |port: u16| format!("127.0.0.1:{port}");
-    // As a container has it: process 1 of its own.
+    // As in a container, it is process 1.
     let mut child = Command::new("unshare")
         .args(["--pid", "--fork", "--kill-child", "--"])
         .arg(binary())
@@ -113,7 +113,7 @@ fn a_server_that_waits_for_others_answers_health_takes_no_clients_and_heeds_sign
     let (status, why) = http_get(address, "/readyz");
     assert!(status == 503 && why.contains("--servers"), "{status} {why}");
     assert!(std::net::TcpStream::connect(at(kafka)).is_err(), "nobody is taken in before there is an answer");
-    // unshare passes nothing on: its child is the one to tell.
+    // unshare forwards no signals, so signal its child.
     let children = format!("/proc/{0}/task/{0}/children", child.id());
     let server = std::fs::read_to_string(children).expect("its children");
     let server = server.trim().parse().ok().and_then(rustix::process::Pid::from_raw).expect("one child");

@@ -1,4 +1,4 @@
-//! Requests in a wrong state, epoch or version get Kafka's codes, and a retry gets the first answer.
+//! Requests in a wrong state, epoch or version get Kafka's codes, and a retry gets the first response.
 
 use loggos_harness::wire::Client;
 use loggos_harness::{eventually, loggos_ok};
@@ -92,7 +92,8 @@ fn partitions_are_added_all_or_none_and_verified_one_by_one() {
 #[test]
 fn end_txn_answers_by_state_protocol_and_epoch() {
     let server = server(&[]);
-    // The last outcome and the request; then the answers in version 1, in version 2, and in version 2 with the epoch before.
+    // The last outcome and the request; then the answers in version 1, in version 2, and in version 2 with
+    // the epoch before.
     let table = [
         (Some(COMMIT), COMMIT, [OK, WRONG_STATE, OK]),
         (Some(COMMIT), ABORT, [WRONG_STATE, OK, WRONG_STATE]),

@@ -187,7 +187,8 @@ impl RawProducer {
     }
 }
 
-/// Delivers a request together with the close of its connection, and returns the response that its client would have missed.
+/// Delivers a request together with the close of its connection, and returns the response that its client
+/// would have missed.
 pub fn abandon<T: KafkaRequest>(server: &Server, version: i16, request: &T) -> T::Response {
     server.pause();
     let mut client = Client::connect(server);
@@ -220,7 +221,8 @@ pub fn offset(server: &Server, group: &str, require_stable: bool) -> Result<i64,
     ErrorCode::new(found.error_code).ok().map(|()| found.committed_offset)
 }
 
-/// Waits until partition 0 is stable up to `offset`, and returns the first offsets of its aborted transactions.
+/// Waits until partition 0 is stable up to `offset`, and returns the first offsets of its aborted
+/// transactions.
 pub fn aborted_below(leader: &Server, offset: i64) -> Vec<i64> {
     let partition = fetch_request::FetchPartition::default().with_partition_max_bytes(1 << 20);
     let topic = fetch_request::FetchTopic::default().with_topic(name(TOPIC)).with_partitions(vec![partition]);
@@ -234,7 +236,7 @@ pub fn aborted_below(leader: &Server, offset: i64) -> Vec<i64> {
     found.aborted_transactions.iter().flatten().map(|aborted| aborted.first_offset).collect()
 }
 
-/// Replaces the value of an id's node, behind its coordinator's back.
+/// Replaces the value of an id's node, without its coordinator's knowledge.
 pub fn edit_record(server: &Server, id: &str, edit: impl Fn(&str) -> String) {
     let path = loggos_protocol::registry::path::transaction(&id.into());
     let coordinator = server.addresses().coordinator.expect("a combined server").to_string();

@@ -1,4 +1,4 @@
-//! Members in processes of their own, which can be killed: this very test binary, started again for one
+//! Members in their own processes, so that they can be killed: this test binary, started again for one
 //! ignored test. A member prints each record at once, with the time; nothing else of it runs in between.
 
 #![expect(clippy::print_stdout, reason = "a member tells the test that started it what it reads")]
@@ -23,19 +23,19 @@ use rdkafka::message::Message;
 use super::verdict::Told;
 use super::{PARTITIONS, TOPIC};
 
-/// Tells the started process which member it is: kind, group, brokers, coordinator.
+/// Passes the member's kind, group, brokers and coordinator to its process.
 const VARIABLE: &str = "LOGGOS_GROUP_CHAOS_MEMBER";
 /// How often offsets are committed.
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
-/// How long a member may be silent.
+/// The session timeout.
 pub const SESSION: Duration = Duration::from_secs(6);
 
-/// By whom a group is run, and for which clients.
+/// A member's client and group protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// librdkafka in a classic group: all partitions are given up in each rebalance.
+    /// librdkafka in a classic group: each rebalance revokes all partitions.
     Eager,
-    /// librdkafka in a classic group: only those that move are.
+    /// librdkafka in a classic group: only the partitions that move are revoked.
     Cooperative,
     /// librdkafka by KIP-848.
     Consumer,
@@ -96,7 +96,7 @@ impl Member {
         self.told.lock().expect("unharmed").clone()
     }
 
-    /// How many records it has told of.
+    /// How many records it has reported.
     pub fn count(&self) -> usize {
         self.told.lock().expect("unharmed").len()
     }
@@ -127,7 +127,7 @@ fn one_member() {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         ended.store(true, Ordering::Release);
     });
-    // The test harness has begun a line.
+    // libtest has printed an unfinished line.
     println!();
     match kind {
         Kind::Everyday => one_thread().block_on(everyday(bootstrap, &over)),
@@ -149,7 +149,7 @@ fn tell_of_a_change() {
     println!("change {}", micros());
 }
 
-/// One thread: no other task of the client's runs between a record's hand-out and its telling.
+/// One thread, so that no other task of the client runs between receiving a record and reporting it.
 fn one_thread() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
@@ -184,7 +184,7 @@ async fn everyday(bootstrap: &str, over: &AtomicBool) {
             next = consumer.next() => received(next),
         }
     }
-    // If the brokers are away, the session ends in its time.
+    // If the brokers are down, the session expires.
     let _ = consumer.commit().await;
     let _ = consumer.close().await;
 }
@@ -216,7 +216,7 @@ async fn streams(bootstrap: &str, coordinator: &str, over: &AtomicBool) {
     let _ = connector.close().await;
 }
 
-/// Tells of rebalances, which take place while a thread polls and at no other time.
+/// Reports rebalances, which happen only while a thread polls.
 struct Changes;
 
 impl ClientContext for Changes {
@@ -241,7 +241,7 @@ fn librdkafka(kind: Kind, bootstrap: &str, over: &AtomicBool) {
         .set("auto.commit.interval.ms", COMMIT_EVERY.as_millis().to_string())
         .set("reconnect.backoff.ms", "20")
         .set("reconnect.backoff.max.ms", "200")
-        // A broker that is paused answers nothing.
+        // A paused broker never responds.
         .set("socket.timeout.ms", "4000");
     match kind {
         Kind::Consumer => config.set("group.protocol", "consumer"),
@@ -257,11 +257,11 @@ fn librdkafka(kind: Kind, bootstrap: &str, over: &AtomicBool) {
     let consumer: BaseConsumer<Changes> = config.create_with_context(Changes).expect("a consumer");
     consumer.subscribe(&[TOPIC]).expect("subscribed");
     while !over.load(Ordering::Acquire) {
-        // Errors are news of connections; the client goes on by itself.
+        // These are connection errors, from which the client recovers by itself.
         let Some(Ok(message)) = consumer.poll(Duration::from_millis(50)) else { continue };
         assert!((0..PARTITIONS).contains(&message.partition()));
         tell(message.partition(), message.offset(), message.payload().unwrap_or_default());
-        // It fails when the partition has just gone: its heir reads the record again.
+        // It fails if the partition was just revoked; the next owner then reads the record again.
         let _ = consumer.store_offset_from_message(&message);
     }
 }

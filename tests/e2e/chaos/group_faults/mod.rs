@@ -1,6 +1,6 @@
-//! Groups of every kind while servers and members are lost, one after the other: three servers, each a broker and a
-//! coordination server, killed and paused; members killed, gone and new. `LOGGOS_GROUP_CHAOS_SECONDS` says for how long,
-//! `LOGGOS_GROUP_CHAOS_SEED` in which order (their timing is their own).
+//! Groups of every kind under one fault after another: three combined servers are killed and paused, and
+//! members are killed, leave and join. `LOGGOS_GROUP_CHAOS_SECONDS` sets the duration, and
+//! `LOGGOS_GROUP_CHAOS_SEED` the order of the faults, but not their timing.
 
 mod member;
 mod verdict;
@@ -27,13 +27,13 @@ use self::verdict::{Told, judge};
 
 const TOPIC: &str = "storm";
 const PARTITIONS: i32 = 6;
-/// How long it goes on, unless the variable says otherwise.
+/// The default duration.
 const SECONDS: u64 = 40;
 /// Between two records.
 const PACE: Duration = Duration::from_millis(4);
 /// Members of a group.
 const MEMBERS: std::ops::RangeInclusive<usize> = 1..=3;
-/// For a group to catch up in the end, on a machine that has other work.
+/// The time for a group to catch up at the end, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Records, numbered, and what was acknowledged of them.
@@ -82,7 +82,7 @@ impl Traffic {
         Self { over, acknowledged, thread }
     }
 
-    /// Which value stands where.
+    /// The value at each partition and offset.
     fn end(self) -> BTreeMap<(i32, i64), u64> {
         self.over.store(true, Ordering::Release);
         let sent = self.thread.join().expect("the producer ends well");
@@ -92,7 +92,7 @@ impl Traffic {
     }
 }
 
-/// A group's members, those too that are no more.
+/// A group's current and former members.
 struct Group {
     kind: Kind,
     members: Vec<Member>,
@@ -133,7 +133,7 @@ impl Chaos {
         self.groups[group].members.push(member);
     }
 
-    /// A server, broker and coordinator at once; with two away there would be nobody to take over.
+    /// A fault of one combined server; with two down there would be no quorum to take over.
     fn lose_server(&mut self, victim: usize) {
         eventually("all replicas are in sync", || in_sync(&self.bootstrap, 3));
         if self.rng.random_bool(0.75) {
@@ -174,7 +174,7 @@ impl Chaos {
         }
     }
 
-    /// Everybody reads again: what is lost next is lost by a group that works.
+    /// Waits until all members read again, so that the next fault hits a working group.
     fn progress(&self, group: usize) {
         let group = &self.groups[group];
         let enough = group.count() + 20;
@@ -246,7 +246,7 @@ fn groups_of_every_kind_lose_nothing_while_servers_and_members_are_lost_in_turn(
         let summary = loop {
             match judge(&group.told(), &ends, &acknowledged) {
                 Ok(summary) => break summary,
-                // It may not have come that far yet; what is wrong stays wrong.
+                // It may still be catching up, and a real violation stays visible.
                 Err(error) => assert!(Instant::now() < deadline, "'{name}': {error}"),
             }
             std::thread::sleep(Duration::from_millis(200));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// A member's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// It was handed a record, at this time in microseconds.
+    /// It received a record, at this time in microseconds.
     Record { partition: i32, offset: i64, value: u64, at: u64 },
     /// Its partitions have changed.
     Change { at: u64 },
@@ -29,12 +29,12 @@ impl Told {
     }
 }
 
-/// Microseconds since 1970 have sixteen digits; half of a number is none.
+/// Microseconds since 1970 have sixteen digits; fewer mean a truncated line.
 fn time(text: &str) -> Option<u64> {
     (text.len() == 16).then(|| text.parse().ok())?
 }
 
-/// Records that one member was handed of one partition, one after the other, without a change in between.
+/// Consecutive records that one member received from one partition, without a rebalance in between.
 #[derive(Clone, Debug)]
 struct Tenure {
     member: usize,
@@ -44,7 +44,7 @@ struct Tenure {
     ended: u64,
 }
 
-/// Figures of a group that did nothing wrong.
+/// The figures of a group that passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Different records.
@@ -55,8 +55,8 @@ pub struct Summary {
     pub tenures: usize,
 }
 
-/// Judges a group whose members told `told`; `ends` is where each partition's records end, and `acknowledged` which value
-/// stands where.
+/// Checks the members' `reports`. `ends` has each partition's end offset, and `acknowledged` the value at
+/// each offset.
 pub fn judge(
     told: &[Vec<Told>],
     ends: &BTreeMap<i32, i64>,
