@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::kernel;
-use loggos_benches::load::{self, PATIENCE, Shape};
+use loggos_benches::load::{self, TIMEOUT, Shape};
 use loggos_benches::shipper::{Shipper, arrived};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_benches::text;
@@ -23,7 +23,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 /// Lines per second in the steady measurement.
 const PACE: u64 = 1_000;
 /// How long a new shipper runs before a steady measurement.
-const SETTLING: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
 
 #[derive(Parser)]
 struct Options {
@@ -154,12 +154,12 @@ fn measure(who: Who, options: &Options, lines: &Path, figures: &mut Figures) -> 
     }
     let text = fs::read_to_string(lines.join("0.log")).map_err(failed)?;
     let mut text = text.lines().cycle();
-    pace(&mut live, &mut text, SETTLING).map_err(failed)?;
+    pace(&mut live, &mut text, WARM_UP).map_err(failed)?;
     let before = kernel::cpu_time(shipper.pid());
     let time = Duration::from_secs(options.seconds);
     pace(&mut live, &mut text, time).map_err(failed)?;
     let cpu = kernel::cpu_time(shipper.pid()) - before;
-    wait_for(&broker.bootstrap, "bulk", options.lines + PACE * (SETTLING + time).as_secs())?;
+    wait_for(&broker.bootstrap, "bulk", options.lines + PACE * (WARM_UP + time).as_secs())?;
     figures.note("1,000 lines/s: % of a core", cpu.as_secs_f64() * 100.0 / time.as_secs_f64());
     figures.note("1,000 lines/s: resident MiB", kernel::memory_mib(shipper.pid()).0);
     Ok(())
@@ -183,6 +183,6 @@ fn pace<'a>(
 
 /// Waits until the topic has `count` records.
 fn wait_for(bootstrap: &str, topic: &str, count: u64) -> Result<(), String> {
-    let end = |consumer: &BaseConsumer| consumer.fetch_watermarks(topic, 0, PATIENCE).map(|(_, end)| end);
+    let end = |consumer: &BaseConsumer| consumer.fetch_watermarks(topic, 0, TIMEOUT).map(|(_, end)| end);
     arrived(bootstrap, count, |consumer| end(consumer).map_err(|error| error.to_string())).map(drop)
 }

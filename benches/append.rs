@@ -80,8 +80,8 @@ fn rate(bytes: u64, took: Duration) -> f64 {
 
 /// Direct, synchronous writes into blocks that were written before.
 fn raw(dir: &Path, bytes: u64) -> io::Result<f64> {
-    let folder = tempfile::tempdir_in(dir)?;
-    let path = folder.path().join("raw");
+    let directory = tempfile::tempdir_in(dir)?;
+    let path = directory.path().join("raw");
     let plain = OpenOptions::new().create(true).truncate(true).write(true).open(&path)?;
     let zeros = vec![0; 1 << 20];
     for at in (0..bytes).step_by(zeros.len()) {
@@ -101,24 +101,24 @@ fn raw(dir: &Path, bytes: u64) -> io::Result<f64> {
 }
 
 fn journal(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
-    let folder = tempfile::tempdir_in(dir)?;
+    let directory = tempfile::tempdir_in(dir)?;
     let options = JournalOptions { space: Space::Ring { bytes: ring }, ..JournalOptions::default() };
-    let journal = Journal::open(Arc::new(FsDisk), folder.path(), options, None, &mut |_| ())
+    let journal = Journal::open(Arc::new(FsDisk), directory.path(), options, None, &mut |_| ())
         .map_err(io::Error::other)?;
     let body = bytes::Bytes::from(vec![7u8; CHUNK]);
-    let (tell, told) = mpsc::sync_channel(OUTSTANDING);
+    let (sender, receiver) = mpsc::sync_channel(OUTSTANDING);
     let append = |_| {
-        let tell = tell.clone();
+        let sender = sender.clone();
         let done = Box::new(move |result: Result<_, _>| {
             // The channel has capacity for every outstanding append.
-            let _ = tell.send(result.is_ok());
+            let _ = sender.send(result.is_ok());
         });
         journal.append(vec![Entry { head: Vec::new(), body: body.clone() }], done).map_err(io::Error::other)
     };
     // The first file grows as it is written; what is measured is what follows.
-    window((4 << 20) / CHUNK as u64, append, &told)?;
+    window((4 << 20) / CHUNK as u64, append, &receiver)?;
     let began = Instant::now();
-    window(bytes / CHUNK as u64, append, &told)?;
+    window(bytes / CHUNK as u64, append, &receiver)?;
     Ok(rate(bytes, began.elapsed()))
 }
 
@@ -126,19 +126,19 @@ fn journal(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
 fn window(
     count: u64,
     mut append: impl FnMut(u64) -> io::Result<()>,
-    told: &mpsc::Receiver<bool>,
+    receiver: &mpsc::Receiver<bool>,
 ) -> io::Result<()> {
     let mut waiting = 0;
     for number in 0..count {
         append(number)?;
         waiting += 1;
         if waiting == OUTSTANDING {
-            assert!(told.recv().map_err(io::Error::other)?, "an append failed");
+            assert!(receiver.recv().map_err(io::Error::other)?, "an append failed");
             waiting -= 1;
         }
     }
     for _ in 0..waiting {
-        assert!(told.recv().map_err(io::Error::other)?, "an append failed");
+        assert!(receiver.recv().map_err(io::Error::other)?, "an append failed");
     }
     Ok(())
 }
@@ -160,25 +160,25 @@ fn now() -> Timestamp {
 }
 
 fn log(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
-    let folder = tempfile::tempdir_in(dir)?;
+    let directory = tempfile::tempdir_in(dir)?;
     let options = LogDirOptions { journal_bytes: ring, ..LogDirOptions::default() };
-    let logs = LogDir::open(Arc::new(FsDisk), folder.path(), options, now).map_err(io::Error::other)?;
-    let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("bench"), PartitionId::new(0))];
-    let log = logs.create(&wanted, &TopicConfig::default()).map_err(io::Error::other)?.remove(0);
-    let (tell, told) = mpsc::channel();
-    log.listen(Arc::new(Flushed(tell)));
+    let logs = LogDir::open(Arc::new(FsDisk), directory.path(), options, now).map_err(io::Error::other)?;
+    let partitions = [(TopicId::from_bytes([1; 16]), TopicName::new("bench"), PartitionId::new(0))];
+    let log = logs.create(&partitions, &TopicConfig::default()).map_err(io::Error::other)?.remove(0);
+    let (sender, receiver) = mpsc::channel();
+    log.listen(Arc::new(Flushed(sender)));
     let batch = batch();
     let run = |count: u64| -> io::Result<()> {
         let goal = log.log_end().raw() + i64::try_from(count).unwrap_or(i64::MAX);
         let mut flushed = log.flushed_end().raw();
         while log.log_end().raw() < goal {
             while log.log_end().raw() - flushed >= OUTSTANDING as i64 {
-                flushed = told.recv().map_err(io::Error::other)?.raw();
+                flushed = receiver.recv().map_err(io::Error::other)?.raw();
             }
             log.append_as_leader(batch.clone(), LeaderEpoch::new(0), now()).map_err(io::Error::other)?;
         }
         while flushed < goal {
-            flushed = told.recv().map_err(io::Error::other)?.raw();
+            flushed = receiver.recv().map_err(io::Error::other)?.raw();
         }
         Ok(())
     };

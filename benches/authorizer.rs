@@ -1,6 +1,8 @@
-//! One ACL check among 10, 10,000 and 100,000 ACLs, beside Kafka's `StandardAuthorizer`. Prints a Markdown table.
+//! One ACL check among 10, 10,000 and 100,000 ACLs, beside Kafka's `StandardAuthorizer`. Prints a Markdown
+//! table.
 //!
-//! Half of the ACLs are prefixes, and half of the checks are denied. Each figure is the fastest pass over 1,000 checks.
+//! Half of the ACLs are prefixes, and half of the checks are denied. Each figure is the fastest pass over
+//! 1,000 checks.
 //!
 //! `cargo bench -p loggos-benches --bench authorizer`
 
@@ -92,11 +94,11 @@ fn kafka(acls: &[Acl], checks: &[Check]) -> io::Result<f64> {
         .arg(root().join("tests/interop/authorizer/Decide.java"))
         .stdin(file.reopen()?)
         .output()?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    let time = said
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let time = printed
         .lines()
         .last()
         .and_then(|line| line.parse().ok())
-        .filter(|_| said.matches("true").count() == CHECKS / 2);
+        .filter(|_| printed.matches("true").count() == CHECKS / 2);
     time.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
 }

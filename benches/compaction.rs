@@ -14,7 +14,7 @@ use clap::Parser;
 use futures::executor::block_on;
 use loggos_benches::broker::{Broker, Extra, Kind};
 use loggos_benches::kernel::cpu_time;
-use loggos_benches::load::{Latencies, PATIENCE, Shape, create_topic, latencies};
+use loggos_benches::load::{Latencies, TIMEOUT, Shape, create_topic, latencies};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_harness::binary;
 use rand::rngs::SmallRng;
@@ -74,9 +74,9 @@ fn measure(broker: &Broker, topic: &str, megabytes: usize, figures: &mut Figures
     let producer: FutureProducer = config.set("linger.ms", "0").create()?;
     let calm = probe(broker, &producer, topic, &|elapsed| elapsed > CALM)?;
 
-    let folders = ["data", "data/broker"].map(|logs| broker.dir().join(format!("{logs}/{topic}-0")));
-    let folder = folders.into_iter().find(|folder| folder.exists()).ok_or("no log")?;
-    let (last, before) = sealed_segments(&folder)?;
+    let dirs = ["data", "data/broker"].map(|logs| broker.dir().join(format!("{logs}/{topic}-0")));
+    let directory = dirs.into_iter().find(|directory| directory.exists()).ok_or("no log")?;
+    let (last, before) = sealed_segments(&directory)?;
     let inode = last.metadata()?.ino();
     topic_command(broker, &format!("alter {topic} --config cleanup.policy=compact"))?;
     let busy = probe(broker, &producer, topic, &|_| !last.metadata().is_ok_and(|file| file.ino() == inode))?;
@@ -86,7 +86,7 @@ fn measure(broker: &Broker, topic: &str, megabytes: usize, figures: &mut Figures
     let cpu_seconds = busy.cpu_seconds - calm.cpu_seconds / calm.acks.len() as f64 * busy.acks.len() as f64;
     figures.note("CPU s per GB compacted", cpu_seconds / (before / 1e9));
     figures.note("MB/s compacted", before / 1e6 / busy.seconds);
-    figures.note("% of the bytes left", sealed_segments(&folder)?.1 / before * 100.0);
+    figures.note("% of the bytes left", sealed_segments(&directory)?.1 / before * 100.0);
     for (name, phase) in [("calm", &calm), ("compacting", &busy)] {
         figures.note(format!("produce p50 ms, {name}"), phase.acks.value_at_quantile(0.5) as f64 / 1e3);
         figures.note(format!("produce p99 ms, {name}"), phase.acks.value_at_quantile(0.99) as f64 / 1e3);
@@ -111,7 +111,7 @@ fn fill(config: &ClientConfig, topic: &str, records: usize) -> Outcome {
         }
         producer.send(BaseRecord::to(topic).key(&key).payload(&VALUE[..])).map_err(|(error, _)| error)?;
     }
-    Ok(producer.flush(PATIENCE)?)
+    Ok(producer.flush(TIMEOUT)?)
 }
 
 struct Phase {
@@ -129,7 +129,7 @@ fn probe(
 ) -> Outcome<Phase> {
     let (began, cpu_before, mut acks) = (Instant::now(), cpu_time(broker.pid()), latencies());
     while !is_over(began.elapsed()) {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > TIMEOUT {
             return Err("the log was not compacted".into());
         }
         let (sent, record) = (Instant::now(), FutureRecord::to(topic).key("probe").payload("x"));
@@ -142,8 +142,8 @@ fn probe(
 }
 
 /// The last sealed segment, and the bytes of all sealed ones.
-fn sealed_segments(folder: &Path) -> Outcome<(PathBuf, f64)> {
-    let mut paths: Vec<PathBuf> = folder.read_dir()?.flatten().map(|entry| entry.path()).collect();
+fn sealed_segments(directory: &Path) -> Outcome<(PathBuf, f64)> {
+    let mut paths: Vec<PathBuf> = directory.read_dir()?.flatten().map(|entry| entry.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
     paths.sort();
     paths.pop();

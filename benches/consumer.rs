@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::kernel;
-use loggos_benches::load::{self, PATIENCE, Shape};
+use loggos_benches::load::{self, TIMEOUT, Shape};
 use loggos_benches::table::{Figures, side_by_side};
 use loggos_client::{GroupConfig, GroupConsumer, OffsetReset, Subscription};
 use rdkafka::config::ClientConfig;
@@ -166,12 +166,12 @@ async fn by_loggos(who: Who, bootstrap: &str, topic: &str, count: u64) -> u64 {
     let (mut read, mut bytes) = (0, 0);
     while read < count {
         if who == Who::LoggosRecv {
-            let record = tokio::time::timeout(PATIENCE, consumer.recv()).await;
+            let record = tokio::time::timeout(TIMEOUT, consumer.recv()).await;
             bytes += record.expect("in time").expect("a record").payload().len() as u64;
             read += 1;
             continue;
         }
-        let records = consumer.poll(POLL, PATIENCE).await.expect("records");
+        let records = consumer.poll(POLL, TIMEOUT).await.expect("records");
         assert!(!records.is_empty(), "{read} of {count} in time");
         read += records.len() as u64;
         bytes += records.iter().map(|record| record.payload().len() as u64).sum::<u64>();
@@ -201,7 +201,7 @@ fn by_librdkafka(who: Who, bootstrap: &str, topic: &str, count: u64) -> u64 {
                 }
             }
             Some(Err(error)) => panic!("{error}"),
-            None => assert!(last.elapsed() < PATIENCE, "{read} of {count} in time"),
+            None => assert!(last.elapsed() < TIMEOUT, "{read} of {count} in time"),
         }
     }
     bytes

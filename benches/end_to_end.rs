@@ -42,7 +42,7 @@ struct Options {
 fn main() {
     let options = Options::parse();
     in_turn(options.runs, &options.kinds, Kind::name, |kind, figures| {
-        for measure in MEASURES.iter().filter(|(name, _)| is_wanted(name, &options)) {
+        for measure in MEASURES.iter().filter(|(name, _)| is_selected(name, &options)) {
             if let Err(error) = with_broker(kind, &options, figures, measure.1) {
                 eprintln!("{} {}: {error}", kind.name(), measure.0);
             }
@@ -51,7 +51,7 @@ fn main() {
     });
 }
 
-fn is_wanted(name: &str, options: &Options) -> bool {
+fn is_selected(name: &str, options: &Options) -> bool {
     options.only.is_empty() || options.only.iter().any(|only| only == name)
 }
 

@@ -14,7 +14,7 @@ use clap::Parser;
 use futures::stream::{FuturesUnordered, StreamExt};
 use loggos_benches::broker::Kind;
 use loggos_benches::cluster::{Cluster, SERVERS};
-use loggos_benches::load::{self, Latencies, PATIENCE, Shape, latencies};
+use loggos_benches::load::{self, Latencies, TIMEOUT, Shape, latencies};
 use loggos_benches::table::markdown;
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
 use loggos_protocol::ids::{PartitionId, TopicName};
@@ -172,13 +172,13 @@ impl Run<'_> {
     /// Waits until the cluster is healthy and `victim` leads its share, applies `event` to it, and waits
     /// until every partition is acknowledged again.
     fn once(&mut self, event: &str, victim: usize) -> Result<(), String> {
-        let asked = (victim + 1) % SERVERS;
+        let observer = (victim + 1) % SERVERS;
         let id = victim as i32 + 1;
-        self.cluster.wait(asked, TOPIC, "whole again", |standing| {
-            standing.is_whole() && standing.led.len() == SERVERS
+        self.cluster.wait(observer, TOPIC, "whole again", |topic_state| {
+            topic_state.is_healthy() && topic_state.led.len() == SERVERS
         })?;
         std::thread::sleep(CALM);
-        let leaders = self.cluster.standing(asked, TOPIC)?.leaders;
+        let leaders = self.cluster.topic_state(observer, TOPIC)?.leaders;
         for known in self.lock().iter_mut() {
             (known.gap, known.wait) = (Duration::ZERO, Duration::ZERO);
         }
@@ -195,14 +195,14 @@ impl Run<'_> {
         let calm_again =
             || self.lock().iter().all(|known| known.last.is_some_and(|last| last > began + CALM));
         while !calm_again() {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 return Err(format!("{event}: not every partition is acknowledged again"));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
         let known = self.lock().clone();
         self.seen.note(&known, &leaders, id);
-        tell(event, id, (at, began), &known, &leaders);
+        report_event(event, id, (at, began), &known, &leaders);
         match event {
             // A broker that was paused requests a longer session for five minutes, so each pause needs a
             // fresh process.
@@ -226,7 +226,7 @@ impl Run<'_> {
 
 /// Prints the time of an event, in the format of the servers' logs, and when the longest gaps ended after it.
 #[expect(clippy::print_stderr, reason = "a bench tells its progress on stderr")]
-fn tell(event: &str, victim: i32, (at, began): (SystemTime, Instant), known: &[Known], leaders: &[i32]) {
+fn report_event(event: &str, victim: i32, (at, began): (SystemTime, Instant), known: &[Known], leaders: &[i32]) {
     let millis = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let (seconds, millis) = (millis / 1_000 % 86_400, millis % 1_000);
     let ended = |was_led: bool| {

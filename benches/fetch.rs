@@ -58,8 +58,8 @@ fn memory_over_loopback() -> io::Result<f64> {
     let sender = std::thread::spawn(move || -> io::Result<()> {
         let (mut socket, _) = listener.accept()?;
         let bytes = vec![7u8; FETCH_BYTES];
-        let mut ask = [0; 1];
-        while socket.read(&mut ask)? == 1 {
+        let mut request = [0; 1];
+        while socket.read(&mut request)? == 1 {
             socket.write_all(&bytes)?;
         }
         Ok(())
@@ -111,9 +111,9 @@ fn fetch_from_broker() -> io::Result<f64> {
         moved += call(&mut socket, (number as i64 * 977) % (RECORDS as i64 / 2))?;
     }
     let took = began.elapsed();
-    let (_, answer) =
+    let (_, response) =
         decode_response::<FetchRequest>(Bytes::from(buffer), VERSION).map_err(io::Error::other)?;
-    if answer.responses.first().is_none_or(|topic| topic.partitions[0].error_code != 0) {
+    if response.responses.first().is_none_or(|topic| topic.partitions[0].error_code != 0) {
         return Err(io::Error::other("a fetch was refused"));
     }
     Ok(moved as f64 / took.as_secs_f64() / 1e6)

@@ -38,7 +38,7 @@ use tokio::time::timeout;
 /// The topic whose partitions are shared.
 const TOPIC: &str = "shared";
 /// The longest wait.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Commits in flight.
 const IN_FLIGHT: usize = 64;
 /// The session timeout, in all measurements of a member's death.
@@ -316,9 +316,9 @@ fn settle(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figure
         let name = format!("{members} members, {}", protocol.name());
         let before = running.cpu();
         let interval = 2 * INTERVAL;
-        let settled =
+        let stable =
             runtime.block_on(member::settle(&running.broker.bootstrap, TOPIC, members, protocol, interval));
-        let took = settled.map_err(|error| format!("{name}: {error}"))?;
+        let took = stable.map_err(|error| format!("{name}: {error}"))?;
         figures.note(format!("{name}: settled after s"), took.as_secs_f64());
         figures.note(format!("{name}: servers' CPU s"), (running.cpu() - before).as_secs_f64());
     }
@@ -327,7 +327,7 @@ fn settle(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figure
 
 /// The client of the member that is killed, and of its successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heir {
+enum Successor {
     /// librdkafka.
     Classic,
     /// The Rust client, by KIP-848.
@@ -336,7 +336,7 @@ enum Heir {
     Streams,
 }
 
-impl Heir {
+impl Successor {
     const fn name(self) -> &'static str {
         match self {
             Self::Classic => "classic",
@@ -355,14 +355,14 @@ fn death(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figures
         let (bootstrap, stop) = (running.broker.bootstrap.clone(), Arc::clone(&stop));
         runtime.spawn(async move { traffic(&bootstrap, &stop).await })
     };
-    for heir in [Heir::Classic, Heir::Consumer, Heir::Streams] {
+    for successor in [Successor::Classic, Successor::Consumer, Successor::Streams] {
         let coordinator = running.coordinator.as_deref();
-        if heir == Heir::Streams && coordinator.is_none() {
+        if successor == Successor::Streams && coordinator.is_none() {
             continue;
         }
-        let took = inherit(heir, &running.broker.bootstrap, coordinator.unwrap_or("none"), runtime)?;
+        let took = inherit(successor, &running.broker.bootstrap, coordinator.unwrap_or("none"), runtime)?;
         figures.note(
-            format!("{}: from a kill to the first record at the heir, s", heir.name()),
+            format!("{}: from a kill to the first record at the heir, s", successor.name()),
             took.as_secs_f64(),
         );
     }
@@ -385,21 +385,21 @@ async fn traffic(bootstrap: &str, stop: &AtomicBool) -> Result<(), Failure> {
     Ok(producer.close().await?)
 }
 
-fn inherit(heir: Heir, bootstrap: &str, coordinator: &str, runtime: &Runtime) -> Result<Duration, Failure> {
+fn inherit(successor: Successor, bootstrap: &str, coordinator: &str, runtime: &Runtime) -> Result<Duration, Failure> {
     let group = format!("death-{}", rand::random::<u32>());
     let mut victim = Process::spawn(
         Command::new(std::env::current_exe()?)
-            .args(["--be", heir.name(), bootstrap, coordinator, &group])
+            .args(["--be", successor.name(), bootstrap, coordinator, &group])
             .stdin(Stdio::null()),
     )?;
-    let mut reader = Reader::start(heir, bootstrap, coordinator, &group, runtime)?;
+    let mut reader = Reader::start(successor, bootstrap, coordinator, &group, runtime)?;
     // Wait until the partitions are split: for a while this member gets records of only one.
     let began = Instant::now();
     let (mut mine, mut since) = (None, Instant::now());
     // A random delay, so that the kill is not in phase with the heartbeats.
     let calm = SESSION / 2 + INTERVAL.mul_f64(rand::random());
     while since.elapsed() < calm {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > TIMEOUT {
             return Err("they don't share".into());
         }
         if let Some(partition) = reader.next(runtime)? {
@@ -412,7 +412,7 @@ fn inherit(heir: Heir, bootstrap: &str, coordinator: &str, runtime: &Runtime) ->
     }
     victim.kill();
     let killed = Instant::now();
-    while killed.elapsed() < PATIENCE {
+    while killed.elapsed() < TIMEOUT {
         if reader.next(runtime)?.is_some_and(|partition| Some(partition) != mine) {
             return Ok(killed.elapsed());
         }
@@ -433,14 +433,14 @@ fn config(bootstrap: &str, group: &str) -> GroupConfig {
 
 impl Reader {
     fn start(
-        heir: Heir,
+        successor: Successor,
         bootstrap: &str,
         coordinator: &str,
         group: &str,
         runtime: &Runtime,
     ) -> Result<Self, Failure> {
-        match heir {
-            Heir::Classic => {
+        match successor {
+            Successor::Classic => {
                 let consumer: BaseConsumer = ClientConfig::new()
                     .set("bootstrap.servers", bootstrap)
                     .set("group.id", group)
@@ -450,12 +450,12 @@ impl Reader {
                 consumer.subscribe(&[TOPIC])?;
                 Ok(Self::Classic(consumer))
             }
-            Heir::Consumer => runtime.block_on(async {
+            Successor::Consumer => runtime.block_on(async {
                 let consumer = GroupConsumer::new(config(bootstrap, group));
                 consumer.subscribe(Subscription::topics([TOPIC])).await?;
                 Ok(Self::Consumer(Box::new(consumer)))
             }),
-            Heir::Streams => runtime.block_on(async {
+            Successor::Streams => runtime.block_on(async {
                 let config = StreamsConfig {
                     group: config(bootstrap, group),
                     session_timeout: SESSION,
@@ -495,11 +495,11 @@ impl Reader {
 /// The member that will be killed.
 async fn be(name: &str, bootstrap: &str, coordinator: &str, group: &str) {
     let (bootstrap, coordinator, group) = (bootstrap.to_owned(), coordinator.to_owned(), group.to_owned());
-    let heir = [Heir::Classic, Heir::Consumer, Heir::Streams].into_iter().find(|heir| heir.name() == name);
-    let heir = heir.expect("a member");
+    let successor = [Successor::Classic, Successor::Consumer, Successor::Streams].into_iter().find(|successor| successor.name() == name);
+    let successor = successor.expect("a member");
     let reading = tokio::task::spawn_blocking(move || {
         let runtime = Runtime::new().expect("a runtime");
-        let mut reader = Reader::start(heir, &bootstrap, &coordinator, &group, &runtime).expect("it begins");
+        let mut reader = Reader::start(successor, &bootstrap, &coordinator, &group, &runtime).expect("it begins");
         loop {
             reader.next(&runtime).expect("it goes on");
         }

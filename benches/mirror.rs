@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use loggos_benches::broker::{Broker, Kind};
-use loggos_benches::load::{self, PATIENCE, Shape};
+use loggos_benches::load::{self, TIMEOUT, Shape};
 use loggos_benches::shipper::{Shipper, arrived};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_benches::{kernel, peer_java};
@@ -146,7 +146,7 @@ fn measure(who: Who, options: &Options, figures: &mut Figures) -> Result<(), Str
 fn filled(bootstrap: &str, topic: &str, partitions: i32, count: u64) -> Result<Instant, String> {
     arrived(bootstrap, count, |consumer| {
         // The topic doesn't exist until the mirror has created it.
-        let end = |partition| consumer.fetch_watermarks(topic, partition, PATIENCE).map_or(0, |(_, end)| end);
+        let end = |partition| consumer.fetch_watermarks(topic, partition, TIMEOUT).map_or(0, |(_, end)| end);
         Ok((0..partitions).map(end).sum())
     })
 }

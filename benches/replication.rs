@@ -55,8 +55,8 @@ fn shape(topic: &str, record_bytes: usize, linger_ms: u32) -> Shape {
 fn create(cluster: &Cluster, shape: &Shape) -> Result<(), String> {
     load::create_replicated(&cluster.bootstrap(), shape, SERVERS as i32)?;
     cluster
-        .wait(0, &shape.topic, "all in sync", |standing| {
-            standing.in_sync == SERVERS && !standing.led.contains_key(&0)
+        .wait(0, &shape.topic, "all in sync", |topic_state| {
+            topic_state.in_sync == SERVERS && !topic_state.led.contains_key(&0)
         })
         .map(|_| ())
 }
@@ -116,17 +116,17 @@ fn paced(cluster: &Cluster, options: &Options, figures: &mut Figures) -> Result<
 
 fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let cluster = Cluster::start(kind, &options.peers, &[]).map_err(|error| error.to_string())?;
-    let is_wanted = |name: &str| options.only.as_ref().is_none_or(|only| only == name);
-    if is_wanted("200") {
+    let is_selected = |name: &str| options.only.as_ref().is_none_or(|only| only == name);
+    if is_selected("200") {
         throughput(&cluster, 200, options.records, figures)?;
     }
-    if is_wanted("1024") {
+    if is_selected("1024") {
         throughput(&cluster, 1024, options.records / 3, figures)?;
     }
-    if is_wanted("million") {
+    if is_selected("million") {
         million(&cluster, options.records, figures)?;
     }
-    if is_wanted("paced") {
+    if is_selected("paced") {
         paced(&cluster, options, figures)?;
     }
     Ok(())

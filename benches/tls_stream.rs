@@ -1,5 +1,5 @@
-//! `loggos_trust`'s TLS stream against tokio-rustls: the CPU that both ends of one loopback connection spend, each
-//! split into a reading and a writing half as the broker's and the client's connections are.
+//! `loggos_trust`'s TLS stream against tokio-rustls: the CPU that both ends of one loopback connection spend,
+//! each split into a reading and a writing half as the broker's and the client's connections are.
 
 use std::io;
 use std::sync::Arc;

@@ -54,19 +54,19 @@ pub fn serve() -> io::Result<()> {
             } else if let Ok(1..) = clients[key as usize].read(&mut request) {
                 let [_, _, _, _, a, b, c, d, ..] = request;
                 reply.clear();
-                answer(i32::from_be_bytes([a, b, c, d]), &mut quorum, &mut reply)?;
+                response(i32::from_be_bytes([a, b, c, d]), &mut quorum, &mut reply)?;
                 clients[key as usize].write_all(&reply)?;
             }
         }
     }
 }
 
-fn answer(xid: i32, quorum: &mut BareQuorum, out: &mut BytesMut) -> io::Result<()> {
+fn response(xid: i32, quorum: &mut BareQuorum, out: &mut BytesMut) -> io::Result<()> {
     match xid {
         // A connect request has its protocol version at this position.
         0 => {
             let (session, timeout_ms) = (SessionId::new(1), SESSION_TIMEOUT.as_millis() as i32);
-            ConnectResponse { session, timeout_ms, ..ConnectResponse::refused(Some(false)) }.encode(out);
+            ConnectResponse { session, timeout_ms, ..ConnectResponse::rejected(Some(false)) }.encode(out);
         }
         XID_PING => encode_reply(out, xid, Zxid::new(0), Ok(&Reply::Empty)),
         _ => {

@@ -98,12 +98,12 @@ pub async fn all(
         for (connections, depth) in depths.iter().copied().filter(|_| options.wants(measure)) {
             let name = format!("{} {bytes} B, {connections} × {depth} in flight", work.name());
             // A single client's latency depends on whether its server leads.
-            let places: &[_] =
+            let positions: &[_] =
                 if connections > 1 { &[(0, "")] } else { &[(0, ", at the leader"), (1, ", elsewhere")] };
-            for (place, where_it_is) in places {
+            for (offset, where_it_is) in positions {
                 let name = format!("{name}{where_it_is}");
                 let load = Load { work, bytes, connections, depth };
-                run(ensemble, load, *place, time, &name, figures).await?;
+                run(ensemble, load, *offset, time, &name, figures).await?;
             }
         }
     }
@@ -123,13 +123,13 @@ pub async fn all(
 async fn run(
     ensemble: &Ensemble,
     load: Load,
-    place: usize,
+    offset: usize,
     time: Span,
     name: &str,
     figures: &mut Figures,
 ) -> Result<(), Failure> {
     let addresses: Vec<String> = ensemble.addresses().split(',').map(str::to_owned).collect();
-    let first = ensemble.leader().ok_or("there is no leader")? + place;
+    let first = ensemble.leader().ok_or("there is no leader")? + offset;
     let from = Instant::now() + time.warm;
     let to = from + time.counts;
     let running: Vec<_> = (0..load.connections)
@@ -172,8 +172,8 @@ pub async fn set_bound(time: Span, figures: &mut Figures) -> Result<(), Failure>
     let address = server.address.clone();
     let driving = on_one_thread(async move {
         let client = connector().with_detached().connect(&address).await?;
-        let (folder, value) = ("/load".to_owned(), vec![b'x'; SMALL]);
-        let driver = Driver { client, folder, work: Work::Set, value, begun: AtomicU64::new(0) };
+        let (dir, value) = ("/load".to_owned(), vec![b'x'; SMALL]);
+        let driver = Driver { client, dir, work: Work::Set, value, begun: AtomicU64::new(0) };
         let from = Instant::now() + time.warm;
         drive(driver, 1, from, from + time.counts).await
     });
@@ -185,7 +185,7 @@ pub async fn set_bound(time: Span, figures: &mut Figures) -> Result<(), Failure>
 /// Drives one connection.
 struct Driver {
     client: Client,
-    folder: String,
+    dir: String,
     work: Work,
     value: Vec<u8>,
     begun: AtomicU64,
@@ -194,17 +194,17 @@ struct Driver {
 impl Driver {
     async fn start(address: &str, load: Load) -> Result<Self, Failure> {
         let (client, value) = (connect(address).await?, vec![b'x'; load.bytes]);
-        let folder = format!("/load-{}", rand::random::<u64>());
-        client.create(&folder, &[], &LASTING).await?;
+        let dir = format!("/load-{}", rand::random::<u64>());
+        client.create(&dir, &[], &LASTING).await?;
         let paths: Vec<_> =
-            (0..load.depth * load.work.parts()).map(|node| format!("{folder}/{node}")).collect();
+            (0..load.depth * load.work.parts()).map(|node| format!("{dir}/{node}")).collect();
         futures::future::try_join_all(paths.iter().map(|path| client.create(path, &value, &LASTING))).await?;
-        Ok(Self { client, folder, work: load.work, value, begun: AtomicU64::new(0) })
+        Ok(Self { client, dir, work: load.work, value, begun: AtomicU64::new(0) })
     }
 
     async fn one(&self, slot: usize) -> Result<(usize, Duration), zookeeper_client::Error> {
         let began = Instant::now();
-        let path = format!("{}/{slot}", self.folder);
+        let path = format!("{}/{slot}", self.dir);
         let number = self.begun.fetch_add(1, Ordering::Relaxed);
         match self.work {
             Work::Mixed if !number.is_multiple_of(10) => drop(self.client.get_data(&path).await?),
@@ -221,12 +221,12 @@ impl Driver {
             Work::Multi(parts) => {
                 let mut writer = self.client.new_multi_writer();
                 for node in slot * parts..(slot + 1) * parts {
-                    writer.add_set_data(&format!("{}/{node}", self.folder), &self.value, None)?;
+                    writer.add_set_data(&format!("{}/{node}", self.dir), &self.value, None)?;
                 }
                 writer.commit().await?;
             }
             Work::Create => {
-                let path = format!("{}/n{number}", self.folder);
+                let path = format!("{}/n{number}", self.dir);
                 self.client.create(&path, &self.value, &LASTING).await?;
             }
         }

@@ -34,7 +34,7 @@ const SMALL: usize = 100;
 /// The client pings after 15 to 20 % of this time.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Parser)]
 struct Options {
@@ -222,5 +222,5 @@ fn connector() -> Connector {
 }
 
 async fn connect(addresses: &str) -> Result<Client, Failure> {
-    Ok(tokio::time::timeout(PATIENCE, connector().connect(addresses)).await??)
+    Ok(tokio::time::timeout(TIMEOUT, connector().connect(addresses)).await??)
 }

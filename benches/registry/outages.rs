@@ -6,7 +6,7 @@ use loggos_benches::ensemble::Ensemble;
 use loggos_benches::table::Figures;
 
 use crate::loads::{self, Writer};
-use crate::{Failure, LASTING, PATIENCE, SMALL, connect};
+use crate::{Failure, LASTING, TIMEOUT, SMALL, connect};
 
 /// Leadership is transferred ten times, while a client of each server writes.
 pub async fn transfer(ensemble: &Ensemble, figures: &mut Figures) -> Result<(), Failure> {
@@ -116,12 +116,12 @@ async fn until_done<F>(attempt: impl Fn() -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match tokio::time::timeout(Duration::from_millis(500), attempt()).await {
             Ok(Ok(())) => return Ok(()),
             outcome if Instant::now() > deadline => {
-                return Err(format!("not done within {PATIENCE:?}: {outcome:?}").into());
+                return Err(format!("not done within {TIMEOUT:?}: {outcome:?}").into());
             }
             _ => {}
         }

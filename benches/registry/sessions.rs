@@ -12,7 +12,7 @@ use zookeeper_client::{Client, Connector, OneshotWatcher};
 
 use crate::bare_server::BareServer;
 use crate::loads::{Span, Writer};
-use crate::{Failure, LASTING, PASSING, PATIENCE, SMALL, connect, connector};
+use crate::{Failure, LASTING, PASSING, TIMEOUT, SMALL, connect, connector};
 
 /// Sessions that are opened at a time.
 const AT_A_TIME: usize = 50;
@@ -76,7 +76,7 @@ pub async fn fan_out(ensemble: &Ensemble, watchers: usize, figures: &mut Figures
     for number in 0..PER_CLIENT {
         writer.set_data(&format!("/watched-{number}"), &[b'x'; SMALL], None).await?;
     }
-    all_told(waiting).await?;
+    all_notified(waiting).await?;
     let took = began.elapsed().as_secs_f64() * 1e3;
     figures.note(format!("{watchers} watches of 100 nodes, all changed: to the last event, ms"), took);
     Ok(())
@@ -94,16 +94,16 @@ pub async fn one_node(ensemble: &Ensemble, watchers: usize, figures: &mut Figure
     let waiting: Vec<OneshotWatcher> = watching.buffer_unordered(AT_A_TIME).try_collect().await?;
     let began = Instant::now();
     writer.set_data("/watched", &[b'x'; SMALL], None).await?;
-    all_told(waiting).await?;
+    all_notified(waiting).await?;
     let took = began.elapsed().as_secs_f64() * 1e3;
     figures.note(format!("one node, watched by {watchers} sessions: to the last event, ms"), took);
     part(ensemble, clients).await
 }
 
-async fn all_told(waiting: Vec<OneshotWatcher>) -> Result<(), Failure> {
+async fn all_notified(waiting: Vec<OneshotWatcher>) -> Result<(), Failure> {
     let mut events: FuturesUnordered<_> = waiting.into_iter().map(OneshotWatcher::changed).collect();
     let last = async { while events.next().await.is_some() {} };
-    Ok(tokio::time::timeout(PATIENCE, last).await?)
+    Ok(tokio::time::timeout(TIMEOUT, last).await?)
 }
 
 /// The cost of idle sessions.
@@ -158,7 +158,7 @@ pub async fn expiry(ensemble: &Ensemble, sessions: usize, figures: &mut Figures)
     let writer = Writer::start(&addresses).await?;
     futures::future::try_join_all(silent.iter().map(|client| client.check_stat("/"))).await?;
     drop(silent);
-    let (deadline, mut first) = (Instant::now() + PATIENCE, None);
+    let (deadline, mut first) = (Instant::now() + TIMEOUT, None);
     let last = loop {
         let left = watcher.check_stat("/expiring").await?.map_or(0, |stat| stat.num_children as usize);
         let now = Instant::now();
@@ -190,12 +190,12 @@ async fn open(
 ) -> Result<Vec<Client>, Failure> {
     let opening = futures::stream::iter(0..sessions).map(|_| connector().connect(addresses));
     let all = opening.buffer_unordered(AT_A_TIME).try_collect();
-    Ok(tokio::time::timeout(PATIENCE, all).await??)
+    Ok(tokio::time::timeout(TIMEOUT, all).await??)
 }
 
 /// Closes these sessions and waits for the servers, so that the next measurement is not disturbed.
 async fn part(ensemble: &Ensemble, clients: Vec<Client>) -> Result<(), Failure> {
-    let (left, deadline) = (ensemble.connections().saturating_sub(clients.len()), Instant::now() + PATIENCE);
+    let (left, deadline) = (ensemble.connections().saturating_sub(clients.len()), Instant::now() + TIMEOUT);
     drop(clients);
     while ensemble.connections() > left {
         if Instant::now() > deadline {

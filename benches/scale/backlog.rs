@@ -55,9 +55,9 @@ fn evict_topic(cluster: &Cluster, shape: &Shape) -> Outcome {
     (0..shape.partitions).try_for_each(|id| evict(&cluster.log_dir(0).join(format!("{}-{id}", shape.topic))))
 }
 
-/// Drops a folder's files from the page cache.
-pub fn evict(folder: &Path) -> Outcome {
-    for entry in fs::read_dir(folder)? {
+/// Drops a directory's files from the page cache.
+pub fn evict(dir: &Path) -> Outcome {
+    for entry in fs::read_dir(dir)? {
         let file = File::open(entry?.path())?;
         // Dirty pages would stay.
         file.sync_data()?;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use loggos_benches::cluster::Cluster;
-use loggos_benches::load::{self, PATIENCE};
+use loggos_benches::load::{self, TIMEOUT};
 use loggos_harness::wire::{name, read_response};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -68,7 +68,7 @@ fn micros(time: Duration) -> f64 {
 
 fn connect(cluster: &Cluster) -> Outcome<TcpStream> {
     let socket = TcpStream::connect(cluster.bootstrap())?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
 }
 
@@ -78,12 +78,12 @@ fn produce(sockets: &[TcpStream]) -> Outcome<i64> {
     batch.push(&RecordView { key: None, value: Some(&[7; 100]), headers: &[], timestamp: clock::now() });
     let partition = PartitionProduceData::default().with_records(Some(batch.build().to_bytes()));
     let topic = TopicProduceData::default().with_name(name(TOPIC)).with_partition_data(vec![partition]);
-    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(PATIENCE.as_millis() as i32);
+    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(TIMEOUT.as_millis() as i32);
     send(sockets, &request.with_topic_data(vec![topic]))?;
     sockets.iter().try_fold(0, |end, socket| {
-        let answer = &read_response::<ProduceRequest>(socket, VERSION)?.responses[0].partition_responses[0];
-        ErrorCode::new(answer.error_code).ok().map_err(|code| code.to_string())?;
-        Ok(end.max(answer.base_offset + 1))
+        let response = &read_response::<ProduceRequest>(socket, VERSION)?.responses[0].partition_responses[0];
+        ErrorCode::new(response.error_code).ok().map_err(|code| code.to_string())?;
+        Ok(end.max(response.base_offset + 1))
     })
 }
 
@@ -91,7 +91,7 @@ fn produce(sockets: &[TcpStream]) -> Outcome<i64> {
 fn fetch_from(offset: i64) -> FetchRequest {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(TOPIC)).with_partitions(vec![partition]);
-    let request = FetchRequest::default().with_max_wait_ms(PATIENCE.as_millis() as i32).with_min_bytes(1);
+    let request = FetchRequest::default().with_max_wait_ms(TIMEOUT.as_millis() as i32).with_min_bytes(1);
     request.with_session_epoch(-1).with_topics(vec![topic])
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use loggos_benches::broker::Kind;
-use loggos_benches::cluster::{Cluster, SERVERS, Standing};
+use loggos_benches::cluster::{Cluster, SERVERS, TopicState};
 use loggos_benches::load::{self, Latencies};
 use loggos_benches::table::Figures;
 use loggos_harness::binary;
@@ -29,7 +29,7 @@ pub fn measure(options: &Options, figures: &mut Figures) -> Outcome {
     let (front, back) = (shape("front", 12, 1024), shape("back", options.moving, 1024));
     load::create_replicated(&cluster.bootstrap(), &front, SERVERS as i32)?;
     load::create_replicated(&cluster.bootstrap(), &back, 2)?;
-    cluster.wait(0, "front", "all in sync", Standing::is_whole)?;
+    cluster.wait(0, "front", "all in sync", TopicState::is_healthy)?;
     reassign(&cluster, "back", "1,2", None)?;
     load::produce(&cluster.bootstrap(), &back, options.mib * 1024)?;
     let note = |figures: &mut Figures, name: &str, latencies: &Latencies| {

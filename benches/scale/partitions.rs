@@ -1,6 +1,7 @@
-//! Many partitions on three servers: created, written, left idle, and taken through a kill, a restart and a clean stop.
+//! Many partitions on three servers: created, written, left idle, and taken through a kill, a restart and a
+//! clean stop.
 
-use loggos_benches::cluster::{Cluster, SERVERS, Standing};
+use loggos_benches::cluster::{Cluster, SERVERS, TopicState};
 use loggos_benches::load::{self, Shape};
 use loggos_client::{Message, PartitionId, Producer, ProducerConfig, TopicName};
 
@@ -26,7 +27,7 @@ fn fill(run: &mut Run<'_>, cluster: &Cluster, topics: &[Shape]) -> Outcome {
     run.note("partitions, with three replicas each", count);
     run.time("created", || {
         topics.iter().try_for_each(|topic| load::create_replicated(&bootstrap, topic, SERVERS as i32))?;
-        wait(cluster, 0, topics, Standing::is_whole)
+        wait(cluster, 0, topics, TopicState::is_healthy)
     })?;
     run.time("a record in each, a request each (librdkafka)", || {
         Ok(topics
@@ -46,7 +47,7 @@ fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> O
         wait(cluster, survivor, topics, is_led_without(victim))
     })?;
     run.time("started again, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;
-    run.time("from then to all in sync", || wait(cluster, survivor, topics, Standing::is_whole))?;
+    run.time("from then to all in sync", || wait(cluster, survivor, topics, TopicState::is_healthy))?;
     run.time("a server stopped, to its exit and all led by others", || {
         cluster.stop(stopped)?;
         wait(cluster, survivor, topics, is_led_without(stopped))
@@ -58,13 +59,13 @@ fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> O
     Ok(())
 }
 
-fn is_led_without(server: usize) -> impl Fn(&Standing) -> bool {
-    move |standing| !standing.led.contains_key(&(server as i32 + 1)) && !standing.led.contains_key(&0)
+fn is_led_without(server: usize) -> impl Fn(&TopicState) -> bool {
+    move |topic_state| !topic_state.led.contains_key(&(server as i32 + 1)) && !topic_state.led.contains_key(&0)
 }
 
-fn wait(cluster: &Cluster, asked: usize, topics: &[Shape], wanted: impl Fn(&Standing) -> bool) -> Outcome {
+fn wait(cluster: &Cluster, observer: usize, topics: &[Shape], condition: impl Fn(&TopicState) -> bool) -> Outcome {
     for Shape { topic, .. } in topics {
-        cluster.wait(asked, topic, topic, &wanted)?;
+        cluster.wait(observer, topic, topic, &condition)?;
     }
     Ok(())
 }

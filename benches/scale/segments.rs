@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use loggos_benches::load::{self, PATIENCE};
+use loggos_benches::load::{self, TIMEOUT};
 use loggos_client::admin::{ConfigChange, ConfigOwner};
 use loggos_client::{Admin, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName, TopicPartition};
@@ -25,17 +25,17 @@ pub fn measure(run: &mut Run<'_>) -> Outcome {
     let mut cluster = start(1, &[("log.retention.check.interval.ms", "100")])?;
     load::create_topic(&cluster.bootstrap(), &shape(TOPIC, 1, 0))?;
     cluster.stop(0)?;
-    let (gib, folder) = (USUAL_GIB * run.times, cluster.log_dir(0).join(format!("{TOPIC}-0")));
+    let (gib, dir) = (USUAL_GIB * run.times, cluster.log_dir(0).join(format!("{TOPIC}-0")));
     let log = SparseLog { segments: gib.into(), since: Timestamp::new(clock::now().raw() - AGE_MS) };
-    log.write(&folder)?;
-    evict(&folder)?;
+    log.write(&dir)?;
+    evict(&dir)?;
     run.note("GiB, in segments of 1 GiB", gib.into());
     run.note("start to accepting, ms", millis(cluster.restart(0)?));
     block_on(async {
         let consumer = SimpleConsumer::new(ConsumerConfig::new(&cluster.bootstrap()));
         read(run, &consumer, &log).await?;
         run.note("resident MiB", cluster.memory_mib());
-        let took = expire(&Admin::new(consumer.cluster().clone()), &folder).await?;
+        let took = expire(&Admin::new(consumer.cluster().clone()), &dir).await?;
         run.note("retention deletes all, ms per segment", millis(took / gib));
         Ok(())
     })
@@ -68,14 +68,14 @@ async fn read(run: &mut Run<'_>, consumer: &SimpleConsumer, log: &SparseLog) -> 
 }
 
 /// Lets all records expire. Returns how long it takes until their files are gone.
-async fn expire(admin: &Admin, folder: &Path) -> Outcome<Duration> {
-    let mut segments: Vec<_> = std::fs::read_dir(folder)?.flatten().map(|file| file.path()).collect();
+async fn expire(admin: &Admin, dir: &Path) -> Outcome<Duration> {
+    let mut segments: Vec<_> = std::fs::read_dir(dir)?.flatten().map(|file| file.path()).collect();
     segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
     let change = ConfigChange::Set("retention.ms".to_owned(), "1000".to_owned());
     let began = Instant::now();
     admin.alter_configs(&ConfigOwner::Topic(TopicName::new(TOPIC)), &[change]).await?;
     while segments.iter().any(|path| path.exists()) {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > TIMEOUT {
             return Err("retention has left segments".into());
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -1,6 +1,7 @@
 //! Writes a valid log of any size that takes next to no disk, in the formats of docs/reference/formats.md.
 //!
-//! It alternates a small *marker* record, whose time rises, with a *filler* record of zeros, which are a hole in the file.
+//! It alternates a small *marker* record, whose time rises, with a *filler* record of zeros, which are a hole
+//! in the file.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -31,16 +32,16 @@ impl SparseLog {
         (Offset::new(2 * number), Timestamp::new(self.since.raw() + number))
     }
 
-    /// Fills the only log of a stopped broker, which must be empty and lie in `folder`.
-    pub fn write(&self, folder: &Path) -> Outcome {
+    /// Fills the only log of a stopped broker, which must be empty and lie in `dir`.
+    pub fn write(&self, dir: &Path) -> Outcome {
         let filler = batch_of(&vec![0; FILLER_BYTES], self.since);
         let (mut times, mut active) = (Vec::new(), (0, 0));
         for first in (0..self.segments).map(|segment| segment * MARKERS) {
             let (base, time) = self.marker(first);
-            active = (base.raw(), self.write_segment(folder, first, &filler)?);
+            active = (base.raw(), self.write_segment(dir, first, &filler)?);
             times.push([base.raw(), time.raw(), self.marker(first + MARKERS - 1).1.raw()]);
         }
-        let path = folder.with_file_name("checkpoint");
+        let path = dir.with_file_name("checkpoint");
         let mut checkpoint: Value =
             serde_json::from_str(fs::read_to_string(&path)?.lines().next().unwrap_or(""))?;
         let log = &mut checkpoint["logs"][0];
@@ -51,9 +52,9 @@ impl SparseLog {
     }
 
     /// Writes the segment that begins with marker `first`, and its index. Returns its length.
-    fn write_segment(&self, folder: &Path, first: i64, filler: &Batch) -> Outcome<u32> {
+    fn write_segment(&self, dir: &Path, first: i64, filler: &Batch) -> Outcome<u32> {
         let base = self.marker(first).0.raw();
-        let file = File::create(folder.join(format!("{base:020}.log")))?;
+        let file = File::create(dir.join(format!("{base:020}.log")))?;
         let (mut index, mut len) = (Vec::new(), 0_u32);
         for (offset, time) in (first..first + MARKERS).map(|number| self.marker(number)) {
             index.extend(u32::try_from(offset.raw() - base)?.to_be_bytes());
@@ -72,7 +73,7 @@ impl SparseLog {
             let seal = [INDEX_SEAL_MAGIC, MARKERS as u32, crc32fast::hash(&index), len];
             index.extend(seal.into_iter().flat_map(u32::to_be_bytes));
         }
-        fs::write(folder.join(format!("{base:020}.index")), index)?;
+        fs::write(dir.join(format!("{base:020}.index")), index)?;
         Ok(len)
     }
 }

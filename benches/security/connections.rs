@@ -1,4 +1,4 @@
-//! New connections: handshakes, logins, and a storm of both. Each connection includes one ApiVersions request.
+//! New connections: handshakes, logins, and a load of both. Each connection includes one ApiVersions request.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use loggos_benches::table::Figures;
 use loggos_client::{Connection, Message, Producer, ProducerConfig, Security};
 use tokio::time::{Instant, sleep_until};
 
-use crate::secured::{Outcome, PATIENCE, Secured, USER};
+use crate::secured::{Outcome, TIMEOUT, Secured, USER};
 
 /// Connections that are opened at a time; fewer than the session tickets that a client keeps.
 const PARALLEL: usize = 4;
@@ -17,7 +17,7 @@ const WINDOW: Duration = Duration::from_secs(3);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 async fn open(address: String, security: Security) -> Outcome<Connection> {
-    Ok(Connection::open_with_security(&address, "bench", &security, Instant::now() + PATIENCE).await?)
+    Ok(Connection::open_with_security(&address, "bench", &security, Instant::now() + TIMEOUT).await?)
 }
 
 async fn open_and_close(address: &str, clients: &[Security]) -> Outcome<()> {
@@ -64,7 +64,7 @@ pub async fn logins(broker: &Secured, count: usize, figures: &mut Figures) -> Ou
     note_rate(broker, "TLS and PLAIN, a user's first", &broker.p256, &clients, figures).await
 }
 
-pub async fn storm(broker: &Secured, count: usize, figures: &mut Figures) -> Outcome<()> {
+pub async fn load(broker: &Secured, count: usize, figures: &mut Figures) -> Outcome<()> {
     let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::new(&broker.p256) };
     let bystander = Producer::with_security(config, broker.scram());
     p99_ms(&bystander).await?;

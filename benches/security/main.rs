@@ -28,7 +28,7 @@ struct Options {
     handshakes: usize,
     /// Clients that connect at once, and then stay idle
     #[arg(long, default_value_t = 5_000)]
-    storm: usize,
+    load: usize,
     /// Records of 1 KiB, with and without TLS
     #[arg(long, default_value_t = 500_000)]
     records: usize,
@@ -55,6 +55,6 @@ async fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Outco
     let broker = Secured::start(kind, &options.peers, options.handshakes.div_ceil(10)).await?;
     connections::handshakes(&broker, options.handshakes, figures).await?;
     connections::logins(&broker, options.handshakes, figures).await?;
-    connections::storm(&broker, options.storm, figures).await?;
+    connections::load(&broker, options.load, figures).await?;
     records::throughput(&broker, options.records, figures).await
 }

@@ -15,7 +15,7 @@ pub type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 pub const USER: &str = "bench";
 pub const PASSWORD: &str = "bench-password";
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct Secured {
     /// Its `bootstrap` is the plain listener.
@@ -132,7 +132,7 @@ fn kafka_settings(users: &[&str]) -> String {
 
 async fn create_users(broker: &Broker, users: &[&str]) -> Outcome<()> {
     let admin = Admin::new(Cluster::new(ClusterConfig {
-        connect_timeout: PATIENCE,
+        connect_timeout: TIMEOUT,
         ..ClusterConfig::new(&broker.bootstrap)
     }));
     for user in users {

@@ -1,4 +1,5 @@
-//! Loads by requests that were encoded beforehand, so that the client costs little more than its system calls.
+//! Loads by requests that were encoded beforehand, so that the client costs little more than its system
+//! calls.
 
 use std::io::{self, BufReader, Write};
 use std::net::TcpStream;
@@ -14,7 +15,7 @@ use loggos_protocol::kafka::messages::{ApiVersionsRequest, ProduceRequest};
 use loggos_protocol::kafka::{decode_response, encode_request};
 use loggos_storage::probe::incompressible;
 
-use crate::load::{self, Latencies, PATIENCE, Shape};
+use crate::load::{self, Latencies, TIMEOUT, Shape};
 
 const PRODUCE_VERSION: i16 = 9;
 
@@ -25,7 +26,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// For each partition, a Produce with `acks=all` and one batch of so many records.
+    /// For each partition, a Produce with `acks=all` and one batch of this many records.
     pub fn produce(shape: &Shape, records: usize) -> io::Result<Self> {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let timestamp = Timestamp::new((load::unix_nanos() / 1_000_000) as i64);
@@ -40,7 +41,7 @@ impl Requests {
                 TopicProduceData::default().with_name(name(&shape.topic)).with_partition_data(vec![data]);
             let request = ProduceRequest::default()
                 .with_acks(-1)
-                .with_timeout_ms(PATIENCE.as_millis() as i32)
+                .with_timeout_ms(TIMEOUT.as_millis() as i32)
                 .with_topic_data(vec![topic]);
             encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
         };
@@ -56,12 +57,13 @@ impl Requests {
         Ok(Self { frames: vec![frame], check: |_| Ok(()) })
     }
 
-    /// Sends `count` of them on one connection, one per `interval`, without waiting for responses. Returns the latencies.
+    /// Sends `count` of them on one connection, one per `interval`, without waiting for responses. Returns
+    /// the latencies.
     pub fn send(&self, broker: &str, count: u32, interval: Duration) -> io::Result<Latencies> {
         let socket = &TcpStream::connect(broker)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         let (sent, times) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(move || {

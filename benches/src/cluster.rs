@@ -20,9 +20,9 @@ use crate::kernel;
 /// Servers of a cluster.
 pub const SERVERS: usize = 3;
 /// The longest wait for a state of the cluster.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout of one Metadata request.
-const ASK: Duration = Duration::from_secs(5);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 const METADATA_VERSION: i16 = 12;
 /// The variable with the servers' log filter (default: warnings); `info` shows each step of a failover.
 const LOG_FILTER: &str = "LOGGOS_BENCH_LOG";
@@ -35,7 +35,7 @@ pub struct Cluster {
 
 /// The leaders and ISRs of a topic's partitions.
 #[derive(Clone, Debug, Default)]
-pub struct Standing {
+pub struct TopicState {
     /// How many partitions each broker leads, by its id; 0 counts those without a leader.
     pub led: std::collections::BTreeMap<i32, usize>,
     /// The size of the smallest ISR.
@@ -44,9 +44,9 @@ pub struct Standing {
     pub leaders: Vec<i32>,
 }
 
-impl Standing {
+impl TopicState {
     /// Whether each partition has a leader and all of its replicas in sync.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.in_sync == SERVERS && !self.led.contains_key(&0)
     }
 }
@@ -110,7 +110,7 @@ impl Cluster {
         self.servers.iter().all(|server| {
             let consumer: Result<BaseConsumer, _> =
                 ClientConfig::new().set("bootstrap.servers", server.address().to_string()).create();
-            let found = consumer.and_then(|consumer| consumer.fetch_metadata(None, ASK));
+            let found = consumer.and_then(|consumer| consumer.fetch_metadata(None, METADATA_TIMEOUT));
             found.is_ok_and(|found| found.brokers().len() == self.servers.len())
         })
     }
@@ -180,32 +180,32 @@ impl Cluster {
     }
 
     /// The state of `topic` in the metadata of `server`.
-    pub fn standing(&self, server: usize, topic: &str) -> Result<Standing, String> {
+    pub fn topic_state(&self, server: usize, topic: &str) -> Result<TopicState, String> {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", self.servers[server].address().to_string())
             .create()
             .map_err(|error| error.to_string())?;
-        let found = consumer.fetch_metadata(Some(topic), ASK).map_err(|error| error.to_string())?;
+        let found = consumer.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(|error| error.to_string())?;
         let topic = found.topics().first().ok_or("no such topic")?;
-        let mut standing = Standing { in_sync: usize::MAX, ..Standing::default() };
-        standing.leaders = vec![0; topic.partitions().len()];
+        let mut topic_state = TopicState { in_sync: usize::MAX, ..TopicState::default() };
+        topic_state.leaders = vec![0; topic.partitions().len()];
         for partition in topic.partitions() {
             let leader = partition.leader().max(0);
-            *standing.led.entry(leader).or_default() += 1;
-            standing.in_sync = standing.in_sync.min(partition.isr().len());
-            if let Some(known) = standing.leaders.get_mut(partition.id() as usize) {
+            *topic_state.led.entry(leader).or_default() += 1;
+            topic_state.in_sync = topic_state.in_sync.min(partition.isr().len());
+            if let Some(known) = topic_state.leaders.get_mut(partition.id() as usize) {
                 *known = leader;
             }
         }
-        Ok(standing)
+        Ok(topic_state)
     }
 
     /// The controller's id in the metadata of `server`. Only Loggos reports the real one.
     pub fn controller(&self, server: usize) -> io::Result<usize> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let answer =
-            Client::try_connect(self.servers[server].address(), ASK)?.try_call(METADATA_VERSION, &request)?;
-        usize::try_from(answer.controller_id.0).map_err(io::Error::other)
+        let response =
+            Client::try_connect(self.servers[server].address(), METADATA_TIMEOUT)?.try_call(METADATA_VERSION, &request)?;
+        usize::try_from(response.controller_id.0).map_err(io::Error::other)
     }
 
     /// Polls `server` until `topic` satisfies `condition`, and returns the time that took.
@@ -214,20 +214,20 @@ impl Cluster {
         server: usize,
         topic: &str,
         what: &str,
-        wanted: impl Fn(&Standing) -> bool,
+        condition: impl Fn(&TopicState) -> bool,
     ) -> Result<Duration, String> {
         let began = Instant::now();
         let mut last = String::new();
-        while began.elapsed() < PATIENCE {
-            let asked = Instant::now();
-            match self.standing(server, topic) {
-                Ok(standing) if wanted(&standing) => return Ok(began.elapsed()),
-                Ok(standing) => last = format!("led {:?}, in sync {}", standing.led, standing.in_sync),
+        while began.elapsed() < TIMEOUT {
+            let polled = Instant::now();
+            match self.topic_state(server, topic) {
+                Ok(topic_state) if condition(&topic_state) => return Ok(began.elapsed()),
+                Ok(topic_state) => last = format!("led {:?}, in sync {}", topic_state.led, topic_state.in_sync),
                 Err(error) => last = error,
             }
             // The metadata of a large topic costs the servers CPU time.
-            std::thread::sleep(asked.elapsed().clamp(Duration::from_millis(20), Duration::from_millis(200)));
+            std::thread::sleep(polled.elapsed().clamp(Duration::from_millis(20), Duration::from_millis(200)));
         }
-        Err(format!("{what}: not within {PATIENCE:?}: {last}"))
+        Err(format!("{what}: not within {TIMEOUT:?}: {last}"))
     }
 }

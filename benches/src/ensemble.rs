@@ -113,13 +113,13 @@ impl Ensemble {
     /// The leader, or the standalone server.
     pub fn leader(&self) -> Option<usize> {
         let leads = |mode: String| mode == "leader" || mode == "standalone";
-        (0..self.servers.len()).find(|server| self.says(*server, "Mode: ").is_some_and(leads))
+        (0..self.servers.len()).find(|server| self.stat(*server, "Mode: ").is_some_and(leads))
     }
 
     /// Waits until all of them serve clients.
     pub fn wait_for_all(&self) -> io::Result<()> {
         let deadline = Instant::now() + Daemon::START_DEADLINE;
-        while !(0..self.servers.len()).all(|server| self.says(server, "Mode: ").is_some()) {
+        while !(0..self.servers.len()).all(|server| self.stat(server, "Mode: ").is_some()) {
             if Instant::now() > deadline {
                 return Err(io::Error::other("a server doesn't serve clients"));
             }
@@ -130,22 +130,22 @@ impl Ensemble {
 
     /// How many clients are connected.
     pub fn connections(&self) -> usize {
-        let said = (0..self.servers.len()).filter_map(|server| self.says(server, "Connections: "));
-        said.filter_map(|count| count.parse::<usize>().ok()).sum()
+        let output = (0..self.servers.len()).filter_map(|server| self.stat(server, "Connections: "));
+        output.filter_map(|count| count.parse::<usize>().ok()).sum()
     }
 
     /// The value after `label` in a server's status, if it runs and serves clients.
-    fn says(&self, server: usize, label: &str) -> Option<String> {
+    fn stat(&self, server: usize, label: &str) -> Option<String> {
         self.servers[server].pid()?;
-        let said = four_letter(self.servers[server].address(), "srvr");
-        said.lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
+        let output = four_letter(self.servers[server].address(), "srvr");
+        output.lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
     }
 
     /// Transfers Loggos' leadership to another server, as `loggos coordinator transfer` does.
     pub fn transfer(&self) -> io::Result<()> {
         let request = "POST /commands/transfer HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
-        let said = four_letter(self.addresses[0].http, request);
-        if said.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("no transfer: {said}"))) }
+        let output = four_letter(self.addresses[0].http, request);
+        if output.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("no transfer: {output}"))) }
     }
 
     /// Sends SIGKILL and waits for the exit.

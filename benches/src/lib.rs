@@ -1,5 +1,5 @@
-//! What the benchmarks share: the broker, cluster or ensemble under test, started by `loggos-harness`; their CPU time
-//! and memory from the kernel; and clients that treat Loggos and its peers alike.
+//! What the benchmarks share: the broker, cluster or ensemble under test, started by `loggos-harness`; their
+//! CPU time and memory from the kernel; and clients that treat Loggos and its peers alike.
 
 pub mod bare;
 pub mod broker;
@@ -17,8 +17,8 @@ use std::path::Path;
 
 use loggos_harness::{Java, root};
 
-/// A JVM with the jars of one peer. Cargo runs benchmarks in this package, so a relative `peers` that is not found
-/// there is taken from the repository's root.
+/// A JVM with the jars of one peer. Cargo runs benchmarks in this package, so a relative `peers` that is not
+/// found there is taken from the repository's root.
 pub fn peer_java(peers: &Path, name: &str) -> Java {
     let jars = peers.join(name).join("lib");
     Java::with_jars(&if jars.exists() { jars } else { root().join(jars) })

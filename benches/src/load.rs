@@ -16,7 +16,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, Prod
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 /// No load waits longer than this for what is outstanding.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// A producer's sleep. The crate's `poll` spins through any wait below a millisecond, and takes a core from
 /// the broker.
 const PAUSE: Duration = Duration::from_micros(130);
@@ -58,7 +58,7 @@ pub fn create_replicated(bootstrap: &str, shape: &Shape, replicas: i32) -> Resul
     let in_sync = (replicas - 1).max(1).to_string();
     let topic = NewTopic::new(&shape.topic, shape.partitions, TopicReplication::Fixed(replicas))
         .set("min.insync.replicas", &in_sync);
-    let options = AdminOptions::new().operation_timeout(Some(PATIENCE)).request_timeout(Some(PATIENCE));
+    let options = AdminOptions::new().operation_timeout(Some(TIMEOUT)).request_timeout(Some(TIMEOUT));
     let made = block_on(admin.create_topics([&topic], &options)).map_err(|error| error.to_string())?;
     made.into_iter()
         .next()
@@ -111,7 +111,7 @@ fn producer(bootstrap: &str, shape: &Shape, timed: bool) -> KafkaResult<BaseProd
         .set("batch.size", "1000000")
         .set("queue.buffering.max.messages", "200000")
         .set("queue.buffering.max.kbytes", "262144")
-        .set("message.timeout.ms", PATIENCE.as_millis().to_string())
+        .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
         .create_with_context(Acknowledge::new(timed))
 }
 
@@ -171,7 +171,7 @@ pub fn consume(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, S
     let began = Instant::now();
     let mut read = 0;
     while read < count {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > TIMEOUT {
             return Err(format!("{read} of {count} read in time"));
         }
         match consumer.poll(Duration::from_millis(500)) {
@@ -220,7 +220,7 @@ pub fn pace(bootstrap: &str, shape: &Shape, rate: u64, time: Duration) -> Result
     std::thread::sleep(Duration::from_secs(2));
     let producer = Arc::new(producer(bootstrap, shape, true).map_err(|error| error.to_string())?);
     // Connecting is not part of a record's latency.
-    producer.client().fetch_metadata(Some(&shape.topic), PATIENCE).map_err(|error| error.to_string())?;
+    producer.client().fetch_metadata(Some(&shape.topic), TIMEOUT).map_err(|error| error.to_string())?;
     let timing = {
         let (producer, stop) = (Arc::clone(&producer), Arc::clone(&stop));
         std::thread::spawn(move || {

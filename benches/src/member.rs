@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 use crate::load::{Latencies, latencies};
 
 /// No request waits longer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The session timeout, long enough for a JVM broker.
 const SESSION_MS: i32 = 45_000;
 /// The rebalance timeout.
@@ -35,7 +35,7 @@ const REBALANCE_MS: i32 = 120_000;
 /// The one protocol that members offer.
 const PROTOCOL: &str = "range";
 /// The back-off before a retry.
-const AGAIN: Duration = Duration::from_millis(20);
+const BACKOFF: Duration = Duration::from_millis(20);
 
 /// Committed offsets grow across loads, as a consumer's do.
 static NEXT_OFFSET: AtomicI64 = AtomicI64::new(1);
@@ -53,26 +53,26 @@ fn group_id(group: &str) -> messages::GroupId {
 
 /// A connection to the one broker.
 pub async fn open(bootstrap: &str) -> Result<Connection, ClientError> {
-    Connection::open(bootstrap, "bench", tokio::time::Instant::now() + PATIENCE).await
+    Connection::open(bootstrap, "bench", tokio::time::Instant::now() + TIMEOUT).await
 }
 
 /// Waits until the broker coordinates the group, by committing an offset.
 pub async fn ready(connection: &Connection, group: &str, topic: &str) -> Result<(), Failure> {
     let began = Instant::now();
-    let mut said = ErrorCode::NONE;
-    while began.elapsed() < PATIENCE {
+    let mut output = ErrorCode::NONE;
+    while began.elapsed() < TIMEOUT {
         let request =
             FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![text(group)]);
-        let found = connection.call_at(&request, 4, PATIENCE).await?;
+        let found = connection.call_at(&request, 4, TIMEOUT).await?;
         if found.coordinators.first().is_some_and(|one| one.error_code == 0) {
-            said = commit(connection, group, topic, 0).await?;
-            if said == ErrorCode::NONE {
+            output = commit(connection, group, topic, 0).await?;
+            if output == ErrorCode::NONE {
                 return Ok(());
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(BACKOFF).await;
     }
-    Err(format!("nobody runs group '{group}': {said}").into())
+    Err(format!("nobody runs group '{group}': {output}").into())
 }
 
 /// Commits one offset without being a member, and returns the error code.
@@ -93,8 +93,8 @@ async fn commit(
         .with_group_id(group_id(group))
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic]);
-    let answer = connection.call_at(&request, 8, PATIENCE).await?;
-    let code = answer.topics.first().and_then(|topic| topic.partitions.first());
+    let response = connection.call_at(&request, 8, TIMEOUT).await?;
+    let code = response.topics.first().and_then(|topic| topic.partitions.first());
     Ok(ErrorCode::new(code.map_or(0, |partition| partition.error_code)))
 }
 
@@ -159,25 +159,25 @@ pub async fn commits(
 struct Board {
     members: usize,
     state: Mutex<Seen>,
-    settled: Notify,
+    stable: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Seen {
     /// Each member's generation or epoch, and how many partitions it has.
     at: BTreeMap<usize, (i32, usize)>,
-    settled_at: Option<Instant>,
+    stable_at: Option<Instant>,
 }
 
 impl Board {
     /// All are in one generation, each with a partition.
-    fn tell(&self, member: usize, generation: i32, partitions: usize) {
+    fn report(&self, member: usize, generation: i32, partitions: usize) {
         let mut seen = self.state.lock();
         seen.at.insert(member, (generation, partitions));
-        let all = seen.at.len() == self.members && seen.settled_at.is_none();
+        let all = seen.at.len() == self.members && seen.stable_at.is_none();
         if all && seen.at.values().all(|at| *at == (generation, 1)) {
-            seen.settled_at = Some(Instant::now());
-            self.settled.notify_one();
+            seen.stable_at = Some(Instant::now());
+            self.stable.notify_one();
         }
     }
 }
@@ -217,7 +217,7 @@ pub async fn settle(
     for _ in 0..members {
         connections.push(open(bootstrap).await?);
     }
-    let board = Arc::new(Board { members, state: Mutex::default(), settled: Notify::new() });
+    let board = Arc::new(Board { members, state: Mutex::default(), stable: Notify::new() });
     let mut running = tokio::task::JoinSet::new();
     let began = Instant::now();
     for (number, connection) in connections.into_iter().enumerate() {
@@ -237,17 +237,17 @@ pub async fn settle(
         });
     }
     tokio::select! {
-        () = board.settled.notified() => {}
-        () = tokio::time::sleep(4 * PATIENCE) => {}
+        () = board.stable.notified() => {}
+        () = tokio::time::sleep(4 * TIMEOUT) => {}
         Some(ended) = running.join_next() => {
             ended??;
         }
     }
     let seen = board.state.lock();
-    let settled = seen.settled_at.map(|at| at - began);
+    let stable = seen.stable_at.map(|at| at - began);
     let newest = seen.at.values().map(|(generation, _)| *generation).max().unwrap_or_default();
     let there = seen.at.values().filter(|(generation, _)| *generation == newest).count();
-    settled.ok_or_else(|| format!("{there} of {members} are in generation {newest}").into())
+    stable.ok_or_else(|| format!("{there} of {members} are in generation {newest}").into())
 }
 
 struct Member {
@@ -264,7 +264,7 @@ impl Member {
     async fn classic(self) -> Result<(), Failure> {
         let mut id = String::new();
         loop {
-            let joined = self.connection.call_at(&self.join(&id), 9, PATIENCE).await?;
+            let joined = self.connection.call_at(&self.join(&id), 9, TIMEOUT).await?;
             match ErrorCode::new(joined.error_code) {
                 ErrorCode::NONE => {}
                 ErrorCode::MEMBER_ID_REQUIRED => {
@@ -276,7 +276,7 @@ impl Member {
                     continue;
                 }
                 _ => {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(BACKOFF).await;
                     continue;
                 }
             }
@@ -292,13 +292,13 @@ impl Member {
                 } else {
                     Vec::new()
                 });
-            let synced = self.connection.call_at(&sync, 5, PATIENCE).await?;
+            let synced = self.connection.call_at(&sync, 5, TIMEOUT).await?;
             if synced.error_code != 0 {
                 continue;
             }
             let given = consumer_protocol::assignment(&synced.assignment).unwrap_or_default();
             let partitions = given.values().map(Vec::len).sum();
-            self.board.tell(self.number, joined.generation_id, partitions);
+            self.board.report(self.number, joined.generation_id, partitions);
             while self.is_heard(&id, joined.generation_id).await? {
                 tokio::time::sleep(self.interval).await;
             }
@@ -334,14 +334,14 @@ impl Member {
             .with_group_id(group_id(&self.group))
             .with_member_id(text(id))
             .with_generation_id(generation);
-        Ok(self.connection.call_at(&request, 4, PATIENCE).await?.error_code == 0)
+        Ok(self.connection.call_at(&request, 4, TIMEOUT).await?.error_code == 0)
     }
 
     /// Heartbeats, and acknowledges each assignment at once.
     async fn consumer(self) -> Result<(), Failure> {
         let id = format!("member-{}", self.number);
         let request = MetadataRequest::default().with_topics(None);
-        let known = self.connection.call_at(&request, 12, PATIENCE).await?;
+        let known = self.connection.call_at(&request, 12, TIMEOUT).await?;
         let is_ours = |topic: &&messages::metadata_response::MetadataResponseTopic| {
             topic.name.as_ref().is_some_and(|name| name.as_str() == self.topic)
         };
@@ -358,29 +358,29 @@ impl Member {
                     (epoch == 0).then(|| vec![messages::TopicName(text(&self.topic))]),
                 )
                 .with_topic_partitions(Some(if held.is_empty() { Vec::new() } else { vec![partitions] }));
-            let answer = self.connection.call_at(&request, 0, PATIENCE).await?;
-            match ErrorCode::new(answer.error_code) {
+            let response = self.connection.call_at(&request, 0, TIMEOUT).await?;
+            match ErrorCode::new(response.error_code) {
                 ErrorCode::NONE => {}
                 ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID => {
                     (epoch, held) = (0, Vec::new());
                     continue;
                 }
                 code if code.retriable() => {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(BACKOFF).await;
                     continue;
                 }
                 code => return Err(code.to_string().into()),
             }
-            epoch = answer.member_epoch;
+            epoch = response.member_epoch;
             let mut changed = false;
-            if let Some(given) = answer.assignment {
+            if let Some(given) = response.assignment {
                 let mut given: Vec<i32> =
                     given.topic_partitions.into_iter().flat_map(|topic| topic.partitions).collect();
                 given.sort_unstable();
                 changed = given != held;
                 held = given;
             }
-            self.board.tell(self.number, epoch, held.len());
+            self.board.report(self.number, epoch, held.len());
             if !changed {
                 tokio::time::sleep(self.interval).await;
             }

@@ -16,7 +16,7 @@ fn aligned(memory: &[u8], len: usize) -> &[u8] {
     &memory[memory.as_ptr().align_offset(DIRECT_ALIGNMENT)..][..len]
 }
 
-/// Bytes a second of direct appends of a megabyte, each synced, to so many new files at once.
+/// Bytes a second of direct appends of a megabyte, each synced, to this many new files at once.
 pub fn append_rate(dir: &Path, files: u64, bytes: u64) -> io::Result<f64> {
     let (memory, each) = (incompressible(WRITE_BYTES), (bytes / files).next_multiple_of(WRITE_BYTES as u64));
     let fill = |number: u64| {

@@ -10,10 +10,10 @@ use loggos_harness::Process;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::BaseConsumer;
 
-use crate::load::PATIENCE;
+use crate::load::TIMEOUT;
 
 /// The interval between checks of how much has arrived.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running shipper, killed when dropped.
 pub struct Shipper(Process);
@@ -50,9 +50,9 @@ pub fn arrived(
         if found > last {
             (last, since) = (found, Instant::now());
         }
-        if since.elapsed() > PATIENCE {
+        if since.elapsed() > TIMEOUT {
             return Err(format!("{found} of {count} records have arrived, and no more come"));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,5 +1,5 @@
 //! Transactions beside Apache Kafka: three servers each, three replicas, the same client. A transaction is
-//! one record of 100 bytes and a commit. At most `--workers` are under way at once; each worker takes its ids
+//! one record of 100 bytes and a commit. At most `--workers` are in flight at once; each worker takes its ids
 //! in turn.
 //!
 //! `cargo bench -p loggos-benches --bench transactions -- loggos kafka`

@@ -1,4 +1,5 @@
-//! A transactional producer of protocol version 2 that borrows its connections, so that one process can run thousands.
+//! A transactional producer of protocol version 2 that borrows its connections, so that one process can run
+//! thousands.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -65,7 +66,7 @@ impl Producer {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(producer.id()))
             .with_transaction_timeout_ms(TIMEOUT_MS);
-        let response = producer.ask(connections, &request, |response| response.error_code).await?;
+        let response = producer.call_coordinator(connections, &request, |response| response.error_code).await?;
         producer.identity = identity(response.producer_id.0, response.producer_epoch);
         Ok(producer)
     }
@@ -109,7 +110,7 @@ impl Producer {
             .with_producer_id(self.identity.id.raw().into())
             .with_producer_epoch(self.identity.epoch.raw())
             .with_committed(true);
-        let response = self.ask(connections, &request, |response| response.error_code).await?;
+        let response = self.call_coordinator(connections, &request, |response| response.error_code).await?;
         self.identity = identity(response.producer_id.0, response.producer_epoch);
         Ok(())
     }
@@ -119,7 +120,7 @@ impl Producer {
     }
 
     /// Sends version 5 of a request to the coordinator, which is looked up again after each failure.
-    async fn ask<T: KafkaRequest>(
+    async fn call_coordinator<T: KafkaRequest>(
         &mut self,
         connections: &mut Connections,
         request: &T,

@@ -38,7 +38,7 @@ fn tls(settings: &[(&str, String)]) -> Security {
 }
 
 #[test]
-fn a_keystore_is_replaced_while_connections_live_and_a_broken_one_is_not_taken() {
+fn a_keystore_is_reloaded_under_open_connections_and_a_broken_one_is_ignored() {
     if !have("openssl") {
         return;
     }
@@ -137,12 +137,12 @@ fn an_expired_link_is_served_with_a_warning() {
     let server =
         Server::start(&set(&[&format!("ssl.keystore.location={}/server.pem", files.path().display())]));
     server.logs(&["server.pem", "CN=ca expired on", "only peers that need this link"]);
-    let said = run(&format!("openssl s_client -connect {} -CAfile ca.crt", server.bootstrap()));
-    assert!(said.contains("Verification: OK"), "{said}");
+    let output = run(&format!("openssl s_client -connect {} -CAfile ca.crt", server.bootstrap()));
+    assert!(output.contains("Verification: OK"), "{output}");
 }
 
 #[test]
-fn the_certificates_of_openssls_defaults_log_in_and_a_refusal_names_its_own() {
+fn openssls_default_certificates_log_in_and_a_rejection_names_the_certificate() {
     if !have("openssl") {
         return;
     }
@@ -216,7 +216,7 @@ fn deleting_a_user_revokes_its_certificates_but_not_later_ones() {
     let server = Server::secured(&["--set", "super.users=User:ann"]);
     let admin = Secured::as_server(&server);
     let create = || {
-        admin.call(&set_password("ann", "secret")).expect("an answer");
+        admin.call(&set_password("ann", "secret")).expect("a response");
         let issued = server.credentials().authority().issue_client("ann").expect("a certificate");
         tls(&[
             ("ssl.truststore.location", server.ca_file().display().to_string()),
@@ -227,7 +227,7 @@ fn deleting_a_user_revokes_its_certificates_but_not_later_ones() {
     let (first, open) = (create(), |security: &Security| Secured::open(server.addresses().kafka, security));
     let client = open(&first).expect("accepted");
     assert!(client.is_administrator());
-    assert_eq!(admin.call(&delete_user("ann")).expect("an answer").results[0].error_code, 0);
+    assert_eq!(admin.call(&delete_user("ann")).expect("a response").results[0].error_code, 0);
     assert!(open(&create()).expect("accepted").is_administrator());
     eventually("the connection ends", || !client.is_administrator());
     assert!(open(&first).is_err());

@@ -52,7 +52,7 @@ pub fn authenticate(client: &mut Client, message: impl Into<Bytes>) -> SaslAuthe
 
 /// Whether the broker serves this client's Metadata request.
 pub fn is_served(client: &mut Client) -> bool {
-    client.try_call(9, &MetadataRequest::default()).is_ok_and(|answer| answer.cluster_id.is_some())
+    client.try_call(9, &MetadataRequest::default()).is_ok_and(|response| response.cluster_id.is_some())
 }
 
 pub fn delete_user(user: &str) -> AlterUserScramCredentialsRequest {
@@ -89,7 +89,7 @@ impl Secured {
 
     /// Whether it may describe the cluster's users.
     pub fn is_administrator(&self) -> bool {
-        self.call(&DescribeUserScramCredentialsRequest::default()).is_ok_and(|answer| answer.error_code == 0)
+        self.call(&DescribeUserScramCredentialsRequest::default()).is_ok_and(|response| response.error_code == 0)
     }
 }
 

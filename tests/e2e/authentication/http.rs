@@ -12,13 +12,13 @@ pub fn status(server: &Server, scheme: &str, request: &str) -> String {
 }
 
 #[test]
-fn a_secured_server_answers_only_probes_without_a_login() {
+fn a_secured_server_serves_only_probes_without_a_login() {
     if !have("curl") {
         return;
     }
     let server = Server::secured(&["--set", "super.users=User:ann"]);
     for user in ["ann", "bob"] {
-        Secured::as_server(&server).call(&set_password(user, "se:cret")).expect("an answer");
+        Secured::as_server(&server).call(&set_password(user, "se:cret")).expect("a response");
         let issued = server.credentials().authority().issue_client(user).expect("a certificate");
         std::fs::write(server.data_dir().join(user), [issued.chain_pem.as_str(), &issued.key_pem].concat())
             .unwrap();
@@ -40,7 +40,7 @@ fn a_secured_server_answers_only_probes_without_a_login() {
 }
 
 #[test]
-fn the_console_wants_a_login_where_every_listener_does() {
+fn the_console_requires_a_login_where_every_listener_does() {
     if !have("curl") {
         return;
     }

@@ -7,7 +7,7 @@ use super::fixture::*;
 use super::listeners::replicate;
 
 #[test]
-fn a_full_broker_refuses_clients_but_not_its_followers() {
+fn a_full_broker_rejects_clients_but_not_its_followers() {
     let first =
         first_broker(&set(&["max.connections.per.ip=0", "max.connections.per.ip.overrides=127.0.0.1:1"]));
     let mut only = Client::connect(&first);

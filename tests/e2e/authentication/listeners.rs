@@ -16,22 +16,22 @@ pub fn replicate(client: &mut Client) {
 }
 
 #[test]
-fn metadata_names_the_listener_on_which_it_was_asked() {
+fn metadata_advertises_the_listener_of_the_request() {
     let map = "listener.security.protocol.map=IN:PLAINTEXT,OUT:PLAINTEXT";
     let both = "listeners=IN://127.0.0.1:0,OUT://127.0.0.1:0";
     let first = first_broker(&set(&[both, map, "advertised.listeners=OUT://outside.invalid:19092"]));
     let second = second_broker(&first, &set(&["listeners=IN://127.0.0.1:0", map]));
     connect(&first, "IN").create("far", &[2], &[]);
-    let told = |name| {
-        let answer = connect(&first, name).call(9, &MetadataRequest::default().with_topics(None));
+    let advertised = |name| {
+        let response = connect(&first, name).call(9, &MetadataRequest::default().with_topics(None));
         let brokers: Vec<_> =
-            answer.brokers.iter().map(|broker| format!("{}:{}", broker.host, broker.port)).collect();
-        (brokers, ErrorCode::new(answer.topics[0].partitions[0].error_code))
+            response.brokers.iter().map(|broker| format!("{}:{}", broker.host, broker.port)).collect();
+        (brokers, ErrorCode::new(response.topics[0].partitions[0].error_code))
     };
     eventually("the leader is known", || {
-        told("IN") == (vec![first.bootstrap(), second.bootstrap()], ErrorCode::NONE)
+        advertised("IN") == (vec![first.bootstrap(), second.bootstrap()], ErrorCode::NONE)
     });
-    assert_eq!(told("OUT"), (vec!["outside.invalid:19092".to_owned()], ErrorCode::LISTENER_NOT_FOUND));
+    assert_eq!(advertised("OUT"), (vec!["outside.invalid:19092".to_owned()], ErrorCode::LISTENER_NOT_FOUND));
     assert_eq!(handshake(&mut connect(&first, "OUT"), "PLAIN", 1), 34);
 }
 

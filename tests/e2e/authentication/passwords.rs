@@ -91,7 +91,7 @@ fn kcat_moves_records_over_tls_and_each_mistake_is_explained() {
         return;
     }
     let server = Server::secured(&["--set", "super.users=User:bob;User:ann"]);
-    Secured::as_server(&server).call(&set_password("ann", "secret")).expect("an answer");
+    Secured::as_server(&server).call(&set_password("ann", "secret")).expect("a response");
     let kcat = |rest: &str| {
         let login = "-X ssl.ca.location=ca.pem -X sasl.username=ann -X sasl.password=secret -X security.protocol=SASL_SSL";
         shell(
@@ -102,13 +102,13 @@ fn kcat_moves_records_over_tls_and_each_mistake_is_explained() {
     shell(server.data_dir(), "head -c 3000000 /dev/urandom | base64 -w 1000 > sent");
     kcat("SCRAM-SHA-512 -P -l sent");
     assert_eq!(kcat("PLAIN -C -e -q | cmp - sent"), "");
-    for (mistake, told, logged) in [
+    for (mistake, printed, logged) in [
         ("sasl.password=wrong", "Invalid username or password", "the password is wrong"),
         ("security.protocol=PLAINTEXT", "SASL Authentication failed", "speaks without TLS"),
         ("security.protocol=SSL", "authorization failed", "has not logged in"),
         ("ssl.ca.location=broker", "certificate verify failed", "ca.pem"),
     ] {
-        eventually(told, || kcat(&format!("SCRAM-SHA-256 -L -m 1 -d broker -X {mistake}")).contains(told));
+        eventually(printed, || kcat(&format!("SCRAM-SHA-256 -L -m 1 -d broker -X {mistake}")).contains(printed));
         server.logs(&["refused a client", logged]);
     }
 }

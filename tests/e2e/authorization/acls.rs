@@ -177,7 +177,7 @@ async fn an_acl_works_on_another_broker_at_once_and_concurrent_ones_are_all_kept
         tokio::task::yield_now().await;
         second.resume();
         assert_eq!(
-            pending.answer().await.expect("a response").topics[0].error_code,
+            pending.response().await.expect("a response").topics[0].error_code,
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw()
         );
     }
@@ -222,7 +222,7 @@ fn nodes_that_others_write_count_and_unreadable_ones_deny() {
 }
 
 #[tokio::test]
-async fn open_mode_serves_everybody_and_reports_who_would_be_refused() {
+async fn open_mode_serves_all_clients_and_reports_who_would_be_denied() {
     let fixture = Fixture::new(Server::start(&[&STEADY[..], &["--names", "broker.test"]].concat()));
     fixture.output("topic create t");
     fixture.run("acl allow good write topic t", 0, &["not enforced"]);

@@ -34,8 +34,8 @@ async fn apache_kafka_tools_manage_acls_and_quotas() {
             .args(line.split(' '))
             .output()
             .expect("Java starts");
-        let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-        assert!(said.contains(expected) && output.status.success() == (user == "boss"), "{line}: {said}");
+        let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        assert!(printed.contains(expected) && output.status.success() == (user == "boss"), "{line}: {printed}");
     };
     let (acls, configs) = ("org.apache.kafka.tools.AclCommand", "kafka.admin.ConfigCommand");
     let producer = "--allow-principal User:shop --producer --topic orders --resource-pattern-type prefixed";

@@ -50,7 +50,7 @@ impl Random {
 
 /// The input of Decide.java, and each case with our decision.
 fn cases() -> (String, Vec<(String, bool)>) {
-    let (mut random, mut script, mut answers) = (Random(21), String::new(), Vec::new());
+    let (mut random, mut script, mut decisions) = (Random(21), String::new(), Vec::new());
     for set in 0..ACL_SETS {
         let acls: Vec<Acl> = (0..set / 2).map(|_| random.acl()).collect();
         for Acl { pattern, entry } in &acls {
@@ -71,18 +71,18 @@ fn cases() -> (String, Vec<(String, bool)>) {
             let is_any = number % 10 == 0;
             let action =
                 Action { user, host, operation: if is_any { Write } else { random.pick(&OPERATIONS[3..]) } };
-            let asked =
+            let requested =
                 format!("{user} {host} {} {}", action.operation.code(), resource.resource_type.code());
-            let (question, answer) = if is_any {
-                (format!("any {asked}"), authorizer.allows_any(action, resource.resource_type))
+            let (question, response) = if is_any {
+                (format!("any {requested}"), authorizer.allows_any(action, resource.resource_type))
             } else {
-                (format!("one {asked} {}", resource.name), authorizer.decide(action, resource).is_allowed())
+                (format!("one {requested} {}", resource.name), authorizer.decide(action, resource).is_allowed())
             };
             let _ = writeln!(script, "{question}");
-            answers.push((format!("{question} (set {set})"), answer));
+            decisions.push((format!("{question} (set {set})"), response));
         }
     }
-    (script, answers)
+    (script, decisions)
 }
 
 /// One letter per case: both say `y` or `n`, or only `S`tandardAuthorizer or only `A`clAuthorizer allows it.
@@ -105,10 +105,10 @@ fn decisions_are_those_of_kafkas_authorizers() {
 
 #[test]
 #[ignore = "needs Kafka 4.3 and 3.9: make interop"]
-fn apache_kafka_authorizers_answer_as_recorded() {
+fn apache_kafka_authorizers_decide_as_recorded() {
     let (scratch, coordinator) = (Scratch::new(), Coordinator::start());
     scratch.write("script", cases().0);
-    let ask = |jars: &str, arguments: &[String]| {
+    let decide_with = |jars: &str, arguments: &[String]| {
         let script = File::open(scratch.path("script")).expect("the script");
         let output = java(jars)
             .arg(root().join("tests/interop/authorizer/Decide.java"))
@@ -122,7 +122,7 @@ fn apache_kafka_authorizers_answer_as_recorded() {
             .filter_map(|line| line.parse().ok())
             .collect::<Vec<bool>>()
     };
-    let both = ask("kafka-tools", &[]).into_iter().zip(ask("kafka-on-zookeeper", &[coordinator.address()]));
+    let both = decide_with("kafka-tools", &[]).into_iter().zip(decide_with("kafka-on-zookeeper", &[coordinator.address()]));
     let letters: Vec<char> = both
         .map(|(standard, acl)| [['n', 'A'], ['S', 'y']][usize::from(standard)][usize::from(acl)])
         .collect();

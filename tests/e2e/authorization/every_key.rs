@@ -79,7 +79,7 @@ fn one<T: Default>() -> Vec<T> {
 }
 
 /// Sends a request about the topic, group, transactional id or user named `target`; the response as text.
-fn ask<'a>(
+fn send_request<'a>(
     connection: &'a Connection,
     key: ApiKey,
     version: i16,
@@ -349,8 +349,8 @@ async fn gets_nothing(user: Option<&str>) {
     }
     let (before, security) = (state(&fixture), fixture.security(user));
     join_all(cases().map(async |(key, version)| {
-        let real = ask(&connect(&fixture.server, &security).await, key, version, "real", id).await;
-        let fake = ask(&connect(&fixture.server, &security).await, key, version, "fake", id).await;
+        let real = send_request(&connect(&fixture.server, &security).await, key, version, "real", id).await;
+        let fake = send_request(&connect(&fixture.server, &security).await, key, version, "fake", id).await;
         assert_eq!(real.replace("real", "fake"), fake, "{key:?} {version}");
         let is_harmless = match user {
             Some(_) => needs(key, version).is_empty() && real != CLOSED,
@@ -400,7 +400,7 @@ async fn each_right_is_necessary_and_together_they_suffice() {
     fixture.admin.create_acls(&all).await.expect("ACLs are created");
     join_all(users.into_iter().map(async |(user, key, version, lacking)| {
         let target = if key == ApiKey::DeleteTopics { "other" } else { "real" };
-        let response = ask(&fixture.login(&user).await, key, version, target, id).await;
+        let response = send_request(&fixture.login(&user).await, key, version, target, id).await;
         assert!(
             response != CLOSED && is_denial(&response) == lacking.is_some(),
             "{key:?} {version} without need {lacking:?}: {response}"

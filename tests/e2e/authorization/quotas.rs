@@ -61,7 +61,7 @@ async fn a_producer_is_held_to_its_rate_even_if_it_reconnects() {
 }
 
 #[tokio::test]
-async fn a_consumer_gets_a_batch_above_its_quota_and_then_answers_without_records() {
+async fn a_consumer_gets_a_batch_above_its_quota_and_then_empty_responses() {
     let fixture = start();
     fixture.output("quota set --client-id app --consume 100");
     let client = fixture.login("a").await;
@@ -85,7 +85,7 @@ async fn a_consumer_gets_a_batch_above_its_quota_and_then_answers_without_record
 }
 
 #[tokio::test]
-async fn mutations_and_request_time_are_limited_and_wrong_quotas_refused() {
+async fn mutations_and_request_time_are_limited_and_wrong_quotas_rejected() {
     let fixture = start();
     fixture.output("quota set a --mutations 0.01");
     let client = fixture.login("a").await;

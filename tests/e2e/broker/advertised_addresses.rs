@@ -22,16 +22,16 @@ fn server(network: &Network, host: usize, dir: &TempDir, ports: [u16; 2], extra:
 }
 
 /// The addresses that the broker at `address` advertises to a client.
-fn told(address: SocketAddr) -> Vec<String> {
+fn advertised(address: SocketAddr) -> Vec<String> {
     let mut client = Client::try_connect(address, DEADLINE).expect("the broker answers");
-    let metadata = client.try_call(4, &MetadataRequest::default().with_topics(None)).expect("an answer");
-    let asked = FindCoordinatorRequest::default().with_key("group".into());
-    let found = client.try_call(2, &asked).expect("an answer");
-    let mut told: Vec<String> =
+    let metadata = client.try_call(4, &MetadataRequest::default().with_topics(None)).expect("a response");
+    let requested = FindCoordinatorRequest::default().with_key("group".into());
+    let found = client.try_call(2, &requested).expect("a response");
+    let mut advertised: Vec<String> =
         metadata.brokers.iter().map(|broker| format!("{}:{}", broker.host.as_str(), broker.port)).collect();
-    assert!(told.contains(&format!("{}:{}", found.host.as_str(), found.port)), "one answer says the other");
-    told.sort();
-    told
+    assert!(advertised.contains(&format!("{}:{}", found.host.as_str(), found.port)), "one answer says the other");
+    advertised.sort();
+    advertised
 }
 
 /// Runs a tool on a host; returns its output.
@@ -42,12 +42,12 @@ fn run(network: &Network, host: usize, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn who_listens_on_all_addresses_tells_each_client_one_that_it_can_dial() {
+fn a_wildcard_listener_advertises_a_reachable_address_to_each_client() {
     let Some(network) = Network::make(7, 2) else { return };
     let dir = TempDir::with_prefix("loggos-endpoints-").expect("a temporary directory");
     let first = server(&network, 0, &dir, [9092, 2181], &[]);
     let outside = SocketAddr::new(network.hosts[0].parse().expect("an address"), 9092);
-    assert_eq!(told(outside), [outside.to_string()]);
+    assert_eq!(advertised(outside), [outside.to_string()]);
     let inside = run(&network, 0, &["broker", "list", "--bootstrap", "127.0.0.1:9092"]);
     assert!(inside.contains(" 127.0.0.1:9092 "), "{inside}");
 
@@ -56,8 +56,8 @@ fn who_listens_on_all_addresses_tells_each_client_one_that_it_can_dial() {
     let second = server(&network, 1, &dir, [9092, 2181], &["--coordinator", &ensemble]);
     let elsewhere = SocketAddr::new(network.hosts[1].parse().expect("an address"), 9092);
     let both = [outside.to_string(), elsewhere.to_string()];
-    assert_eq!(told(elsewhere), both);
-    assert_eq!(told(outside), both);
+    assert_eq!(advertised(elsewhere), both);
+    assert_eq!(advertised(outside), both);
     let topic = ["topic", "create", "copied", "--replication-factor", "2", "--bootstrap", "127.0.0.1:9092"];
     run(&network, 1, &topic);
     let describe = ["topic", "describe", "copied", "--bootstrap", &both[0]];

@@ -18,7 +18,7 @@ fn acls(client: &mut Client) {
     };
     client.sweep(
         |version| CreateAclsRequest::default().with_creations(vec![creation(version)]),
-        |_, answer| assert_eq!(answer.results[0].error_code, 0),
+        |_, response| assert_eq!(response.results[0].error_code, 0),
     );
     let all = DescribeAclsRequest::default()
         .with_resource_type_filter(1)
@@ -27,7 +27,7 @@ fn acls(client: &mut Client) {
         .with_host_filter(None)
         .with_operation(1)
         .with_permission_type(1);
-    client.sweep(|_| all.clone(), |_, answer| assert_eq!(answer.resources[0].acls.len(), 3));
+    client.sweep(|_| all.clone(), |_, response| assert_eq!(response.resources[0].acls.len(), 3));
     let filter = |version| {
         delete_acls_request::DeleteAclsFilter::default()
             .with_resource_type_filter(1)
@@ -39,7 +39,7 @@ fn acls(client: &mut Client) {
     };
     client.sweep(
         |version| DeleteAclsRequest::default().with_filters(vec![filter(version)]),
-        |_, answer| assert_eq!(answer.filter_results[0].matching_acls.len(), 1),
+        |_, response| assert_eq!(response.filter_results[0].matching_acls.len(), 1),
     );
     assert!(client.call(3, &all).resources.is_empty());
 }
@@ -51,18 +51,18 @@ fn quotas(client: &mut Client) {
     let entry = EntryData::default().with_entity(vec![user]).with_ops(vec![rate]);
     client.sweep(
         |_| AlterClientQuotasRequest::default().with_entries(vec![entry.clone()]),
-        |_, answer| assert_eq!(answer.entries[0].error_code, 0),
+        |_, response| assert_eq!(response.entries[0].error_code, 0),
     );
     client.sweep(
         |_| DescribeClientQuotasRequest::default(),
-        |_, answer| assert_eq!(answer.entries.expect("a list")[0].values[0].value, 1024.0),
+        |_, response| assert_eq!(response.entries.expect("a list")[0].values[0].value, 1024.0),
     );
 }
 
 fn topic_id(client: &mut Client, topic: &str) -> [u8; 16] {
-    let asked = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
-    let answer = client.call(12, &MetadataRequest::default().with_topics(Some(vec![asked])));
-    *answer.topics[0].topic_id.as_bytes()
+    let requested = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
+    let response = client.call(12, &MetadataRequest::default().with_topics(Some(vec![requested])));
+    *response.topics[0].topic_id.as_bytes()
 }
 
 fn records(client: &mut Client, id: [u8; 16]) {
@@ -83,8 +83,8 @@ fn records(client: &mut Client, id: [u8; 16]) {
                 .with_timeout_ms(9000)
                 .with_topic_data(vec![topic])
         },
-        |version, answer| {
-            let partition = &answer.responses[0].partition_responses[0];
+        |version, response| {
+            let partition = &response.responses[0].partition_responses[0];
             assert_eq!(partition.error_code, 0, "Produce {version}");
             assert_eq!(partition.base_offset, i64::from(version - 3), "Produce {version}");
         },
@@ -105,8 +105,8 @@ fn records(client: &mut Client, id: [u8; 16]) {
             }
             request
         },
-        |version, answer| {
-            let partition = &answer.responses[0].partitions[0];
+        |version, response| {
+            let partition = &response.responses[0].partitions[0];
             assert_eq!((partition.error_code, partition.high_watermark), (0, 11), "Fetch {version}");
             assert!(partition.records.as_ref().is_some_and(|records| records.len() > 600), "Fetch {version}");
         },
@@ -119,8 +119,8 @@ fn records(client: &mut Client, id: [u8; 16]) {
                 .with_partitions(vec![partition]);
             ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic])
         },
-        |version, answer| {
-            let partition = &answer.topics[0].partitions[0];
+        |version, response| {
+            let partition = &response.topics[0].partitions[0];
             assert_eq!((partition.error_code, partition.offset), (0, 11), "ListOffsets {version}");
         },
     );
@@ -134,8 +134,8 @@ fn records(client: &mut Client, id: [u8; 16]) {
             request.replica_id = (-1).into();
             request
         },
-        |version, answer| {
-            let partition = &answer.topics[0].partitions[0];
+        |version, response| {
+            let partition = &response.topics[0].partitions[0];
             assert_eq!(
                 (partition.error_code, partition.end_offset),
                 (0, 11),
@@ -151,8 +151,8 @@ fn records(client: &mut Client, id: [u8; 16]) {
                 .with_partitions(vec![partition]);
             DeleteRecordsRequest::default().with_timeout_ms(9000).with_topics(vec![topic])
         },
-        |version, answer| {
-            let partition = &answer.topics[0].partitions[0];
+        |version, response| {
+            let partition = &response.topics[0].partitions[0];
             assert_eq!((partition.error_code, partition.low_watermark), (0, 2), "DeleteRecords {version}");
         },
     );
@@ -161,9 +161,9 @@ fn records(client: &mut Client, id: [u8; 16]) {
 fn topics(client: &mut Client) {
     client.sweep::<MetadataRequest>(
         |version| MetadataRequest::default().with_topics(if version == 0 { Some(vec![]) } else { None }),
-        |version, answer| {
-            assert_eq!(answer.brokers.len(), 1, "Metadata {version}");
-            assert_eq!(answer.topics.len(), 1, "Metadata {version}");
+        |version, response| {
+            assert_eq!(response.brokers.len(), 1, "Metadata {version}");
+            assert_eq!(response.topics.len(), 1, "Metadata {version}");
         },
     );
     client.sweep::<CreateTopicsRequest>(
@@ -174,7 +174,7 @@ fn topics(client: &mut Client) {
                 .with_replication_factor(1);
             CreateTopicsRequest::default().with_timeout_ms(9000).with_topics(vec![topic])
         },
-        |version, answer| assert_eq!(answer.topics[0].error_code, 0, "CreateTopics {version}"),
+        |version, response| assert_eq!(response.topics[0].error_code, 0, "CreateTopics {version}"),
     );
     client.sweep::<CreatePartitionsRequest>(
         |version| {
@@ -184,7 +184,7 @@ fn topics(client: &mut Client) {
                 .with_assignments(None);
             CreatePartitionsRequest::default().with_timeout_ms(9000).with_topics(vec![topic])
         },
-        |version, answer| assert_eq!(answer.results[0].error_code, 0, "CreatePartitions {version}"),
+        |version, response| assert_eq!(response.results[0].error_code, 0, "CreatePartitions {version}"),
     );
     client.sweep::<DeleteTopicsRequest>(
         |version| {
@@ -197,9 +197,9 @@ fn topics(client: &mut Client) {
                 request.with_topic_names(vec![topic])
             }
         },
-        |version, answer| {
+        |version, response| {
             let expected = if version == 1 { -1..0 } else { 0..1 };
-            let code = answer.responses[0].error_code;
+            let code = response.responses[0].error_code;
             assert!(version == 1 || expected.contains(&code), "DeleteTopics {version}: {code}");
         },
     );
@@ -214,9 +214,9 @@ fn configs(client: &mut Client) {
                 .with_configuration_keys(None);
             DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true)
         },
-        |version, answer| {
-            assert_eq!(answer.results[0].error_code, 0, "DescribeConfigs {version}");
-            assert!(answer.results[0].configs.len() > 20);
+        |version, response| {
+            assert_eq!(response.results[0].error_code, 0, "DescribeConfigs {version}");
+            assert!(response.results[0].configs.len() > 20);
         },
     );
     client.sweep::<AlterConfigsRequest>(
@@ -230,7 +230,7 @@ fn configs(client: &mut Client) {
                 .with_configs(vec![config]);
             AlterConfigsRequest::default().with_resources(vec![resource])
         },
-        |version, answer| assert_eq!(answer.responses[0].error_code, 0, "AlterConfigs {version}"),
+        |version, response| assert_eq!(response.responses[0].error_code, 0, "AlterConfigs {version}"),
     );
     client.sweep::<IncrementalAlterConfigsRequest>(
         |_| {
@@ -244,7 +244,7 @@ fn configs(client: &mut Client) {
                 .with_configs(vec![config]);
             IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
         },
-        |version, answer| assert_eq!(answer.responses[0].error_code, 0, "IncrementalAlterConfigs {version}"),
+        |version, response| assert_eq!(response.responses[0].error_code, 0, "IncrementalAlterConfigs {version}"),
     );
 }
 
@@ -257,19 +257,19 @@ fn cluster(client: &mut Client) {
             }
             request.with_client_software_name(text("test")).with_client_software_version(text("1"))
         },
-        |version, answer| assert_eq!(answer.error_code, 0, "ApiVersions {version}"),
+        |version, response| assert_eq!(response.error_code, 0, "ApiVersions {version}"),
     );
     client.sweep::<DescribeClusterRequest>(
         |_| DescribeClusterRequest::default(),
-        |version, answer| {
-            assert_eq!((answer.error_code, answer.brokers.len()), (0, 1), "DescribeCluster {version}")
+        |version, response| {
+            assert_eq!((response.error_code, response.brokers.len()), (0, 1), "DescribeCluster {version}")
         },
     );
     client.sweep::<DescribeLogDirsRequest>(
         |_| DescribeLogDirsRequest::default().with_topics(None),
-        |version, answer| {
-            assert_eq!(answer.results[0].error_code, 0, "DescribeLogDirs {version}");
-            assert!(!answer.results[0].topics.is_empty());
+        |version, response| {
+            assert_eq!(response.results[0].error_code, 0, "DescribeLogDirs {version}");
+            assert!(!response.results[0].topics.is_empty());
         },
     );
     client.sweep::<FindCoordinatorRequest>(
@@ -281,8 +281,8 @@ fn cluster(client: &mut Client) {
                 request.with_key(text("g"))
             }
         },
-        |version, answer| {
-            let code = if version >= 4 { answer.coordinators[0].error_code } else { answer.error_code };
+        |version, response| {
+            let code = if version >= 4 { response.coordinators[0].error_code } else { response.error_code };
             assert_eq!(code, 0, "FindCoordinator {version}");
         },
     );
@@ -291,8 +291,8 @@ fn cluster(client: &mut Client) {
             let request = InitProducerIdRequest::default().with_transactional_id(None);
             if version >= 3 { request.with_producer_id((-1).into()).with_producer_epoch(-1) } else { request }
         },
-        |version, answer| {
-            assert_eq!((answer.error_code, answer.producer_epoch), (0, 0), "InitProducerId {version}");
+        |version, response| {
+            assert_eq!((response.error_code, response.producer_epoch), (0, 0), "InitProducerId {version}");
         },
     );
 }
@@ -314,10 +314,10 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_protocols(vec![protocol]);
             if version >= 1 { request.with_rebalance_timeout_ms(6000) } else { request }
         },
-        |version, answer| {
+        |version, response| {
             let expected = if version >= 4 { 79 } else { 0 };
-            assert_eq!(answer.error_code, expected, "JoinGroup {version}");
-            assert!(!answer.member_id.is_empty(), "JoinGroup {version}");
+            assert_eq!(response.error_code, expected, "JoinGroup {version}");
+            assert!(!response.member_id.is_empty(), "JoinGroup {version}");
         },
     );
     let unknown =
@@ -329,7 +329,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_generation_id(1)
                 .with_member_id(text("nobody"))
         },
-        |version, answer| unknown(answer.error_code, "SyncGroup", version),
+        |version, response| unknown(response.error_code, "SyncGroup", version),
     );
     client.sweep::<HeartbeatRequest>(
         |_| {
@@ -338,7 +338,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_generation_id(1)
                 .with_member_id(text("nobody"))
         },
-        |version, answer| unknown(answer.error_code, "Heartbeat", version),
+        |version, response| unknown(response.error_code, "Heartbeat", version),
     );
     client.sweep::<LeaveGroupRequest>(
         |version| {
@@ -349,8 +349,8 @@ fn groups(client: &mut Client, id: [u8; 16]) {
             let member = leave_group_request::MemberIdentity::default().with_member_id(text("nobody"));
             request.with_members(vec![member])
         },
-        |version, answer| {
-            let code = if version < 3 { answer.error_code } else { answer.members[0].error_code };
+        |version, response| {
+            let code = if version < 3 { response.error_code } else { response.members[0].error_code };
             unknown(code, "LeaveGroup", version);
         },
     );
@@ -371,7 +371,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_generation_id_or_member_epoch(-1)
                 .with_topics(vec![topic])
         },
-        |version, answer| assert_eq!(answer.topics[0].partitions[0].error_code, 0, "OffsetCommit {version}"),
+        |version, response| assert_eq!(response.topics[0].partitions[0].error_code, 0, "OffsetCommit {version}"),
     );
     client.sweep::<OffsetFetchRequest>(
         |version| {
@@ -390,37 +390,37 @@ fn groups(client: &mut Client, id: [u8; 16]) {
             } else {
                 topic.name = name("swept")
             }
-            let asked = offset_fetch_request::OffsetFetchRequestGroup::default()
+            let requested = offset_fetch_request::OffsetFetchRequestGroup::default()
                 .with_group_id(group("lone"))
                 .with_topics(Some(vec![topic]));
-            OffsetFetchRequest::default().with_groups(vec![asked])
+            OffsetFetchRequest::default().with_groups(vec![requested])
         },
-        |version, answer| {
+        |version, response| {
             let offset = if version < 8 {
-                answer.topics[0].partitions[0].committed_offset
+                response.topics[0].partitions[0].committed_offset
             } else {
-                answer.groups[0].topics[0].partitions[0].committed_offset
+                response.groups[0].topics[0].partitions[0].committed_offset
             };
             assert_eq!(offset, 9, "OffsetFetch {version}: what the last version committed");
         },
     );
     client.sweep::<ListGroupsRequest>(
         |_| ListGroupsRequest::default(),
-        |version, answer| {
-            assert_eq!(answer.error_code, 0, "ListGroups {version}");
+        |version, response| {
+            assert_eq!(response.error_code, 0, "ListGroups {version}");
             assert!(
-                answer.groups.iter().any(|listed| listed.group_id.0.as_str() == "lone"),
+                response.groups.iter().any(|listed| listed.group_id.0.as_str() == "lone"),
                 "ListGroups {version}"
             );
         },
     );
     client.sweep::<DescribeGroupsRequest>(
         |_| DescribeGroupsRequest::default().with_groups(vec![group("joined-0"), group("unheard-of")]),
-        |version, answer| {
-            assert_eq!(answer.groups[0].error_code, 0, "DescribeGroups {version}");
-            assert_eq!(answer.groups[1].group_state.as_str(), "Dead", "DescribeGroups {version}");
+        |version, response| {
+            assert_eq!(response.groups[0].error_code, 0, "DescribeGroups {version}");
+            assert_eq!(response.groups[1].group_state.as_str(), "Dead", "DescribeGroups {version}");
             let code = if version >= 6 { 69 } else { 0 };
-            assert_eq!(answer.groups[1].error_code, code, "DescribeGroups {version}");
+            assert_eq!(response.groups[1].error_code, code, "DescribeGroups {version}");
         },
     );
     client.sweep::<ConsumerGroupHeartbeatRequest>(
@@ -436,10 +436,10 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_server_assignor(None)
                 .with_topic_partitions(Some(Vec::new()))
         },
-        |version, answer| {
-            assert_eq!(answer.error_code, 0, "ConsumerGroupHeartbeat {version}: {:?}", answer.error_message);
-            assert_eq!(answer.member_epoch, i32::from(version) + 1, "ConsumerGroupHeartbeat {version}");
-            let given = answer.assignment.expect("an assignment").topic_partitions;
+        |version, response| {
+            assert_eq!(response.error_code, 0, "ConsumerGroupHeartbeat {version}: {:?}", response.error_message);
+            assert_eq!(response.member_epoch, i32::from(version) + 1, "ConsumerGroupHeartbeat {version}");
+            let given = response.assignment.expect("an assignment").topic_partitions;
             // The first member revokes its partition once the second has joined.
             assert_eq!(given.len(), usize::from(version == 0), "ConsumerGroupHeartbeat {version}");
         },
@@ -449,11 +449,11 @@ fn groups(client: &mut Client, id: [u8; 16]) {
             let groups = vec![group("assigned"), group("lone"), group("unheard-of")];
             ConsumerGroupDescribeRequest::default().with_group_ids(groups)
         },
-        |version, answer| {
-            let known = &answer.groups[0];
+        |version, response| {
+            let known = &response.groups[0];
             assert_eq!((known.error_code, known.group_epoch), (0, 2), "ConsumerGroupDescribe {version}");
             assert_eq!((known.assignor_name.as_str(), known.members.len()), ("uniform", 2));
-            assert_eq!((answer.groups[1].error_code, answer.groups[2].error_code), (69, 69));
+            assert_eq!((response.groups[1].error_code, response.groups[2].error_code), (69, 69));
         },
     );
     client.sweep::<OffsetDeleteRequest>(
@@ -464,17 +464,17 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_partitions(vec![partition]);
             OffsetDeleteRequest::default().with_group_id(group("lone")).with_topics(vec![topic])
         },
-        |version, answer| {
-            assert_eq!(answer.error_code, 0, "OffsetDelete {version}");
-            assert_eq!(answer.topics[0].partitions[0].error_code, 0, "OffsetDelete {version}");
+        |version, response| {
+            assert_eq!(response.error_code, 0, "OffsetDelete {version}");
+            assert_eq!(response.topics[0].partitions[0].error_code, 0, "OffsetDelete {version}");
         },
     );
     client.sweep::<DeleteGroupsRequest>(
         |_| DeleteGroupsRequest::default().with_groups_names(vec![group("lone"), group("unheard-of")]),
-        |version, answer| {
+        |version, response| {
             let expected = if version == 0 { 0 } else { 69 };
-            assert_eq!(answer.results[0].error_code, expected, "DeleteGroups {version}");
-            assert_eq!(answer.results[1].error_code, 69, "DeleteGroups {version}: there is none");
+            assert_eq!(response.results[0].error_code, expected, "DeleteGroups {version}");
+            assert_eq!(response.results[1].error_code, 69, "DeleteGroups {version}: there is none");
         },
     );
 }
@@ -484,13 +484,13 @@ fn moves(client: &mut Client) {
     let broker = client.call(1, &DescribeClusterRequest::default()).brokers[0].broker_id;
     client.sweep::<ElectLeadersRequest>(
         |_| {
-            let asked = elect_leaders_request::TopicPartitions::default()
+            let requested = elect_leaders_request::TopicPartitions::default()
                 .with_topic(name("swept"))
                 .with_partitions(vec![0, 99]);
-            ElectLeadersRequest::default().with_topic_partitions(Some(vec![asked]))
+            ElectLeadersRequest::default().with_topic_partitions(Some(vec![requested]))
         },
-        |version, answer| {
-            let partitions = &answer.replica_election_results[0].partition_result;
+        |version, response| {
+            let partitions = &response.replica_election_results[0].partition_result;
             assert_eq!(partitions[0].error_code, 84, "ElectLeaders {version}: not needed");
             assert_eq!(partitions[1].error_code, 3, "ElectLeaders {version}: there is none");
         },
@@ -511,17 +511,17 @@ fn moves(client: &mut Client) {
                 ]);
             AlterPartitionReassignmentsRequest::default().with_timeout_ms(9000).with_topics(vec![topic])
         },
-        |version, answer| {
+        |version, response| {
             let codes: Vec<i16> =
-                answer.responses[0].partitions.iter().map(|partition| partition.error_code).collect();
+                response.responses[0].partitions.iter().map(|partition| partition.error_code).collect();
             assert_eq!(codes, [0, 3, 3], "AlterPartitionReassignments {version}");
         },
     );
     client.sweep::<ListPartitionReassignmentsRequest>(
         |_| ListPartitionReassignmentsRequest::default().with_timeout_ms(9000).with_topics(None),
-        |version, answer| {
-            assert_eq!(answer.error_code, 0, "ListPartitionReassignments {version}");
-            assert!(answer.topics.is_empty(), "ListPartitionReassignments {version}: nothing moves");
+        |version, response| {
+            assert_eq!(response.error_code, 0, "ListPartitionReassignments {version}");
+            assert!(response.topics.is_empty(), "ListPartitionReassignments {version}: nothing moves");
         },
     );
 }
@@ -538,8 +538,8 @@ fn markers(client: &mut Client) {
                 .with_topics(vec![topic]);
             WriteTxnMarkersRequest::default().with_markers(vec![marker])
         },
-        |version, answer| {
-            assert_eq!(answer.markers[0].topics[0].partitions[0].error_code, 0, "WriteTxnMarkers {version}")
+        |version, response| {
+            assert_eq!(response.markers[0].topics[0].partitions[0].error_code, 0, "WriteTxnMarkers {version}")
         },
     );
     let topic = describe_producers_request::TopicRequest::default()
@@ -547,18 +547,18 @@ fn markers(client: &mut Client) {
         .with_partition_indexes(vec![0]);
     client.sweep::<DescribeProducersRequest>(
         |_| DescribeProducersRequest::default().with_topics(vec![topic.clone()]),
-        |_, answer| {
-            let last = answer.topics[0].partitions[0].active_producers.last();
+        |_, response| {
+            let last = response.topics[0].partitions[0].active_producers.last();
             assert_eq!(last.map(|producer| producer.producer_epoch), Some(2));
         },
     );
 }
 
 fn logins(client: &mut Client, server: &Server) {
-    client.sweep(|_| set_password("ann", "secret"), |_, answer| assert_eq!(answer.results[0].error_code, 0));
+    client.sweep(|_| set_password("ann", "secret"), |_, response| assert_eq!(response.results[0].error_code, 0));
     client.sweep(
         |_| DescribeUserScramCredentialsRequest::default(),
-        |_, answer| assert_eq!(answer.results[0].user, text("ann")),
+        |_, response| assert_eq!(response.results[0].user, text("ann")),
     );
     let handshake = SaslHandshakeRequest::default().with_mechanism(text("PLAIN"));
     assert_eq!(Client::connect(server).call(0, &handshake).error_code, 0);
@@ -574,8 +574,8 @@ fn logins(client: &mut Client, server: &Server) {
 fn tools(client: &mut Client, server: &Server) {
     client.sweep::<DescribeQuorumRequest>(
         |_| describe_quorum(),
-        |version, answer| {
-            let quorum = &answer.topics[0].partitions[0];
+        |version, response| {
+            let quorum = &response.topics[0].partitions[0];
             assert_eq!((quorum.error_code, quorum.current_voters.len()), (0, 1), "DescribeQuorum {version}");
             assert_eq!(quorum.leader_id, quorum.current_voters[0].replica_id);
             assert!(quorum.high_watermark > 0 && quorum.leader_epoch > 0, "{quorum:?}");
@@ -583,30 +583,30 @@ fn tools(client: &mut Client, server: &Server) {
     );
     client.sweep::<ListConfigResourcesRequest>(
         |_| ListConfigResourcesRequest::default(),
-        |version, answer| {
+        |version, response| {
             let has_topic =
-                answer.config_resources.iter().any(|found| found.resource_name.as_str() == "swept");
-            assert_eq!((answer.error_code, has_topic), (0, version > 0), "ListConfigResources {version}");
+                response.config_resources.iter().any(|found| found.resource_name.as_str() == "swept");
+            assert_eq!((response.error_code, has_topic), (0, version > 0), "ListConfigResources {version}");
         },
     );
     client.sweep::<DescribeTopicPartitionsRequest>(
         |_| DescribeTopicPartitionsRequest::default(),
-        |_, answer| assert!(answer.topics.iter().any(|topic| topic.name == Some(name("swept")))),
+        |_, response| assert!(response.topics.iter().any(|topic| topic.name == Some(name("swept")))),
     );
-    let to = |folder: &str| {
+    let to = |dir: &str| {
         let topic = alter_replica_log_dirs_request::AlterReplicaLogDirTopic::default()
             .with_name(name("swept"))
             .with_partitions(vec![0]);
-        let path = server.data_dir().join(folder).display().to_string();
+        let path = server.data_dir().join(dir).display().to_string();
         alter_replica_log_dirs_request::AlterReplicaLogDir::default()
             .with_path(text(&path))
             .with_topics(vec![topic])
     };
     client.sweep::<AlterReplicaLogDirsRequest>(
         |_| AlterReplicaLogDirsRequest::default().with_dirs(vec![to("broker"), to("other")]),
-        |version, answer| {
+        |version, response| {
             let codes: Vec<_> =
-                answer.results.iter().map(|topic| ErrorCode::new(topic.partitions[0].error_code)).collect();
+                response.results.iter().map(|topic| ErrorCode::new(topic.partitions[0].error_code)).collect();
             assert_eq!(
                 codes,
                 [ErrorCode::NONE, ErrorCode::LOG_DIR_NOT_FOUND],
@@ -620,16 +620,16 @@ fn telemetry(client: &mut Client) {
     let terms = client.call(0, &GetTelemetrySubscriptionsRequest::default());
     client.sweep(
         |_| GetTelemetrySubscriptionsRequest::default(),
-        |_, answer| assert!(!answer.requested_metrics.is_empty()),
+        |_, response| assert!(!response.requested_metrics.is_empty()),
     );
     let push = PushTelemetryRequest::default()
         .with_client_instance_id(terms.client_instance_id)
         .with_subscription_id(terms.subscription_id);
-    client.sweep(|_| push.clone(), |_, answer| assert_eq!(answer.error_code, 0));
+    client.sweep(|_| push.clone(), |_, response| assert_eq!(response.error_code, 0));
 }
 
 #[test]
-fn every_advertised_version_is_answered() {
+fn every_advertised_version_is_served() {
     let server = Server::start(&[]);
     loggos_ok(&["topic", "create", "swept", "--partitions", "1", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);

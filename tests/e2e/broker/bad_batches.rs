@@ -28,7 +28,7 @@ fn numbered(id: i64, epoch: i16, sequence: i32) -> Bytes {
 }
 
 #[test]
-fn each_wrong_batch_gets_its_own_code_and_right_ones_go_on() {
+fn each_invalid_batch_gets_its_own_code_and_valid_ones_are_accepted() {
     let server = Server::start(&["--set", "message.max.bytes=2000"]);
     loggos_ok(&["topic", "create", "t", "--partitions", "1", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);
@@ -73,7 +73,7 @@ fn each_wrong_batch_gets_its_own_code_and_right_ones_go_on() {
 }
 
 #[test]
-fn a_batch_behind_one_that_is_on_its_way_again_waits_for_it() {
+fn a_batch_after_one_that_is_being_retried_waits_for_it() {
     let (server, mut second) = Server::pair(&[]);
     let bootstrap = ["--bootstrap", &server.bootstrap()];
     let mut client = Client::connect(&server);
@@ -97,7 +97,7 @@ fn a_batch_behind_one_that_is_on_its_way_again_waits_for_it() {
 }
 
 #[test]
-fn a_new_leader_waits_for_the_batch_that_the_previous_one_refused() {
+fn a_new_leader_waits_for_the_batch_that_the_previous_one_rejected() {
     let (server, mut second) = Server::pair(&STEADY);
     let mut client = Client::connect(&server);
     client.create("t", &[2, 1], &[]);
@@ -117,7 +117,7 @@ fn a_new_leader_waits_for_the_batch_that_the_previous_one_refused() {
 }
 
 #[test]
-fn a_batch_behind_one_that_came_before_its_topic_waits_for_it() {
+fn a_batch_after_one_that_came_before_its_topic_waits_for_it() {
     let server = Server::start(&[&["--broker-id", "1"], &STEADY[..]].concat());
     let mut client = Client::connect(&server);
     // The retry is expected for some seconds only, which a busy machine can exceed.
@@ -132,7 +132,7 @@ fn a_batch_behind_one_that_came_before_its_topic_waits_for_it() {
 }
 
 #[test]
-fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
+fn unsupported_requests_and_offsets_out_of_range_get_errors() {
     let server = Server::start(&[]);
     loggos_ok(&["topic", "create", "t", "--partitions", "1", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);
@@ -141,8 +141,8 @@ fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
         produce_request::TopicProduceData::default().with_name(name("t")).with_partition_data(vec![data]);
     let request =
         ProduceRequest::default().with_transactional_id(None).with_acks(3).with_topic_data(vec![topic]);
-    let answer = client.call(VERSION, &request);
-    let code = ErrorCode::new(answer.responses[0].partition_responses[0].error_code);
+    let response = client.call(VERSION, &request);
+    let code = ErrorCode::new(response.responses[0].partition_responses[0].error_code);
     assert_eq!(code, ErrorCode::INVALID_REQUIRED_ACKS);
     let mut fetch = |offset, replica| {
         let partition =
@@ -154,9 +154,9 @@ fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
             .with_max_wait_ms(10)
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
-        let answer = client.call(11, &request);
+        let response = client.call(11, &request);
         ErrorCode::new(
-            answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code),
+            response.responses.first().map_or(response.error_code, |topic| topic.partitions[0].error_code),
         )
     };
     for offset in [-1, 1, i64::MAX] {
@@ -167,7 +167,7 @@ fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
 }
 
 #[test]
-fn the_log_names_a_refused_producer_once_with_the_remedy() {
+fn the_log_names_a_rejected_producer_once_with_the_remedy() {
     let server = Server::start(&["--broker-id", "1", "--set", "log.retention.check.interval.ms=1000"]);
     let mut client = Client::connect(&server);
     let far_ahead = |ms: i64| {

@@ -13,12 +13,12 @@ fn connect(server: &Server) -> TcpStream {
 }
 
 /// Sends `bytes`, and returns what the broker sent before it closed the connection.
-fn said_before_closing(server: &Server, bytes: &[u8]) -> Vec<u8> {
+fn received_before_close(server: &Server, bytes: &[u8]) -> Vec<u8> {
     let mut socket = connect(server);
     let _ = socket.write_all(bytes);
-    let mut answer = Vec::new();
-    let _ = socket.read_to_end(&mut answer);
-    answer
+    let mut response = Vec::new();
+    let _ = socket.read_to_end(&mut response);
+    response
 }
 
 fn frame(api_key: i16, api_version: i16, body: &[u8]) -> Vec<u8> {
@@ -36,11 +36,11 @@ fn frame(api_key: i16, api_version: i16, body: &[u8]) -> Vec<u8> {
 #[test]
 fn torn_oversized_and_foreign_frames_close_only_their_own_connection() {
     let server = Server::start(&[]);
-    assert!(said_before_closing(&server, &(-1_i32).to_be_bytes()).is_empty(), "a negative length");
-    assert!(said_before_closing(&server, &i32::MAX.to_be_bytes()).is_empty(), "more than we take");
-    assert!(said_before_closing(&server, b"GET / HTTP/1.1\r\n\r\n").is_empty(), "another protocol");
-    assert!(said_before_closing(&server, &frame(999, 0, &[])).is_empty(), "an API that nobody knows");
-    assert!(said_before_closing(&server, &frame(3, 9, &[0xff; 40])).is_empty(), "a body that isn't one");
+    assert!(received_before_close(&server, &(-1_i32).to_be_bytes()).is_empty(), "a negative length");
+    assert!(received_before_close(&server, &i32::MAX.to_be_bytes()).is_empty(), "more than we take");
+    assert!(received_before_close(&server, b"GET / HTTP/1.1\r\n\r\n").is_empty(), "another protocol");
+    assert!(received_before_close(&server, &frame(999, 0, &[])).is_empty(), "an API that nobody knows");
+    assert!(received_before_close(&server, &frame(3, 9, &[0xff; 40])).is_empty(), "a body that isn't one");
     let mut torn = frame(3, 1, &[0, 0, 0, 0]);
     torn.truncate(torn.len() - 2);
     let mut socket = connect(&server);
@@ -53,7 +53,7 @@ fn torn_oversized_and_foreign_frames_close_only_their_own_connection() {
 }
 
 #[test]
-fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
+fn a_closed_connection_is_logged_with_its_reason_at_a_limited_rate() {
     let server = Server::start(&[]);
     let tls_hello = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     let old = frame(19, 0, &[0; 8]);
@@ -65,37 +65,37 @@ fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
         ("announces 2147483647 bytes", &i32::MAX.to_be_bytes(), "socket.request.max.bytes"),
         ("malformed", &frame(3, 9, &[0xff; 40]), "follows the protocol"),
     ] {
-        said_before_closing(&server, sent);
+        received_before_close(&server, sent);
         let line = || server.log().lines().find(|line| line.contains(what)).map(str::to_owned);
         eventually(what, || line().is_some());
         let line = line().expect("it was there");
         assert!(line.contains("client=127.0.0.1:") && line.contains(remedy), "{line}");
     }
     for _ in 0..50 {
-        said_before_closing(&server, &tls_hello);
+        received_before_close(&server, &tls_hello);
     }
     // The last one has been processed once another kind of rejection is logged.
-    said_before_closing(&server, &frame(3, 99, &[]));
+    received_before_close(&server, &frame(3, 99, &[]));
     assert!(server.log().matches("TLS").count() <= 2, "{}", server.log());
 }
 
 #[test]
-fn an_unsupported_mechanism_is_answered_with_code_33() {
+fn an_unsupported_mechanism_gets_code_33() {
     let server = Server::start(&[]);
     let mut socket = connect(&server);
     socket.write_all(&frame(17, 1, b"\0\x06GSSAPI")).expect("a request");
-    let mut answer = [0_u8; 14];
-    socket.read_exact(&mut answer).expect("an answer");
-    assert_eq!(answer[8..10], 33_i16.to_be_bytes(), "UNSUPPORTED_SASL_MECHANISM");
+    let mut response = [0_u8; 14];
+    socket.read_exact(&mut response).expect("a response");
+    assert_eq!(response[8..10], 33_i16.to_be_bytes(), "UNSUPPORTED_SASL_MECHANISM");
 }
 
 #[test]
-fn an_unknown_version_of_api_versions_is_answered_in_version_0_with_code_35() {
+fn an_unknown_version_of_api_versions_gets_code_35_in_version_0() {
     let server = Server::start(&[]);
     let mut socket = connect(&server);
     socket.write_all(&frame(18, 99, &[])).expect("a request");
     let mut head = [0_u8; 10];
-    socket.read_exact(&mut head).expect("an answer");
+    socket.read_exact(&mut head).expect("a response");
     assert_eq!(head[4..8], 7_i32.to_be_bytes(), "the correlation id");
     assert_eq!(head[8..10], 35_i16.to_be_bytes(), "UNSUPPORTED_VERSION");
 }

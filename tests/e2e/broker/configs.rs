@@ -32,7 +32,7 @@ use loggos_protocol::kafka::messages::{
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 /// The time that Kafka needs to apply a change of its brokers' configs.
-const SETTLING: Duration = Duration::from_millis(500);
+const APPLY_TIME: Duration = Duration::from_millis(500);
 const OPERATIONS: [&str; 4] = ["set", "delete", "append", "subtract"];
 
 const BOOLEANS: &[&str] = &["True", " FALSE ", "tRuE", "yes", "1", "", "true,false"];
@@ -56,7 +56,7 @@ const SHARES: &[&str] =
 const LEVELS: &[&str] = &[" 1", "9", "17", "22", "0", "-1", "-131072", "-131073", "23", "best", ""];
 
 /// Configs that Kafka 4 has removed.
-const FORGOTTEN: &[&str] = &["message.format.version", "message.downconversion.enable"];
+const REMOVED: &[&str] = &["message.format.version", "message.downconversion.enable"];
 
 /// Topic configs, by the values that they accept.
 const VALUES: &[(&[&str], &[&str])] = &[
@@ -129,7 +129,7 @@ const VALUES: &[(&[&str], &[&str])] = &[
         &["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"],
         &["*", "0:1", "0:1, 1:1", "", "0:1,", "0", "*:*", "0:1,*", "all"],
     ),
-    (FORGOTTEN, &["true"]),
+    (REMOVED, &["true"]),
     (&["made.up"], &["1"]),
 ];
 
@@ -211,11 +211,11 @@ const TOOLS: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// The server under test, and the transcript of its responses.
-struct Asked {
+struct Probe {
     client: Client,
     /// How long a change of broker configs may take to show: Kafka acknowledges it before it applies it.
-    settling: Duration,
-    told: String,
+    apply_time: Duration,
+    transcript: String,
 }
 
 type Operation<'a> = (i8, &'a str, Option<&'a str>);
@@ -227,9 +227,9 @@ fn outcome(code: i16, message: Option<&str>) -> Result<(), String> {
     }
 }
 
-impl Asked {
-    fn note(&mut self, question: &str, answer: &str) {
-        writeln!(self.told, "{question} -> {}", answer.trim_end()).expect("text");
+impl Probe {
+    fn note(&mut self, question: &str, response: &str) {
+        writeln!(self.transcript, "{question} -> {}", response.trim_end()).expect("text");
     }
 
     fn alter(&mut self, kind: i8, owner: &str, operations: &[Operation<'_>]) -> Result<(), String> {
@@ -244,8 +244,8 @@ impl Asked {
             .with_resource_name(text(owner))
             .with_configs(operations.iter().map(config).collect());
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let answer = &self.client.call(1, &request).responses[0];
-        outcome(answer.error_code, answer.error_message.as_deref())
+        let response = &self.client.call(1, &request).responses[0];
+        outcome(response.error_code, response.error_message.as_deref())
     }
 
     fn replace(&mut self, owner: &str, configs: &[(&str, Option<&str>)]) -> Result<(), String> {
@@ -257,8 +257,8 @@ impl Asked {
             .with_resource_name(text(owner))
             .with_configs(configs.iter().map(config).collect());
         let request = AlterConfigsRequest::default().with_resources(vec![resource]);
-        let answer = &self.client.call(2, &request).responses[0];
-        outcome(answer.error_code, answer.error_message.as_deref())
+        let response = &self.client.call(2, &request).responses[0];
+        outcome(response.error_code, response.error_message.as_deref())
     }
 
     fn describe(
@@ -273,9 +273,9 @@ impl Asked {
             .with_configuration_keys(keys.map(|keys| keys.iter().map(|key| text(key)).collect()));
         let request =
             DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
-        let answer = self.client.call(4, &request).results.remove(0);
-        outcome(answer.error_code, answer.error_message.as_deref())?;
-        let mut configs = answer.configs;
+        let response = self.client.call(4, &request).results.remove(0);
+        outcome(response.error_code, response.error_message.as_deref())?;
+        let mut configs = response.configs;
         configs.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(configs)
     }
@@ -288,15 +288,15 @@ impl Asked {
         });
         // A second change of a key leaves its source as it is. Kafka applies a topic's sooner than a
         // broker's.
-        std::thread::sleep(if kind == BROKER { self.settling } else { self.settling / 3 });
+        std::thread::sleep(if kind == BROKER { self.apply_time } else { self.apply_time / 3 });
         let found = self.describe(kind, owner, Some(&[key])).expect("described");
         format!("{:?}", found[0].value.as_deref())
     }
 
     fn create(&mut self, topic: CreatableTopic) -> Result<(), String> {
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(9000);
-        let answer = &self.client.call(7, &request).topics[0];
-        outcome(answer.error_code, answer.error_message.as_deref())
+        let response = &self.client.call(7, &request).topics[0];
+        outcome(response.error_code, response.error_message.as_deref())
     }
 
     fn values(&mut self) {
@@ -304,12 +304,12 @@ impl Asked {
         for (keys, values) in VALUES {
             for key in *keys {
                 for value in *values {
-                    let answer = match self.alter(TOPIC, "values", &[(0, key, Some(value))]) {
-                        Ok(()) if FORGOTTEN.contains(key) => "taken".to_owned(),
+                    let response = match self.alter(TOPIC, "values", &[(0, key, Some(value))]) {
+                        Ok(()) if REMOVED.contains(key) => "taken".to_owned(),
                         Ok(()) => self.value(TOPIC, "values", key, 1),
-                        Err(refusal) => refusal,
+                        Err(rejection) => rejection,
                     };
-                    self.note(&format!("topic {key}={value:?}"), &answer);
+                    self.note(&format!("topic {key}={value:?}"), &response);
                     self.alter(TOPIC, "values", &[(1, key, None)]).expect("anything can be deleted");
                 }
             }
@@ -335,16 +335,16 @@ impl Asked {
         ];
         self.create(plain("operations")).expect("a topic");
         for sequence in sequences {
-            let (mut question, mut answer) = ("topic".to_owned(), String::new());
+            let (mut question, mut response) = ("topic".to_owned(), String::new());
             for (operation, key, value) in *sequence {
                 write!(question, ", {} {key} {value:?}", OPERATIONS[*operation as usize]).expect("text");
-                answer = match self.alter(TOPIC, "operations", &[(*operation, key, *value)]) {
+                response = match self.alter(TOPIC, "operations", &[(*operation, key, *value)]) {
                     Ok(()) if *operation == 1 => "taken".to_owned(),
                     Ok(()) => self.value(TOPIC, "operations", key, 1),
-                    Err(refusal) => refusal,
+                    Err(rejection) => rejection,
                 };
             }
-            self.note(&question, &answer);
+            self.note(&question, &response);
             self.alter(TOPIC, "operations", &[(1, policy, None)]).expect("anything can be deleted");
         }
         let twice = [(0, "retention.ms", Some("1")), (0, "retention.ms", Some("2"))];
@@ -394,11 +394,11 @@ impl Asked {
             let config = |(key, value): &(&str, &str)| {
                 CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
             };
-            let answer = match self.create(plain(&topic).with_configs(configs.iter().map(config).collect())) {
+            let response = match self.create(plain(&topic).with_configs(configs.iter().map(config).collect())) {
                 Ok(()) => self.own(&topic),
-                Err(refusal) => refusal,
+                Err(rejection) => rejection,
             };
-            self.note(&format!("made by {who}"), &answer);
+            self.note(&format!("made by {who}"), &response);
         }
         let null = CreatableTopicConfig::default().with_name(text("retention.ms")).with_value(None);
         let outcome = self.create(plain("null").with_configs(vec![null]));
@@ -471,8 +471,8 @@ impl Asked {
                 .with_count(*count)
                 .with_assignments(assigned.map(|lists| lists.iter().map(list).collect()));
             let request = CreatePartitionsRequest::default().with_topics(vec![wish]).with_timeout_ms(9000);
-            let answer = &self.client.call(3, &request).results[0];
-            let outcome = outcome(answer.error_code, answer.error_message.as_deref());
+            let response = &self.client.call(3, &request).results[0];
+            let outcome = outcome(response.error_code, response.error_message.as_deref());
             self.note(&format!("{topic}, partitions {count} {assigned:?}"), &format!("{outcome:?}"));
         }
     }
@@ -481,11 +481,11 @@ impl Asked {
         for (owner, who, source) in [("", "all brokers", 3), ("1", "broker", 2)] {
             for (key, values) in BROKER_VALUES {
                 for value in *values {
-                    let answer = match self.alter(BROKER, owner, &[(0, key, Some(value))]) {
+                    let response = match self.alter(BROKER, owner, &[(0, key, Some(value))]) {
                         Ok(()) => self.value(BROKER, "1", key, source),
-                        Err(refusal) => refusal,
+                        Err(rejection) => rejection,
                     };
-                    self.note(&format!("{who} {key}={value:?}"), &answer);
+                    self.note(&format!("{who} {key}={value:?}"), &response);
                 }
                 let _ = self.alter(BROKER, owner, &[(1, key, None)]);
             }
@@ -541,27 +541,27 @@ fn shown(config: &DescribeConfigsResourceResult) -> String {
     shown
 }
 
-fn told(address: SocketAddr, settling: Duration) -> String {
+fn transcript(address: SocketAddr, apply_time: Duration) -> String {
     let client = Client::try_connect(address, DEADLINE).expect("the broker answers");
-    let mut asked = Asked { client, settling, told: String::new() };
-    asked.values();
-    asked.defaults();
-    asked.operations();
-    asked.replacements();
-    asked.creations();
-    asked.growth();
-    asked.brokers();
-    asked.told
+    let mut probe = Probe { client, apply_time, transcript: String::new() };
+    probe.values();
+    probe.defaults();
+    probe.operations();
+    probe.replacements();
+    probe.creations();
+    probe.growth();
+    probe.brokers();
+    probe.transcript
 }
 
-/// The file with Kafka's recorded answers.
+/// The file with Kafka's recorded responses.
 fn kept() -> PathBuf {
     root().join("tests/e2e/broker/configs.txt")
 }
 
 /// Responses by their requests.
-fn answers(told: &str) -> BTreeMap<&str, &str> {
-    told.lines().filter_map(|line| line.split_once(" -> ")).collect()
+fn responses(transcript: &str) -> BTreeMap<&str, &str> {
+    transcript.lines().filter_map(|line| line.split_once(" -> ")).collect()
 }
 
 /// Where ours differs on purpose: the request's prefix, and why.
@@ -596,19 +596,19 @@ fn agree(ours: &str, theirs: &str) -> bool {
 }
 
 #[test]
-fn configs_are_taken_read_and_refused_as_kafka_does() {
+fn configs_are_accepted_described_and_rejected_as_by_kafka() {
     let server = Server::start(&["--broker-id", "1"]);
-    let ours = told(server.addresses().kafka, Duration::ZERO);
-    let (ours, kept) = (answers(&ours), std::fs::read_to_string(kept()).expect("what Kafka said"));
+    let ours = transcript(server.addresses().kafka, Duration::ZERO);
+    let (ours, kept) = (responses(&ours), std::fs::read_to_string(kept()).expect("what Kafka said"));
     let (mut differing, mut used) = (Vec::new(), BTreeSet::new());
-    for (question, theirs) in answers(&kept) {
-        let answer = ours.get(question).copied().unwrap_or("nothing");
-        if agree(answer, theirs) {
+    for (question, theirs) in responses(&kept) {
+        let response = ours.get(question).copied().unwrap_or("nothing");
+        if agree(response, theirs) {
             continue;
         }
         match DIFFERENT.iter().find(|(beginning, _)| question.starts_with(beginning)) {
             Some((beginning, _)) => drop(used.insert(*beginning)),
-            None => differing.push(format!("{question}\n    Kafka: {theirs}\n    ours:  {answer}")),
+            None => differing.push(format!("{question}\n    Kafka: {theirs}\n    ours:  {response}")),
         }
     }
     assert!(differing.is_empty(), "{} answers differ:\n{}", differing.len(), differing.join("\n"));
@@ -618,17 +618,17 @@ fn configs_are_taken_read_and_refused_as_kafka_does() {
 
 #[test]
 #[ignore = "needs Apache Kafka: make interop"]
-fn apache_kafka_says_of_configs_what_is_kept() {
+fn apache_kafka_responds_to_config_requests_as_recorded() {
     let Some(kafka) = Kafka::start() else { return };
     let server = Server::start(&["--broker-id", "1"]);
-    let ours = told(server.addresses().kafka, Duration::ZERO);
-    let (ours, theirs) = (answers(&ours), told(kafka.address, SETTLING));
+    let ours = transcript(server.addresses().kafka, Duration::ZERO);
+    let (ours, theirs) = (responses(&ours), transcript(kafka.address, APPLY_TIME));
     // Leave out configs that Loggos lacks, and the listeners, whose ports change with each run.
-    let is_asked = |line: &&str| {
+    let is_covered = |line: &&str| {
         line.split_once(" -> ")
-            .is_some_and(|(asked, _)| ours.contains_key(asked) && asked != "a broker's listeners")
+            .is_some_and(|(probe, _)| ours.contains_key(probe) && probe != "a broker's listeners")
     };
-    let theirs: String = theirs.lines().filter(is_asked).flat_map(|line| [line, "\n"]).collect();
+    let theirs: String = theirs.lines().filter(is_covered).flat_map(|line| [line, "\n"]).collect();
     if std::env::var("LOGGOS_CONFIGS").is_ok_and(|wish| wish == "write") {
         std::fs::write(kept(), &theirs).expect("a file");
     }

@@ -3,7 +3,7 @@
 use loggos_harness::{Coordinator, Server, eventually, loggos, loggos_ok};
 
 #[test]
-fn brokers_see_what_changes_after_their_coordinator_was_away() {
+fn brokers_see_changes_after_a_coordinator_outage() {
     let mut coordinator = Coordinator::start();
     let address = coordinator.address();
     let one = Server::start(&["--coordinator", &address]);

@@ -1,4 +1,5 @@
-//! Consoles and administrators' tools describe the quorum, listeners, authorized operations, and topics page by page.
+//! Consoles and administrators' tools describe the quorum, listeners, authorized operations, and topics page
+//! by page.
 
 use loggos_harness::combined::cluster;
 use loggos_harness::wire::{Client, describe_quorum, text};
@@ -25,13 +26,13 @@ fn pages_of_any_size_have_every_partition_once() {
         let mut request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(limit);
         let mut pages: Vec<Vec<String>> = Vec::new();
         while pages.is_empty() || request.cursor.is_some() {
-            let answer = client.call(0, &request);
-            let page = answer.topics.iter().flat_map(|topic| {
+            let response = client.call(0, &request);
+            let page = response.topics.iter().flat_map(|topic| {
                 let name = topic.name.as_ref().expect("a name").as_str();
                 topic.partitions.iter().map(move |partition| format!("{name}{}", partition.partition_index))
             });
             pages.push(page.collect());
-            request.cursor = answer.next_cursor.map(|next| {
+            request.cursor = response.next_cursor.map(|next| {
                 describe_topic_partitions_request::Cursor::default()
                     .with_topic_name(next.topic_name)
                     .with_partition_index(next.partition_index)
@@ -48,33 +49,33 @@ fn listeners_and_authorized_operations_are_described() {
     let broker = describe_configs_request::DescribeConfigsResource::default()
         .with_resource_type(4)
         .with_resource_name(text("1"));
-    let answer = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![broker]));
+    let response = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![broker]));
     for key in ["listeners", "advertised.listeners"] {
-        let config = answer.results[0].configs.iter().find(|config| config.name.as_str() == key).expect(key);
+        let config = response.results[0].configs.iter().find(|config| config.name.as_str() == key).expect(key);
         assert_eq!(config.value, Some(text(&format!("PLAINTEXT://{}", server.bootstrap()))));
     }
     client.create("t", &[1], &[]);
     let all = MetadataRequest::default().with_topics(None);
     assert_eq!(client.call(9, &all).topics[0].topic_authorized_operations, i32::MIN);
-    let answer = client.call(
+    let response = client.call(
         9,
         &all.with_include_topic_authorized_operations(true).with_include_cluster_authorized_operations(true),
     );
     assert_eq!(
-        (answer.topics[0].topic_authorized_operations, answer.cluster_authorized_operations),
+        (response.topics[0].topic_authorized_operations, response.cluster_authorized_operations),
         (3576, 8096)
     );
 }
 
 #[test]
-fn the_quorum_is_the_cell_with_its_leader_and_its_lost_server() {
+fn the_quorum_is_the_ensemble_with_its_leader_and_its_lost_server() {
     let dir = TempDir::with_prefix("loggos-quorum-").expect("a temporary directory");
     let mut servers = cluster(&dir, &[]);
     servers[0].kill();
     eventually("two of three voters answer, and one of them leads", || {
-        let answer = Client::connect(&servers[1]).call(2, &describe_quorum());
-        let Some(quorum) = answer.topics.first().map(|topic| &topic.partitions[0]) else { return false };
-        let Some(leader) = answer.nodes.iter().find(|node| node.node_id == quorum.leader_id) else {
+        let response = Client::connect(&servers[1]).call(2, &describe_quorum());
+        let Some(quorum) = response.topics.first().map(|topic| &topic.partitions[0]) else { return false };
+        let Some(leader) = response.nodes.iter().find(|node| node.node_id == quorum.leader_id) else {
             return false;
         };
         let silent = quorum.current_voters.iter().filter(|voter| voter.log_end_offset < 0).count();
@@ -105,12 +106,12 @@ fn commands_that_list_and_describe_print_json() {
     ] {
         let address =
             if command.starts_with("coordinator") { ["--http", &http] } else { ["--bootstrap", &kafka] };
-        let said = loggos_ok(&command.split(' ').chain(address).chain(["--json"]).collect::<Vec<_>>());
-        let value: serde_json::Value = serde_json::from_str(&said).expect("JSON");
+        let output = loggos_ok(&command.split(' ').chain(address).chain(["--json"]).collect::<Vec<_>>());
+        let value: serde_json::Value = serde_json::from_str(&output).expect("JSON");
         assert_eq!(
             value.pointer(pointer).map(ToString::to_string).as_deref(),
             Some(expected),
-            "{command}: {said}"
+            "{command}: {output}"
         );
     }
 }

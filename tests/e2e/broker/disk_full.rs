@@ -11,7 +11,7 @@ use crate::support::produce_load::read_numbers;
 const IMAGE_MIB: u64 = 160;
 
 #[test]
-fn a_full_disk_refuses_produce_and_loses_nothing() {
+fn a_full_disk_rejects_produce_and_loses_nothing() {
     if !is_root() {
         return;
     }
@@ -41,16 +41,16 @@ fn a_full_disk_refuses_produce_and_loses_nothing() {
     };
     assert!(send(&mut sent));
     image.fill();
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..2_000 {
         if !send(&mut sent) {
-            refused += 1;
-            if refused == 3 {
+            rejected += 1;
+            if rejected == 3 {
                 break;
             }
         }
     }
-    assert!(refused > 0, "a full disk must show");
+    assert!(rejected > 0, "a full disk must show");
     assert_eq!(read_numbers(&bootstrap, "full", 0), sent, "what was acknowledged is readable on a full disk");
     image.free();
     eventually("appends resume", || send(&mut sent));

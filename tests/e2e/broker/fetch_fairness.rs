@@ -12,7 +12,7 @@ const TOPICS: [&str; 3] = ["one", "three", "two"];
 
 /// A fetch whose response fits only one batch.
 fn fetch(session: i32, epoch: i32, topics: &[&str]) -> FetchRequest {
-    let asked = |topic: &&str| {
+    let requested = |topic: &&str| {
         let partition = fetch_request::FetchPartition::default()
             .with_current_leader_epoch(-1)
             .with_partition_max_bytes(1);
@@ -25,15 +25,15 @@ fn fetch(session: i32, epoch: i32, topics: &[&str]) -> FetchRequest {
         .with_min_bytes(1)
         .with_session_id(session)
         .with_session_epoch(epoch)
-        .with_topics(topics.iter().map(asked).collect())
+        .with_topics(topics.iter().map(requested).collect())
 }
 
 /// The topics that have records in a response.
-fn given(answer: &FetchResponse) -> Vec<String> {
+fn given(response: &FetchResponse) -> Vec<String> {
     let has_records = |topic: &&fetch_response::FetchableTopicResponse| {
         topic.partitions.iter().any(|one| one.records.as_ref().is_some_and(|records| !records.is_empty()))
     };
-    answer.responses.iter().filter(has_records).map(|topic| topic.topic.0.to_string()).collect()
+    response.responses.iter().filter(has_records).map(|topic| topic.topic.0.to_string()).collect()
 }
 
 #[test]

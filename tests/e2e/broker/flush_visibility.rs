@@ -1,5 +1,5 @@
-//! The 2011 paper's rule, seen through a real client: a record is exposed only after it was flushed, and when to
-//! flush is a count or a time.
+//! The 2011 paper's rule, seen through a real client: a record is exposed only after it was flushed, and when
+//! to flush is a count or a time.
 
 use std::time::Duration;
 
@@ -61,7 +61,8 @@ fn no_consumer_sees_record_999_until_the_1000th_arrives() {
             let waiting = producer.flush(Duration::from_secs(2));
             assert!(waiting.is_err(), "acks=all waits for the flush");
         }
-        // The end offset that clients are shown is the high watermark: had a flush exposed anything, it would show.
+        // The end offset that clients are shown is the high watermark: had a flush exposed anything, it would
+        // show.
         assert_eq!(end_of(&bootstrap, &topic), 0, "nothing is exposed before the flush");
         send(&producer, &topic, 1);
         producer.flush(DEADLINE).expect("the thousandth record flushes them all");

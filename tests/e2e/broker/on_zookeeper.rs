@@ -6,7 +6,7 @@ use loggos_harness::{Server, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 #[test]
-fn a_broker_lives_on_a_real_zookeeper_as_on_our_own_coordinator() {
+fn a_broker_runs_on_a_real_zookeeper_as_on_our_own_coordinator() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let ensemble = format!("{}/kafka/one", zookeeper.address);
     let mut server = Server::start(&["--coordinator", &ensemble]);
@@ -30,14 +30,14 @@ fn a_broker_lives_on_a_real_zookeeper_as_on_our_own_coordinator() {
         idempotent: true,
         record_bytes: 120,
     };
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for _ in 0..3 {
-        storm.wait_for(300);
+        load.wait_for(300);
         server.kill();
         server.restart();
     }
-    storm.wait_for(300);
-    let acknowledged = storm.end();
+    load.wait_for(300);
+    let acknowledged = load.end();
     check(&plan, &acknowledged);
     let described = || loggos_ok(&["topic", "describe", "storm", "--bootstrap", &bootstrap]);
     assert!(described().contains("retention.ms=100000000"), "{}", described());
@@ -56,7 +56,7 @@ fn a_broker_lives_on_a_real_zookeeper_as_on_our_own_coordinator() {
 }
 
 #[test]
-fn two_clusters_share_an_ensemble_and_a_strange_data_directory_is_refused() {
+fn two_clusters_share_an_ensemble_and_a_foreign_data_directory_is_rejected() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let one = format!("{}/one", zookeeper.address);
     let two = format!("{}/two", zookeeper.address);
@@ -67,8 +67,8 @@ fn two_clusters_share_an_ensemble_and_a_strange_data_directory_is_refused() {
     assert_eq!(first.stop(), Some(0));
     let dir = first.data_dir().display().to_string();
     let free = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
-    let said = loggos(&[&["serve", "--data-dir", &dir, "--coordinator", &two], &free[..]].concat());
-    assert_eq!(said.status.code(), Some(2), "{said:?}");
-    let said = String::from_utf8(said.stderr).expect("text");
-    assert!(said.contains("belongs to cluster"), "another cluster's data is not served: {said}");
+    let output = loggos(&[&["serve", "--data-dir", &dir, "--coordinator", &two], &free[..]].concat());
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    let output = String::from_utf8(output.stderr).expect("text");
+    assert!(output.contains("belongs to cluster"), "another cluster's data is not served: {output}");
 }

@@ -32,15 +32,15 @@ fn a_broker_with_more_partitions_than_descriptors_starts_again_after_each_kill()
         idempotent: true,
         record_bytes: 100,
     };
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for _ in 0..2 {
-        storm.wait_for(RECORDS);
+        load.wait_for(RECORDS);
         server.kill();
         server.restart();
     }
-    storm.wait_for(RECORDS);
+    load.wait_for(RECORDS);
     // Check only a sample, since each partition needs its own consumer.
-    let mut acknowledged = storm.end();
+    let mut acknowledged = load.end();
     acknowledged.retain(|partition, _| partition % 10 == 0);
     check(&plan, &acknowledged);
 }
@@ -61,13 +61,13 @@ fn produce_to_all(client: &mut Client) {
         .with_partition_data((0..PARTITIONS).map(|index| data.clone().with_index(index)).collect());
     let request =
         ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![topic]);
-    for answer in &client.call(9, &request).responses[0].partition_responses {
-        assert_eq!(answer.error_code, 0, "partition {}", answer.index);
+    for reply in &client.call(9, &request).responses[0].partition_responses {
+        assert_eq!(reply.error_code, 0, "partition {}", reply.index);
     }
 }
 
 #[test]
-fn connections_are_refused_before_they_take_the_descriptors_of_the_logs() {
+fn connections_are_rejected_before_they_take_the_descriptors_of_the_logs() {
     let dir = TempDir::with_prefix("loggos-descriptors-").expect("a temporary directory");
     let (server, mut client) = start_with_topic(&dir);
     let connect = |_| TcpStream::connect(server.bootstrap()).expect("a connection");
@@ -80,19 +80,19 @@ fn connections_are_refused_before_they_take_the_descriptors_of_the_logs() {
 fn a_fetch_session_of_more_partitions_than_descriptors_serves_each_in_turn() {
     let dir = TempDir::with_prefix("loggos-descriptors-").expect("a temporary directory");
     let (_server, mut client) = start_with_topic(&dir);
-    let asked = fetch_request::FetchPartition::default().with_partition_max_bytes(1 << 20);
+    let requested = fetch_request::FetchPartition::default().with_partition_max_bytes(1 << 20);
     let topic = fetch_request::FetchTopic::default()
         .with_topic(name("many"))
-        .with_partitions((0..PARTITIONS).map(|index| asked.clone().with_partition(index)).collect());
+        .with_partitions((0..PARTITIONS).map(|index| requested.clone().with_partition(index)).collect());
     let mut request = FetchRequest::default().with_session_epoch(0).with_topics(vec![topic]);
     let mut served = std::collections::BTreeSet::new();
     // The offsets stay, so every partition always has records.
     for epoch in 1..=15 {
         let response = client.call(12, &request);
-        for answer in &response.responses[0].partitions {
-            assert_eq!(answer.error_code, 0, "partition {}", answer.partition_index);
-            let records = answer.records.iter().filter(|records| !records.is_empty());
-            served.extend(records.map(|_| answer.partition_index));
+        for reply in &response.responses[0].partitions {
+            assert_eq!(reply.error_code, 0, "partition {}", reply.partition_index);
+            let records = reply.records.iter().filter(|records| !records.is_empty());
+            served.extend(records.map(|_| reply.partition_index));
         }
         request = FetchRequest::default().with_session_id(response.session_id).with_session_epoch(epoch);
     }

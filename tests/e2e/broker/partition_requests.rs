@@ -29,8 +29,8 @@ fn fetch(topic: &str, offset: i64) -> FetchRequest {
 }
 
 /// The error of the one partition, and how many of the test's batches came.
-fn fetched(answer: &FetchResponse) -> (ErrorCode, usize) {
-    let partition = &answer.responses[0].partitions[0];
+fn fetched(response: &FetchResponse) -> (ErrorCode, usize) {
+    let partition = &response.responses[0].partitions[0];
     let bytes = partition.records.as_ref().map_or(0, |records| records.len());
     (ErrorCode::new(partition.error_code), bytes / batch().to_bytes().len())
 }
@@ -40,9 +40,9 @@ fn delete_all(client: &mut Client, topic: &str, timeout_ms: i32) -> (ErrorCode, 
     let topic = delete_records_request::DeleteRecordsTopic::default()
         .with_name(name(topic))
         .with_partitions(vec![partition]);
-    let answer =
+    let response =
         client.call(2, &DeleteRecordsRequest::default().with_timeout_ms(timeout_ms).with_topics(vec![topic]));
-    let partition = &answer.topics[0].partitions[0];
+    let partition = &response.topics[0].partitions[0];
     (ErrorCode::new(partition.error_code), partition.low_watermark)
 }
 
@@ -50,8 +50,8 @@ fn end_of_epoch_0(client: &mut Client, topic: &str) -> (ErrorCode, i32, i64) {
     let topic = offset_for_leader_epoch_request::OffsetForLeaderTopic::default()
         .with_topic(name(topic))
         .with_partitions(vec![Default::default()]);
-    let answer = client.call(4, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic]));
-    let partition = &answer.topics[0].partitions[0];
+    let response = client.call(4, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic]));
+    let partition = &response.topics[0].partitions[0];
     (ErrorCode::new(partition.error_code), partition.leader_epoch, partition.end_offset)
 }
 
@@ -72,7 +72,7 @@ fn a_consumer_keeps_its_position_when_its_epoch_was_deleted_before_a_restart() {
 }
 
 #[test]
-fn a_fetch_session_hears_that_its_topic_was_deleted_and_finds_the_new_one() {
+fn a_fetch_session_reports_its_deleted_topic_and_finds_the_new_one() {
     let (server, mut client) = start();
     client.create("t", &[1], &[]);
     let session = client.call(12, &fetch("t", 0).with_session_epoch(0).with_max_wait_ms(0)).session_id;
@@ -97,7 +97,7 @@ fn a_fetch_waits_only_while_waiting_can_bring_more() {
     write(&mut client, "t", 1);
     client.send(12, &fetch("t", 0).with_min_bytes(3 * size)).expect("sent");
     write(&mut Client::connect(&server), "t", 2);
-    assert_eq!(fetched(&client.receive::<FetchRequest>(12).expect("an answer")).1, 3, "records add up");
+    assert_eq!(fetched(&client.receive::<FetchRequest>(12).expect("a response")).1, 3, "records add up");
     let mut greedy = fetch("t", 0).with_min_bytes(1 << 20);
     assert_eq!(
         fetched(&client.call(12, &greedy.clone().with_max_bytes(3 * size))).1,
@@ -125,10 +125,10 @@ fn a_partition_on_another_broker_is_not_unknown() {
     for (topic, code) in
         [("there", ErrorCode::NOT_LEADER_OR_FOLLOWER), ("nowhere", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]
     {
-        let asked = list_offsets_request::ListOffsetsTopic::default()
+        let requested = list_offsets_request::ListOffsetsTopic::default()
             .with_name(name(topic))
             .with_partitions(vec![Default::default()]);
-        let listed = client.call(7, &ListOffsetsRequest::default().with_topics(vec![asked]));
+        let listed = client.call(7, &ListOffsetsRequest::default().with_topics(vec![requested]));
         assert_eq!(listed.topics[0].partitions[0].error_code, code.raw());
         assert_eq!(client.produce(topic, batch().to_bytes()), code);
         assert_eq!(fetched(&client.call(12, &fetch(topic, 0))).0, code);
@@ -139,7 +139,7 @@ fn a_partition_on_another_broker_is_not_unknown() {
 }
 
 #[test]
-fn min_insync_replicas_asks_for_no_more_replicas_than_there_are() {
+fn min_insync_replicas_is_capped_at_the_replication_factor() {
     let (_server, mut client) = start();
     client.create("t", &[1], &[("min.insync.replicas", "2")]);
     assert_eq!(client.produce("t", batch().to_bytes()), ErrorCode::NONE);
@@ -172,7 +172,7 @@ fn records_count_as_deleted_when_every_replica_in_sync_has_deleted_them() {
 }
 
 #[test]
-fn a_topic_whose_assignment_exceeds_a_node_is_refused_with_the_limit() {
+fn a_topic_whose_assignment_exceeds_a_node_is_rejected_with_the_limit() {
     let (_server, mut client) = start();
     let topic = create_topics_request::CreatableTopic::default()
         .with_name(name("wide"))

@@ -30,15 +30,15 @@ fn a_killed_broker_does_not_wait_for_its_old_session() {
     let mut second = Command::new(binary());
     second.arg("serve").args(port).args(["--coordinator", &ensemble, "--session-timeout-ms", "2000"]);
     let second = second.arg("--data-dir").arg(&to).stdin(Stdio::null()).output().expect("the binary starts");
-    let said = String::from_utf8_lossy(&second.stderr);
-    assert!(!second.status.success() && said.contains("another broker is registered"), "{said}");
+    let printed = String::from_utf8_lossy(&second.stderr);
+    assert!(!second.status.success() && printed.contains("another broker is registered"), "{printed}");
     loggos_ok(&["topic", "describe", "kept", "--bootstrap", &bootstrap]);
 }
 
 /// The number of sessions on the coordinator.
 fn sessions(coordinator: SocketAddr) -> u64 {
-    let answer = four_letter(coordinator, "mntr");
-    let count = answer.lines().find_map(|line| line.strip_prefix("zk_global_sessions\t"));
+    let response = four_letter(coordinator, "mntr");
+    let count = response.lines().find_map(|line| line.strip_prefix("zk_global_sessions\t"));
     count.expect("a count of sessions").parse().expect("a number")
 }
 

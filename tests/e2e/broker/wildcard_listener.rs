@@ -20,40 +20,40 @@ fn everywhere(dir: &TempDir, first: &Server, extra: &[&str]) -> Server {
 }
 
 /// Broker 11's address as advertised to a client that connects to `own`, in each response that names brokers.
-fn told(server: &Server, own: [u8; 4]) -> Vec<String> {
+fn advertised(server: &Server, own: [u8; 4]) -> Vec<String> {
     let address = SocketAddr::new(IpAddr::from(own), server.addresses().kafka.port());
     let mut client = Client::try_connect(address, DEADLINE).expect("it listens there");
-    let mut told = Vec::new();
+    let mut advertised = Vec::new();
     let metadata = client.call(12, &MetadataRequest::default().with_topics(Some(Vec::new())));
-    told.extend(metadata.brokers.iter().map(|one| (one.node_id.0, one.host.to_string(), one.port)));
+    advertised.extend(metadata.brokers.iter().map(|one| (one.node_id.0, one.host.to_string(), one.port)));
     let cluster = client.call(1, &DescribeClusterRequest::default());
-    told.extend(cluster.brokers.iter().map(|one| (one.broker_id.0, one.host.to_string(), one.port)));
+    advertised.extend(cluster.brokers.iter().map(|one| (one.broker_id.0, one.host.to_string(), one.port)));
     // It coordinates one of these groups.
     let keys = (0..64).map(|number| text(&format!("group-{number}"))).collect();
     let found = client.call(4, &FindCoordinatorRequest::default().with_coordinator_keys(keys));
     let own = found.coordinators.iter().find(|one| one.node_id.0 == 11).expect("it runs some groups");
-    told.push((own.node_id.0, own.host.to_string(), own.port));
-    told.retain(|(id, _, _)| *id == 11);
-    assert_eq!(told.len(), 3, "{told:?}");
-    told.into_iter().map(|(_, host, port)| format!("{host}:{port}")).collect()
+    advertised.push((own.node_id.0, own.host.to_string(), own.port));
+    advertised.retain(|(id, _, _)| *id == 11);
+    assert_eq!(advertised.len(), 3, "{advertised:?}");
+    advertised.into_iter().map(|(_, host, port)| format!("{host}:{port}")).collect()
 }
 
 #[test]
-fn a_client_is_told_the_address_by_which_it_reached_us() {
+fn a_client_gets_the_address_that_it_connected_to() {
     let first = Server::start(&[]);
     let dir = TempDir::with_prefix("loggos-reached-").expect("a temporary directory");
     let server = everywhere(&dir, &first, &[]);
     let port = server.addresses().kafka.port();
     for own in [[127, 0, 0, 1], [127, 0, 0, 2]] {
         let expected = format!("{}:{port}", IpAddr::from(own));
-        assert_eq!(told(&server, own), vec![expected; 3]);
+        assert_eq!(advertised(&server, own), vec![expected; 3]);
     }
 }
 
 #[test]
-fn an_address_that_was_given_is_what_everybody_is_told() {
+fn a_configured_address_is_advertised_to_all_clients() {
     let first = Server::start(&[]);
     let dir = TempDir::with_prefix("loggos-reached-").expect("a temporary directory");
     let server = everywhere(&dir, &first, &["--advertise", "broker.example:9092"]);
-    assert_eq!(told(&server, [127, 0, 0, 2]), vec!["broker.example:9092"; 3]);
+    assert_eq!(advertised(&server, [127, 0, 0, 2]), vec!["broker.example:9092"; 3]);
 }

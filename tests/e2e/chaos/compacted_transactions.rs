@@ -1,7 +1,8 @@
-//! A transactional producer on a compacted topic, and a reader that checks the whole `read_committed` view again and again.
+//! A transactional producer on a compacted topic, and a reader that checks the whole `read_committed` view
+//! again and again.
 //!
-//! Transaction `n` writes two records with the value `n` to every partition: one with a key of its own, which compaction
-//! must keep, and one with a shared key, which it removes later.
+//! Transaction `n` writes two records with the value `n` to every partition: one with a key of its own, which
+//! compaction must keep, and one with a shared key, which it removes later.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -15,7 +16,7 @@ use rdkafka::error::KafkaResult;
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 
-use super::random_faults::{PARTITIONS, PATIENCE, World};
+use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use crate::support::client_log::ClientLog;
 
 const TOPIC: &str = "ledger";
@@ -127,7 +128,7 @@ impl Ledger {
         partitions.set_all_offsets(Offset::Beginning).expect("offsets");
         consumer.assign(&partitions).expect("an assignment");
         let mut views: Vec<View> = (0..PARTITIONS).map(|_| View::default()).collect();
-        let mut deadline = Instant::now() + PATIENCE;
+        let mut deadline = Instant::now() + TIMEOUT;
         while views.iter().any(|view| view.own.last() < Some(&last)) {
             let reached = || views.iter().map(|view| view.own.last()).collect::<Vec<_>>();
             assert!(Instant::now() < deadline, "{TOPIC}: stuck at transactions {:?} of {last}", reached());
@@ -138,7 +139,7 @@ impl Ledger {
             if view.own.last() < Some(&last) {
                 let is_own = message.key().expect("a key").starts_with(b"own");
                 if is_own { &mut view.own } else { &mut view.shared }.push(number);
-                deadline = Instant::now() + PATIENCE;
+                deadline = Instant::now() + TIMEOUT;
             }
         }
         views
@@ -199,10 +200,11 @@ impl CompactedTransactions {
         assert!(!self.reader.is_finished(), "{TOPIC}: the reader has found a fault");
     }
 
-    /// Checks the final view, in which each shared key has its latest value and compaction has removed older ones.
+    /// Checks the final view, in which each shared key has its latest value and compaction has removed older
+    /// ones.
     pub fn end(self) {
         self.ledger.is_over.store(true, SeqCst);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.writer.is_finished() {
             assert!(Instant::now() < deadline, "{TOPIC}: no transaction commits");
             thread::sleep(PACE);

@@ -1,4 +1,5 @@
-//! Real kills, power cuts and a full disk while appends change between the journal and the route that bypasses it.
+//! Real kills, power cuts and a full disk while appends change between the journal and the route that
+//! bypasses it.
 
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ fn a_power_cut_during_a_change_of_route_loses_nothing_acknowledged() {
         (0..3).for_each(|_| load.send_large());
         std::thread::sleep(Duration::from_millis(10 + 3 * round));
         server.kill();
-        let Some(cut) = image.cut() else { return };
+        let Some(cut) = image.snapshot() else { return };
         let acknowledged = load.small.snapshot();
         load.small.abandon();
         // The image itself shows the kill alone, with the page cache intact.

@@ -10,7 +10,7 @@ const PARTITIONS: i32 = 4;
 const RECORDS_BETWEEN: usize = 300;
 
 #[test]
-fn nothing_acknowledged_is_lost_doubled_or_swapped_over_twenty_kills() {
+fn nothing_acknowledged_is_lost_duplicated_or_reordered_over_twenty_kills() {
     let kills = std::env::var("LOGGOS_KILLS").ok().and_then(|kills| kills.parse().ok());
     storm_over_kills(&[], kills.unwrap_or(KILLS));
 }
@@ -31,14 +31,14 @@ fn storm_over_kills(settings: &[&str], kills: usize) {
         idempotent: true,
         record_bytes: 120,
     };
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for _ in 0..kills {
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         server.kill();
         server.restart();
     }
-    storm.wait_for(RECORDS_BETWEEN);
-    let acknowledged = storm.end();
+    load.wait_for(RECORDS_BETWEEN);
+    let acknowledged = load.end();
     check(&plan, &acknowledged);
     let count: usize = acknowledged.values().map(Vec::len).sum();
     eprintln!("{count} records acknowledged over {kills} kills: none lost, none twice, order kept");

@@ -15,7 +15,7 @@ use loggos_harness::{Server, eventually, is_root, loggos_ok};
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::chaos_workload::{Group, Place, Producers, asker, committed};
+use crate::support::chaos_workload::{Group, Target, Producers, offset_client, committed};
 use crate::support::disk_image::{Image, missing};
 use crate::support::epoch_check::epochs_agree;
 use crate::support::metadata_check::{MetadataCheck, in_sync_at};
@@ -26,7 +26,7 @@ const TOPIC: &str = "cut";
 const PARTITIONS: i32 = 6;
 const RECORDS: usize = 3_000;
 /// Offset commits between two power cuts.
-const MARKS: usize = 20;
+const COMMITS: usize = 20;
 const IMAGE_MIB: u64 = 256;
 
 /// The victims of a power cut of all.
@@ -55,8 +55,8 @@ impl Powered {
         self.servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",")
     }
 
-    fn place(&self) -> Place {
-        Place { bootstrap: self.bootstrap(), topic: TOPIC.to_owned(), partitions: PARTITIONS }
+    fn target(&self) -> Target {
+        Target { bootstrap: self.bootstrap(), topic: TOPIC.to_owned(), partitions: PARTITIONS }
     }
 
     /// Cuts the power of these servers, and restarts them on what their disks held.
@@ -69,7 +69,7 @@ impl Powered {
 
     /// Copies of these disks at this instant.
     fn held(&self, victims: &[usize]) -> Option<Vec<Image>> {
-        victims.iter().map(|&victim| self.images[victim].cut()).collect()
+        victims.iter().map(|&victim| self.images[victim].snapshot()).collect()
     }
 
     fn come_back(&mut self, victims: &[usize], held: Vec<Image>) {
@@ -103,27 +103,27 @@ impl Powered {
 
 /// A group without members that commits constantly, so that every power cut closely follows an
 /// acknowledgement.
-struct Marks {
+struct Committer {
     over: Arc<AtomicBool>,
     /// How many have been acknowledged.
     count: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
 }
 
-impl Marks {
-    fn start(place: &Place) -> Self {
+impl Committer {
+    fn start(target: &Target) -> Self {
         let (over, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (place, ended, acknowledgements) = (place.clone(), Arc::clone(&over), Arc::clone(&count));
+        let (target, ended, acknowledgements) = (target.clone(), Arc::clone(&over), Arc::clone(&count));
         let thread = std::thread::spawn(move || {
-            let client = asker(&place, "marks");
+            let client = offset_client(&target, "marks");
             let commit = |partition, mark| {
                 let mut offset = TopicPartitionList::new();
                 offset
-                    .add_partition_offset(&place.topic, partition, Offset::Offset(mark))
+                    .add_partition_offset(&target.topic, partition, Offset::Offset(mark))
                     .expect("an offset");
                 client.commit(&offset, CommitMode::Sync).is_ok()
             };
-            let mut acknowledged: BTreeMap<i32, i64> = (0..place.partitions).map(|id| (id, 0)).collect();
+            let mut acknowledged: BTreeMap<i32, i64> = (0..target.partitions).map(|id| (id, 0)).collect();
             for &partition in acknowledged.keys() {
                 eventually("a first mark", || commit(partition, 0));
             }
@@ -131,12 +131,12 @@ impl Marks {
             while !ended.load(Ordering::Acquire) {
                 // One partition at a time, so that the next commit doesn't hide the loss of the last one.
                 mark += 1;
-                let partition = (mark % i64::from(place.partitions)) as i32;
+                let partition = (mark % i64::from(target.partitions)) as i32;
                 if commit(partition, mark) {
                     acknowledged.insert(partition, mark);
                     acknowledgements.fetch_add(1, Ordering::Relaxed);
                 }
-                for (partition, found) in committed(&client, &place).into_iter().flatten() {
+                for (partition, found) in committed(&client, &target).into_iter().flatten() {
                     let due = acknowledged[&partition];
                     assert!(found >= due, "{partition}: {due} was acknowledged, and {found} is there");
                 }
@@ -165,15 +165,15 @@ fn plan(bootstrap: String) -> Plan {
 /// record must be there once and in order, every group must have its offsets, and all replicas must be equal.
 fn survive(cuts: &[&[usize]]) {
     let Some(mut powered) = Powered::form(&[]) else { return };
-    let place = powered.place();
+    let target = powered.target();
     let addresses: Vec<SocketAddr> = powered.servers.iter().map(|server| server.addresses().kafka).collect();
     let truth = MetadataCheck::watch(&addresses, TOPIC);
-    let producers = Producers::start(&place, None);
-    let groups = ["classic", "consumer"].map(|protocol| Group::start(&place, protocol, 0));
-    let marks = Marks::start(&place);
+    let producers = Producers::start(&target, None);
+    let groups = ["classic", "consumer"].map(|protocol| Group::start(&target, protocol, 0));
+    let marks = Committer::start(&target);
     let work = || {
         let (acknowledged, stood) = (producers.acknowledged(), groups.each_ref().map(Group::committed));
-        marks.wait_for(MARKS);
+        marks.wait_for(COMMITS);
         eventually("producers write and groups commit", || {
             producers.acknowledged() > acknowledged + RECORDS as u64 / 3
                 && groups.iter().zip(stood).all(|(group, stood)| group.committed() > stood)
@@ -200,7 +200,7 @@ fn survive(cuts: &[&[usize]]) {
 }
 
 #[test]
-fn a_power_cut_of_one_replica_after_the_other_takes_nothing() {
+fn a_power_cut_of_one_replica_after_the_other_loses_nothing() {
     if is_root() {
         survive(&[&[0], &[1], &[2]]);
     }
@@ -214,40 +214,41 @@ fn a_power_cut_of_all_replicas_at_once_repeats_nothing_and_keeps_the_order() {
 }
 
 #[test]
-fn offsets_that_disks_forget_are_missed() {
+fn offsets_lost_on_older_disks_are_detected() {
     if !is_root() {
         return;
     }
     let Some(mut powered) = Powered::form(&[]) else { return };
-    let marks = Marks::start(&powered.place());
-    marks.wait_for(MARKS);
+    let marks = Committer::start(&powered.target());
+    marks.wait_for(COMMITS);
     powered.servers.iter().for_each(Server::pause);
     let old = powered.held(&ALL).expect("a loop device, as before");
     powered.servers.iter().for_each(Server::resume);
-    marks.wait_for(MARKS);
+    marks.wait_for(COMMITS);
     powered.servers.iter_mut().for_each(Server::kill);
     powered.come_back(&ALL, old);
     eventually("somebody misses them", || marks.thread.is_finished());
     let missed = marks.thread.join().expect_err("old offsets must be noticed, or the marks prove nothing");
-    let said = missed.downcast_ref::<String>().expect("a sentence");
-    assert!(said.contains("was acknowledged"), "{said}");
+    let output = missed.downcast_ref::<String>().expect("a sentence");
+    assert!(output.contains("was acknowledged"), "{output}");
 }
 
-/// Cuts the power of all at once, under load, and gives how many acknowledged records are missing afterwards.
+/// Cuts the power of all at once, under load, and returns how many acknowledged records are missing
+/// afterwards.
 fn lost_when_all_lose_power(settings: &[&str]) -> Option<usize> {
     let mut powered = Powered::form(settings)?;
-    let storm = ProduceLoad::start(plan(powered.bootstrap()));
-    storm.wait_for(RECORDS);
+    let load = ProduceLoad::start(plan(powered.bootstrap()));
+    load.wait_for(RECORDS);
     // These acknowledgements came before the images are copied, so all of them must survive.
-    let acknowledged = storm.snapshot();
+    let acknowledged = load.snapshot();
     powered.cut(&ALL)?;
-    storm.abandon();
+    load.abandon();
     powered.wait_in_sync();
     Some(missing(&powered.bootstrap(), &acknowledged))
 }
 
 #[test]
-fn a_power_cut_of_all_replicas_at_once_takes_nothing() {
+fn a_power_cut_of_all_replicas_at_once_loses_nothing() {
     if !is_root() {
         return;
     }

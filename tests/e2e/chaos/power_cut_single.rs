@@ -8,11 +8,11 @@ use crate::support::produce_load::{Plan, ProduceLoad};
 
 const PARTITIONS: i32 = 6;
 const RECORDS: usize = 6_000;
-/// Big enough for a ring's first files and the storm's records.
+/// Big enough for a ring's first files and the load's records.
 const IMAGE_MIB: u64 = 384;
 
-/// Cuts the power under load and gives how many acknowledged records are missing afterwards.
-fn lost_after_a_cut(settings: &[&str]) -> Option<usize> {
+/// Cuts the power under load and returns how many acknowledged records are missing afterwards.
+fn lost_after_a_power_cut(settings: &[&str]) -> Option<usize> {
     let image = Image::new(IMAGE_MIB)?;
     let mut server = Server::start_in(&image.path().join("data"), settings);
     let bootstrap = server.bootstrap();
@@ -24,23 +24,23 @@ fn lost_after_a_cut(settings: &[&str]) -> Option<usize> {
         idempotent: false,
         record_bytes: 400,
     };
-    let storm = ProduceLoad::start(plan);
-    storm.wait_for(RECORDS);
+    let load = ProduceLoad::start(plan);
+    load.wait_for(RECORDS);
     // These acknowledgements came before the image is copied, so all of them must survive.
-    let acknowledged = storm.snapshot();
+    let acknowledged = load.snapshot();
     server.kill();
-    let cut = image.cut()?;
-    storm.abandon();
+    let cut = image.snapshot()?;
+    load.abandon();
     let survivor = Server::start_in(&cut.path().join("data"), settings);
     Some(missing(&survivor.bootstrap(), &acknowledged))
 }
 
 #[test]
-fn a_power_cut_takes_nothing_that_was_acknowledged() {
+fn a_power_cut_loses_nothing_that_was_acknowledged() {
     if !is_root() {
         return;
     }
-    if let Some(lost) = lost_after_a_cut(&[]) {
+    if let Some(lost) = lost_after_a_power_cut(&[]) {
         assert_eq!(lost, 0, "acknowledged records are missing after the cut");
     }
 }
@@ -58,7 +58,7 @@ fn the_power_cut_test_can_fail_when_nothing_is_flushed() {
         "--set",
         "log.flush.interval.ms=9223372036854775807",
     ];
-    if let Some(lost) = lost_after_a_cut(&unflushed) {
+    if let Some(lost) = lost_after_a_power_cut(&unflushed) {
         assert!(lost > 0, "without flushing the cut must cost something, or this test proves nothing");
     }
 }

@@ -25,10 +25,10 @@ use crate::support::metadata_check::in_sync_at;
 use crate::support::network::Network;
 
 pub(super) const PARTITIONS: i32 = 6;
-/// Each server's disk: a small ring and the storm's records.
+/// Each server's disk: a small ring and the load's records.
 const IMAGE_MIB: u64 = 1_536;
 /// The longest that an event waits for the cluster; longer than a start on a busy machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(240);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The servers with their hosts and disks.
 pub(super) struct World {
@@ -157,7 +157,7 @@ impl World {
 
     /// Waits until all replicas are in sync, and restarts servers that have exited.
     pub(super) fn wait_in_sync(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             (0..self.servers.len()).for_each(|at| self.look_after(at));
             if self
@@ -167,7 +167,7 @@ impl World {
             {
                 return;
             }
-            assert!(Instant::now() < deadline, "all replicas in sync: not within {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "all replicas in sync: not within {TIMEOUT:?}");
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -195,7 +195,7 @@ impl World {
             Fault::Stop if server.is_up() => assert_eq!(server.stop(), Some(0), "a clean stop"),
             Fault::Stop => server.kill(),
             Fault::Pause => server.pause(),
-            Fault::Cut(cut) => self.network.cut_off(event.victim, cut),
+            Fault::Cut(cut) => self.network.isolate(event.victim, cut),
             Fault::Full => {
                 self.ended.insert(event.victim, "its disk was full".to_owned());
                 self.sick.insert(event.victim);
@@ -273,7 +273,7 @@ impl World {
 
     /// Restores a stopped server's data from its failed disk.
     fn remount(&mut self, at: usize) {
-        self.images[at] = self.images[at].cut().expect("a loop device, as before");
+        self.images[at] = self.images[at].snapshot().expect("a loop device, as before");
         self.servers[at].move_to(&self.images[at].path().join("data"));
     }
 
@@ -285,7 +285,7 @@ impl World {
     fn recover(&mut self, at: usize) {
         self.start_stopped();
         let (server, mut ended) = (&mut self.servers[at], None);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !server.is_up() && ended.is_none() {
             assert!(Instant::now() < deadline, "server {} neither starts nor refuses to", at + 1);
             std::thread::sleep(Duration::from_millis(20));
@@ -304,7 +304,7 @@ impl World {
         }
         // A corrupt segment may be found only by the scrubber, long after the start.
         while let Some(left) = self.corruptions.iter().find(|corruption| !corruption.is_repaired()) {
-            assert!(Instant::now() < deadline, "not repaired within {PATIENCE:?}: {left}");
+            assert!(Instant::now() < deadline, "not repaired within {TIMEOUT:?}: {left}");
             std::thread::sleep(Duration::from_millis(500));
         }
         self.wait_for_vote(at);
@@ -345,7 +345,7 @@ impl World {
         pair.iter().for_each(|at| drop(self.servers[*at].spawn()));
         for at in pair {
             let server = &mut self.servers[at];
-            eventually("it refuses another one's logs", || {
+            eventually("it rejects another one's logs", || {
                 assert!(!server.is_up(), "server {} serves another one's logs", at + 1);
                 server.has_ended().is_some_and(|status| status.code() == Some(2))
             });
@@ -380,7 +380,7 @@ impl World {
         match event.fault {
             Fault::Kill | Fault::Stop => drop(server.spawn()),
             Fault::Pause => server.resume(),
-            Fault::Cut(_) => self.network.mend_host(event.victim),
+            Fault::Cut(_) => self.network.heal_host(event.victim),
             Fault::Full => {
                 self.images[event.victim].free();
                 self.sick.remove(&event.victim);
@@ -394,9 +394,9 @@ impl World {
             Fault::Backup => {
                 self.wait_in_sync();
                 self.servers[event.victim].kill();
-                let (place, copy) = self.backup(event.victim);
-                std::fs::remove_dir_all(&place).expect("its logs go");
-                move_durably(&copy, &place);
+                let (original, copy) = self.backup(event.victim);
+                std::fs::remove_dir_all(&original).expect("its logs go");
+                move_durably(&copy, &original);
                 drop(self.servers[event.victim].spawn());
                 self.wait_in_sync();
             }
@@ -406,7 +406,7 @@ impl World {
             }
             Fault::Twin => {
                 let mut twin = self.twins.remove(&event.victim).expect("it was started");
-                match twin.try_wait().expect("a child to ask") {
+                match twin.try_wait().expect("our own child") {
                     // Other faults may have expired the real broker's session first: then the twin has its id
                     // for a moment, or waits.
                     None => {
@@ -465,7 +465,7 @@ impl World {
         while let Some(event) = self.active.pop() {
             self.end(&event);
         }
-        self.network.mend();
+        self.network.heal();
         self.start_stopped();
         self.wait_in_sync();
     }

@@ -1,6 +1,7 @@
-//! Transactional copiers under the faults of `random_faults`. librdkafka (protocol 1) and Java (protocol 2) share a group, and kafkajs,
-//! franz-go and our own client each have an input and a group of their own. A read_committed consumer of the copy sees every input
-//! once, and none before its commit was requested. In the end every replica gives the same view.
+//! Transactional copiers under the faults of `random_faults`. librdkafka (protocol 1) and Java (protocol 2)
+//! share a group, and kafkajs, franz-go and our own client each have an input and a group of their own. A
+//! read_committed consumer of the copy sees every input once, and none before its commit was requested. In
+//! the end every replica returns the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,14 +23,15 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 
 use super::assignment::Assignment;
-use super::random_faults::{PARTITIONS, PATIENCE, World};
+use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use super::schedule::{Event, RECOPYING, planned_faults, planned_faults_of};
 use crate::transactions::java;
 
 const INPUT: &str = "input";
 const OUTPUT: &str = "output";
 const GROUP: &str = "copiers";
-/// These copiers read a topic of their name in a group of their name, which they also write as each copy's value.
+/// These copiers read a topic of their name in a group of their name, which they also write as each copy's
+/// value.
 const RUST: &str = "rust";
 const KAFKAJS: &str = "kafkajs";
 const FRANZ_GO: &str = "franz-go";
@@ -116,7 +118,7 @@ impl Workload {
             }
             thread::sleep(Duration::from_millis(10));
         }
-        producer.flush(PATIENCE).expect("all input is written");
+        producer.flush(TIMEOUT).expect("all input is written");
     }
 
     fn keep_copying(&self, id: &str) {
@@ -317,7 +319,7 @@ fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
     let named: Vec<_> = work.inputs[1..].iter().copied().chain(java.as_ref().map(|_| "java")).collect();
     let shares = || Vec::from_iter(named.iter().map(|name| (name, copied_by(name))));
     let wait_until = |what: &str, is_done: &dyn Fn() -> bool| {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !is_done() {
             assert!(
                 Instant::now() < deadline,

@@ -113,9 +113,9 @@ fn a_consumer_starts_at_an_offset_or_at_a_time_and_rewinds() {
     });
     let consumer = consumer(&bootstrap);
     assert_eq!(consumer.fetch_watermarks("times", 0, DEADLINE).expect("watermarks"), (0, 100));
-    let mut wanted = TopicPartitionList::new();
-    wanted.add_partition_offset("times", 0, Offset::Offset(10_405)).expect("a time");
-    let found = consumer.offsets_for_times(wanted, DEADLINE).expect("offsets for times");
+    let mut requested = TopicPartitionList::new();
+    requested.add_partition_offset("times", 0, Offset::Offset(10_405)).expect("a time");
+    let found = consumer.offsets_for_times(requested, DEADLINE).expect("offsets for times");
     assert_eq!(found.elements()[0].offset(), Offset::Offset(41), "the first record at or after the time");
     assign(&consumer, "times", 0, Offset::Offset(41));
     let first = consumer.poll(DEADLINE).expect("in time").expect("a record");
@@ -139,21 +139,21 @@ fn topics_are_administered_as_on_kafka() {
     let options = AdminOptions::new().operation_timeout(Some(DEADLINE)).request_timeout(Some(DEADLINE));
     runtime().block_on(async {
         let topic = NewTopic::new("managed", 3, TopicReplication::Fixed(1)).set("retention.ms", "60000");
-        let made = admin.create_topics([&topic], &options).await.expect("an answer");
+        let made = admin.create_topics([&topic], &options).await.expect("a response");
         assert_eq!(made, vec![Ok("managed".to_owned())]);
-        let again = admin.create_topics([&topic], &options).await.expect("an answer");
+        let again = admin.create_topics([&topic], &options).await.expect("a response");
         assert_eq!(again, vec![Err(("managed".to_owned(), RDKafkaErrorCode::TopicAlreadyExists))]);
 
         let bad = NewTopic::new("bad/name", 1, TopicReplication::Fixed(1));
-        let refused = admin.create_topics([&bad], &options).await.expect("an answer");
-        assert_eq!(refused, vec![Err(("bad/name".to_owned(), RDKafkaErrorCode::InvalidTopic))]);
+        let rejected = admin.create_topics([&bad], &options).await.expect("a response");
+        assert_eq!(rejected, vec![Err(("bad/name".to_owned(), RDKafkaErrorCode::InvalidTopic))]);
 
         let more =
-            admin.create_partitions([&NewPartitions::new("managed", 5)], &options).await.expect("an answer");
+            admin.create_partitions([&NewPartitions::new("managed", 5)], &options).await.expect("a response");
         assert_eq!(more, vec![Ok("managed".to_owned())]);
 
         let resource = ResourceSpecifier::Topic("managed");
-        let described = admin.describe_configs([&resource], &options).await.expect("an answer");
+        let described = admin.describe_configs([&resource], &options).await.expect("a response");
         let described = described.into_iter().next().expect("one").expect("configs");
         assert_eq!(
             described.get("retention.ms").and_then(|entry| entry.value.clone()).as_deref(),
@@ -163,12 +163,12 @@ fn topics_are_administered_as_on_kafka() {
         let altered = admin
             .alter_configs([&AlterConfig::new(resource).set("retention.ms", "120000")], &options)
             .await
-            .expect("an answer");
+            .expect("a response");
         assert!(altered[0].is_ok(), "{altered:?}");
         let described = admin
             .describe_configs([&ResourceSpecifier::Topic("managed")], &options)
             .await
-            .expect("an answer");
+            .expect("a response");
         let described = described.into_iter().next().expect("one").expect("configs");
         assert_eq!(
             described.get("retention.ms").and_then(|entry| entry.value.clone()).as_deref(),
@@ -179,9 +179,9 @@ fn topics_are_administered_as_on_kafka() {
     let metadata = consumer.fetch_metadata(Some("managed"), DEADLINE).expect("metadata");
     assert_eq!(metadata.topics()[0].partitions().len(), 5);
     runtime().block_on(async {
-        let gone = admin.delete_topics(&["managed"], &options).await.expect("an answer");
+        let gone = admin.delete_topics(&["managed"], &options).await.expect("a response");
         assert_eq!(gone, vec![Ok("managed".to_owned())]);
-        let again = admin.delete_topics(&["managed"], &options).await.expect("an answer");
+        let again = admin.delete_topics(&["managed"], &options).await.expect("a response");
         assert_eq!(again, vec![Err(("managed".to_owned(), RDKafkaErrorCode::UnknownTopicOrPartition))]);
     });
     let metadata = consumer.fetch_metadata(None, DEADLINE).expect("metadata");
@@ -189,16 +189,16 @@ fn topics_are_administered_as_on_kafka() {
 }
 
 #[test]
-fn a_record_that_is_too_large_is_refused_and_the_connection_lives_on() {
+fn a_record_that_is_too_large_is_rejected_and_the_connection_stays_open() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "small", "--config", "max.message.bytes=1000", "--bootstrap", &bootstrap]);
     let producer = producer(&bootstrap, &[("message.max.bytes", "1000000")]);
     runtime().block_on(async {
-        let refused = send(&producer, "small", &"x".repeat(5_000), 1).await;
+        let rejected = send(&producer, "small", &"x".repeat(5_000), 1).await;
         assert!(
-            matches!(refused, Err(KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge))),
-            "{refused:?}"
+            matches!(rejected, Err(KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge))),
+            "{rejected:?}"
         );
         assert_eq!(send(&producer, "small", "fits", 2).await.expect("a delivery"), 0);
     });
@@ -249,6 +249,6 @@ fn a_consumer_that_lags_behind_retention_resumes_at_the_log_start() {
     );
     let strict = consumer(&bootstrap);
     assign(&strict, "short", 0, Offset::Offset(3));
-    let refused = strict.poll(Duration::from_secs(30)).expect("in time");
-    assert!(refused.is_err(), "out of range is an error where no reset is asked for: {refused:?}");
+    let rejected = strict.poll(Duration::from_secs(30)).expect("in time");
+    assert!(rejected.is_err(), "out of range is an error where no reset is asked for: {rejected:?}");
 }

@@ -17,7 +17,7 @@ async fn service(address: &str) -> LockService {
 }
 
 /// Waits until a node has `count` children.
-async fn settled(service: &LockService, path: &str, count: usize) {
+async fn wait_for_children(service: &LockService, path: &str, count: usize) {
     let deadline = Instant::now() + DEADLINE;
     let done = |names: &[String]| names.len() == count;
     let found = service.session().wait_children(path, deadline, done).await;
@@ -25,7 +25,7 @@ async fn settled(service: &LockService, path: &str, count: usize) {
 }
 
 #[test]
-fn who_gave_up_while_the_connection_broke_is_in_nobodys_way() {
+fn a_contender_that_timed_out_while_disconnected_blocks_no_other() {
     let coordinator = Coordinator::start();
     let wire = Proxy::start(coordinator.address(), Duration::ZERO, |_| Fate::Pass);
     runtime().block_on(async {
@@ -36,13 +36,13 @@ fn who_gave_up_while_the_connection_broke_is_in_nobodys_way() {
         let waiting = tokio::spawn(async move {
             waiting.acquire(Mode::Exclusive, b"", Duration::from_millis(1500)).await.map(|_| ())
         });
-        settled(&other, "/doubts/lock", 2).await;
+        wait_for_children(&other, "/doubts/lock", 2).await;
         wire.close();
         let gave_up = waiting.await.expect("no panic");
         assert!(matches!(gave_up, Err(LockError::Timeout)), "{gave_up:?}");
         // The session survives, and so would any node that it left.
         wire.open();
-        settled(&other, "/doubts/lock", 1).await;
+        wait_for_children(&other, "/doubts/lock", 1).await;
         held.release().await;
         lock.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("nobody has it").release().await;
         assert!(mine.session().touch().await.is_ok());
@@ -50,7 +50,7 @@ fn who_gave_up_while_the_connection_broke_is_in_nobodys_way() {
 }
 
 #[test]
-fn an_acquire_that_nobody_waits_for_any_more_leaves_the_queue() {
+fn a_cancelled_acquire_leaves_the_queue() {
     let coordinator = Coordinator::start();
     runtime().block_on(async {
         let (other, mine) = (service(&coordinator.address()).await, service(&coordinator.address()).await);
@@ -58,15 +58,15 @@ fn an_acquire_that_nobody_waits_for_any_more_leaves_the_queue() {
         let held = held.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("free");
         let waiting = mine.lock("/doubts/dropped").expect("a lock");
         let waiting = tokio::spawn(async move { waiting.acquire(Mode::Exclusive, b"", DEADLINE).await });
-        settled(&other, "/doubts/dropped", 2).await;
+        wait_for_children(&other, "/doubts/dropped", 2).await;
         waiting.abort();
-        settled(&other, "/doubts/dropped", 1).await;
+        wait_for_children(&other, "/doubts/dropped", 1).await;
         held.release().await;
     });
 }
 
 #[test]
-fn a_lock_that_cannot_be_given_back_at_once_is_given_back_later() {
+fn a_lock_that_cannot_be_released_at_once_is_released_later() {
     let coordinator = Coordinator::start();
     let wire = Proxy::start(coordinator.address(), Duration::ZERO, |_| Fate::Pass);
     runtime().block_on(async {
@@ -83,19 +83,19 @@ fn a_lock_that_cannot_be_given_back_at_once_is_given_back_later() {
 }
 
 #[test]
-fn no_place_is_lost_when_the_answer_to_its_taking_is() {
+fn a_lost_response_to_an_acquire_leaks_no_permit() {
     let coordinator = Coordinator::start();
     let lost = AtomicBool::new(false);
-    let wire = Proxy::start(coordinator.address(), Duration::ZERO, move |asked| {
-        let place = asked.op == CREATE2 && asked.path().starts_with("/doubts/places/");
-        if place && !lost.swap(true, Ordering::AcqRel) { Fate::Unanswered } else { Fate::Pass }
+    let wire = Proxy::start(coordinator.address(), Duration::ZERO, move |request| {
+        let permit = request.op == CREATE2 && request.path().starts_with("/doubts/places/");
+        if permit && !lost.swap(true, Ordering::AcqRel) { Fate::ResponseLost } else { Fate::Pass }
     });
     runtime().block_on(async {
         let mine = service(&wire.address).await;
-        let places = mine.semaphore("/doubts/places", 1).expect("a semaphore");
-        let place = places.acquire(b"", DEADLINE).await.expect("it is ours: nobody else made it");
+        let permits = mine.semaphore("/doubts/places", 1).expect("a semaphore");
+        let permit = permits.acquire(b"", DEADLINE).await.expect("it is ours: nobody else made it");
         assert_eq!(mine.session().children("/doubts/places").await.expect("a list").len(), 1);
-        place.release().await.expect("given back");
-        places.acquire(b"", DEADLINE).await.expect("free again").release().await.expect("given back");
+        permit.release().await.expect("given back");
+        permits.acquire(b"", DEADLINE).await.expect("free again").release().await.expect("given back");
     });
 }

@@ -90,8 +90,8 @@ async fn locks(one: &LockService, two: &LockService) {
     two.session().set("/locks/a", b"data", Some(read.version)).await.expect("writable");
     assert_eq!(one.session().get("/locks/a").await.expect("readable").expect("there").data, b"data");
     for mode in [Mode::Exclusive, Mode::Shared] {
-        let refused = theirs.acquire(mode, b"two", IMPATIENT).await;
-        assert!(matches!(refused, Err(LockError::Timeout)), "{:?}", refused.err());
+        let rejected = theirs.acquire(mode, b"two", IMPATIENT).await;
+        assert!(matches!(rejected, Err(LockError::Timeout)), "{:?}", rejected.err());
     }
     assert_eq!(
         one.session().children("/locks/a").await.expect("a list").len(),
@@ -139,8 +139,8 @@ async fn sequencers(one: &LockService, two: &LockService) {
     assert!(Guard::watch(two, old.clone()).await.expect("looked").is_none());
     highest.admit(&new).expect("the second");
     assert!(matches!(highest.admit(&old), Err(SequencerError::Stale { .. })));
-    let refused = two.session().multi(&write(old.check())).await.expect_err("it holds it no more");
-    assert!(matches!(refused.root(), RegistryError::Absent), "{refused}");
+    let rejected = two.session().multi(&write(old.check())).await.expect_err("it holds it no more");
+    assert!(matches!(rejected.root(), RegistryError::Absent), "{rejected}");
     two.session().multi(&write(new.check())).await.expect("a holder's write");
 }
 
@@ -216,22 +216,22 @@ fn kazoo_contends_for_the_same_locks() {
         let lock = service.lock("/shared/lock").expect("a lock");
         let semaphore = service.semaphore("/shared/places", 2).expect("one");
         let held = lock.acquire(Mode::Exclusive, b"ours", DEADLINE).await.expect("free");
-        let places = (
+        let permits = (
             semaphore.acquire(b"", DEADLINE).await.expect("one"),
             semaphore.acquire(b"", DEADLINE).await.expect("two"),
         );
-        let said = tokio::task::block_in_place(|| kazoo(&all));
+        let printed = tokio::task::block_in_place(|| kazoo(&all));
         assert_eq!(
-            said,
+            printed,
             "busy WriteLock /shared/lock\nbusy ReadLock /shared/lock\nbusy Semaphore /shared/places\n"
         );
         held.release().await;
-        places.0.release().await.expect("given back");
+        permits.0.release().await.expect("given back");
         let reader = lock.acquire(Mode::Shared, b"ours", DEADLINE).await.expect("free");
-        let said = tokio::task::block_in_place(|| kazoo(&all));
-        assert!(said.starts_with("busy WriteLock /shared/lock\ntaken ReadLock /shared/lock\n"), "{said}");
-        assert!(said.contains("contenders ours kazoo\n"), "{said}");
-        assert!(said.ends_with("taken Semaphore /shared/places\n"), "{said}");
+        let printed = tokio::task::block_in_place(|| kazoo(&all));
+        assert!(printed.starts_with("busy WriteLock /shared/lock\ntaken ReadLock /shared/lock\n"), "{printed}");
+        assert!(printed.contains("contenders ours kazoo\n"), "{printed}");
+        assert!(printed.ends_with("taken Semaphore /shared/places\n"), "{printed}");
         reader.release().await;
         assert!(tokio::task::block_in_place(|| kazoo(&all)).starts_with("taken WriteLock /shared/lock\n"));
     });
@@ -244,7 +244,7 @@ async fn lease(service: &LockService, wanted: LeaseState) {
 }
 
 #[test]
-fn a_lock_survives_an_ensemble_that_was_away_for_longer_than_the_session() {
+fn a_lock_survives_an_outage_longer_than_the_session_timeout() {
     let mut coordinator = Coordinator::start();
     runtime().block_on(async {
         let timeout = Duration::from_secs(1);
@@ -270,7 +270,7 @@ fn a_lock_survives_an_ensemble_that_was_away_for_longer_than_the_session() {
 }
 
 #[test]
-fn a_holder_that_is_cut_off_learns_of_it_and_its_lock_lingers() {
+fn a_disconnected_holder_is_notified_and_its_lock_delay_applies() {
     let coordinator = Coordinator::start();
     let wire = Wire::to(coordinator.address());
     runtime().block_on(async {
@@ -299,14 +299,14 @@ fn the_tree_is_shown_as_files() {
     let registry =
         |arguments: &[&str]| loggos_ok(&[&["registry"], arguments, &["--coordinator", &address]].concat());
     assert_eq!(registry(&["ls", "/"]), "zookeeper\n");
-    let refused = loggos(&["registry", "get", "/a/b", "--coordinator", &address]);
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("/a/b: there is no such node"), "{refused:?}");
+    let rejected = loggos(&["registry", "get", "/a/b", "--coordinator", &address]);
+    assert_eq!(rejected.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("/a/b: there is no such node"), "{rejected:?}");
     assert_eq!(registry(&["set", "/a/b", "one", "--create"]), "");
     assert_eq!(registry(&["get", "/a/b/"]), "one\n");
     assert_eq!(registry(&["set", "/a/b", "two", "--version", "1"]), "");
-    let refused = loggos(&["registry", "set", "/a/b", "three", "--version", "1", "--coordinator", &address]);
-    assert!(!refused.status.success());
+    let rejected = loggos(&["registry", "set", "/a/b", "three", "--version", "1", "--coordinator", &address]);
+    assert!(!rejected.status.success());
     assert!(registry(&["ls", "/a", "--long"]).contains(" v2 "), "{}", registry(&["ls", "/a", "--long"]));
     let mut watching = Command::new(binary())
         .args(["registry", "watch", "/a", "--count", "2", "--coordinator", &address])
@@ -315,7 +315,7 @@ fn the_tree_is_shown_as_files() {
         .expect("the binary starts");
     // It prints nothing when it starts, so write until it has seen enough.
     let deadline = Instant::now() + DEADLINE;
-    while watching.try_wait().expect("a child to ask").is_none() {
+    while watching.try_wait().expect("our own child").is_none() {
         assert!(Instant::now() < deadline, "it sees nothing");
         registry(&["set", "/a/b", "more"]);
     }

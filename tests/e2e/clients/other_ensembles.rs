@@ -20,12 +20,12 @@ const MULTI_READ: i32 = 22;
 const ADD_WATCH: i32 = 106;
 
 #[test]
-fn a_broker_on_zookeeper_3_5_asks_once_for_what_it_does_not_have() {
+fn a_broker_on_zookeeper_3_5_tries_an_unimplemented_operation_once() {
     let coordinator = Coordinator::start();
-    let refused = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&refused);
-    let old = Proxy::start(coordinator.address(), Duration::ZERO, move |asked| {
-        if matches!(asked.op, MULTI_READ | ADD_WATCH) {
+    let rejected = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&rejected);
+    let old = Proxy::start(coordinator.address(), Duration::ZERO, move |request| {
+        if matches!(request.op, MULTI_READ | ADD_WATCH) {
             counted.fetch_add(1, Ordering::AcqRel);
             return Fate::Unknown;
         }
@@ -40,12 +40,12 @@ fn a_broker_on_zookeeper_3_5_asks_once_for_what_it_does_not_have() {
     // A few rounds of polling.
     std::thread::sleep(Duration::from_secs(4));
     assert!(loggos_ok(&["topic", "list", "--bootstrap", &bootstrap]).contains("two"));
-    assert_eq!(refused.load(Ordering::Acquire), 1, "of each server once, as each refusal ends a connection");
+    assert_eq!(rejected.load(Ordering::Acquire), 1, "of each server once, as each refusal ends a connection");
     assert_eq!(old.connections.load(Ordering::Acquire), before, "the connection stays");
 }
 
 #[test]
-fn a_session_begins_on_an_ensemble_that_takes_its_time() {
+fn a_session_opens_on_a_slow_ensemble() {
     let coordinator = Coordinator::start();
     // Longer than two fifths of the requested session timeout, which is the client library's connect timeout.
     let slow = Proxy::start(coordinator.address(), Duration::from_millis(700), |_| Fate::Pass);
@@ -55,12 +55,12 @@ fn a_session_begins_on_an_ensemble_that_takes_its_time() {
 }
 
 #[test]
-fn who_is_throttled_tries_again() {
+fn a_throttled_client_retries() {
     let coordinator = Coordinator::start();
-    let asked = AtomicUsize::new(0);
+    let request = AtomicUsize::new(0);
     let busy = Proxy::start(coordinator.address(), Duration::ZERO, move |one| {
-        let each_third = one.op > 0 && one.op != 11 && asked.fetch_add(1, Ordering::AcqRel) % 3 == 2;
-        if each_third { Fate::Refused(-127) } else { Fate::Pass }
+        let each_third = one.op > 0 && one.op != 11 && request.fetch_add(1, Ordering::AcqRel) % 3 == 2;
+        if each_third { Fate::Rejected(-127) } else { Fate::Pass }
     });
     runtime().block_on(async {
         let service = LockService::connect(&busy.address, LockOptions::default()).await.expect("a service");
@@ -72,7 +72,7 @@ fn who_is_throttled_tries_again() {
 }
 
 #[test]
-fn a_closed_root_is_no_obstacle_where_our_own_part_stands() {
+fn a_closed_root_is_no_obstacle_if_the_chroot_exists() {
     let coordinator = Coordinator::start();
     let address = coordinator.address();
     runtime().block_on(async {
@@ -93,14 +93,14 @@ fn a_closed_root_is_no_obstacle_where_our_own_part_stands() {
 }
 
 #[test]
-fn lists_of_servers_may_have_blanks_and_empty_places() {
+fn connect_strings_may_have_blanks_and_empty_entries() {
     let coordinator = Coordinator::start();
     let dead = free_port();
     let list = format!("127.0.0.1:{dead}, {} ,", coordinator.address());
     runtime().block_on(async {
         Registry::connect(&list, SESSION).await.expect("the second server is there");
-        let refused = Registry::connect("zk 1:2181", SESSION).await.map(|_| ()).expect_err("no server");
-        assert!(refused.to_string().contains("blank"), "{refused}");
+        let rejected = Registry::connect("zk 1:2181", SESSION).await.map(|_| ()).expect_err("no server");
+        assert!(rejected.to_string().contains("blank"), "{rejected}");
     });
 }
 
@@ -112,8 +112,8 @@ fn announced_config_changes_are_removed_when_they_are_old() {
         let made = i64::from_be_bytes(*stat[16..].first_chunk().expect("a stat"));
         stat[16..24].copy_from_slice(&(made - 16 * 60 * 1000).to_be_bytes());
     };
-    let aged = Proxy::start(coordinator.address(), Duration::ZERO, move |asked| {
-        let old = asked.op == 3 && ["0000000000", "0000000001"].iter().any(|end| asked.path().ends_with(end));
+    let aged = Proxy::start(coordinator.address(), Duration::ZERO, move |request| {
+        let old = request.op == 3 && ["0000000000", "0000000001"].iter().any(|end| request.path().ends_with(end));
         if old { Fate::Changed(age) } else { Fate::Pass }
     });
     runtime().block_on(async {

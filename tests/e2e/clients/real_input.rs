@@ -1,4 +1,4 @@
-//! Real input: the sources in Cargo's registry folder, hundreds of MB of real lines, shipped by `loggos
+//! Real input: the sources in Cargo's registry directory, hundreds of MB of real lines, shipped by `loggos
 //! produce` and by kcat in every codec, over 1 and 12 partitions, with segments rolling, and read back by
 //! kcat, librdkafka, Java's console consumer and `loggos consume`, byte-identical. Run by `make interop`;
 //! `LOGGOS_INTEROP_MIB` bounds it.

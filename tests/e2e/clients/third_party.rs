@@ -52,10 +52,10 @@ fn kcat_produces_with_every_codec_and_reads_back_by_offset() {
 fn python_round(script: &str, address: impl Fn(&Server) -> String) {
     let Some(interpreter) = python() else { return };
     let server = Server::start(&[]);
-    let said = run(Command::new(interpreter)
+    let output = run(Command::new(interpreter)
         .arg(root().join("tests/interop/python").join(script))
         .arg(address(&server)));
-    assert!(said.trim_end().ends_with("ok"), "{script} said: {said}");
+    assert!(output.trim_end().ends_with("ok"), "{script} said: {output}");
 }
 
 #[test]
@@ -82,6 +82,6 @@ fn kazoo_finds_its_recipes_in_the_coordinator() {
 fn java_s_own_client_makes_its_round() {
     let Some(java) = Java::fetched("java") else { return };
     let server = Server::start(&[]);
-    let said = run(java.heap("256m").command().args(["loggos.Round", &server.bootstrap()]));
-    assert!(said.trim_end().ends_with("ok"), "Round said: {said}");
+    let output = run(java.heap("256m").command().args(["loggos.Round", &server.bootstrap()]));
+    assert!(output.trim_end().ends_with("ok"), "Round said: {output}");
 }

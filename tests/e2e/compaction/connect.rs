@@ -1,5 +1,5 @@
-//! Distributed Kafka Connect with an exactly-once source: a file's lines arrive once and in order although its task
-//! becomes a zombie, is killed, and loses a server.
+//! Distributed Kafka Connect with an exactly-once source: a file's lines arrive once and in order although
+//! its task becomes a zombie, is killed, and loses a server.
 
 use std::io::Write;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use loggos_harness::free_port;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::jvm::{Cluster, Program, java, patiently};
+use super::jvm::{Cluster, Program, java, eventually_slow};
 use super::topic::cli;
 
 const SETTINGS: &str = "group.id=connect exactly.once.source.support=enabled \
@@ -38,7 +38,7 @@ fn create_connector(cluster: &Cluster, port: u16) {
     let mut curl = Command::new("curl");
     curl.args(["-sf", "--noproxy", "*", "-X", "PUT", "--json", &config.to_string()]);
     curl.arg(format!("http://127.0.0.1:{port}/connectors/file/config"));
-    patiently("the connector is created", || curl.output().expect("curl starts").status.success());
+    eventually_slow("the connector is created", || curl.output().expect("curl starts").status.success());
 }
 
 fn append(cluster: &Cluster, numbers: Range<usize>) {
@@ -56,18 +56,18 @@ fn read(cluster: &Cluster, isolation: &str) -> Vec<usize> {
 
 /// Appends lines until the worker is paused with some of them in an open transaction.
 fn pause_in_a_transaction(cluster: &Cluster, worker: &Program, lines: &mut usize) {
-    patiently("a transaction is open", || {
+    eventually_slow("a transaction is open", || {
         worker.signal(Signal::CONT);
         append(cluster, *lines..*lines + 100);
         *lines += 100;
-        patiently("the lines are sent", || read(cluster, "read_uncommitted").contains(&(*lines - 1)));
+        eventually_slow("the lines are sent", || read(cluster, "read_uncommitted").contains(&(*lines - 1)));
         worker.signal(Signal::STOP);
         read(cluster, "read_committed").len() < *lines
     });
 }
 
 fn expect_committed(cluster: &Cluster, lines: usize) {
-    patiently("the lines are committed", || read(cluster, "read_committed").contains(&(lines - 1)));
+    eventually_slow("the lines are committed", || read(cluster, "read_committed").contains(&(lines - 1)));
     assert_eq!(read(cluster, "read_committed"), Vec::from_iter(0..lines));
 }
 
@@ -85,7 +85,7 @@ fn apache_kafka_connect_delivers_a_source_exactly_once() {
     let second = start_worker(&cluster, free_port());
     expect_committed(&cluster, lines);
     zombie.signal(Signal::CONT);
-    patiently("the zombie is fenced", || {
+    eventually_slow("the zombie is fenced", || {
         ["ProducerFencedException", "InvalidProducerEpochException"]
             .iter()
             .any(|name| zombie.output().contains(name))

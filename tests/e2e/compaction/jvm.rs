@@ -10,7 +10,7 @@ use tempfile::{NamedTempFile, TempDir};
 use super::topic::statuses;
 
 /// JVMs start and rebalance slowly on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(360);
+const TIMEOUT: Duration = Duration::from_secs(360);
 
 /// A JVM with the jars that `tests/setup --interop` has fetched under this name.
 pub fn java(peer: &str) -> Command {
@@ -18,10 +18,10 @@ pub fn java(peer: &str) -> Command {
     Java::of(peer).heap("400m").lean().command()
 }
 
-pub fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+pub fn eventually_slow(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_secs(1));
     }
 }
@@ -44,13 +44,13 @@ impl Program {
     }
 
     pub fn wait_for(&self, text: &str) {
-        patiently(text, || self.output().contains(text));
+        eventually_slow(text, || self.output().contains(text));
     }
 
     /// Waits until it prints `text` once more.
     pub fn wait_for_next(&self, text: &str) {
         let before = self.output().matches(text).count();
-        patiently(text, || self.output().matches(text).count() > before);
+        eventually_slow(text, || self.output().matches(text).count() > before);
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -59,7 +59,7 @@ impl Program {
 
     /// Waits for its end; returns its output.
     pub fn finish(&mut self) -> String {
-        patiently("the program ends", || self.process.exit_status().is_some());
+        eventually_slow("the program ends", || self.process.exit_status().is_some());
         self.output()
     }
 }
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     pub fn wait_until_compacted(&self, topic: &str) {
-        patiently(topic, || {
+        eventually_slow(topic, || {
             let statuses = statuses(&self.servers[0], topic);
             !statuses.is_empty() && statuses.iter().all(|status| status["first_dirty"] != 0)
         });

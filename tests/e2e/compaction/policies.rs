@@ -55,12 +55,12 @@ fn a_pass_that_fills_the_disk_is_reported_and_retried() {
         write(&server, &format!("{key}={}", "x".repeat(500_000)));
     }
     // Space for a checkpoint and for a part of the cleaned segment.
-    let room = image.path().join("room");
-    std::fs::write(&room, vec![1; 600_000]).expect("space");
+    let ballast = image.path().join("room");
+    std::fs::write(&ballast, vec![1; 600_000]).expect("space");
     alter(&server, TOPIC, &[("segment.bytes", "1000")]);
     write(&server, "last=1");
     image.fill();
-    std::fs::remove_file(room).expect("removable");
+    std::fs::remove_file(ballast).expect("removable");
     alter(&server, TOPIC, &COMPACT);
     wait_until("describe tells", || cli(&server, "topic describe table").contains("failed: no space left"));
     server.logs(&["can't compact a log"]);

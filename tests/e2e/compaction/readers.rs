@@ -77,13 +77,13 @@ fn a_mirror_crosses_gaps_of_billions_of_offsets() {
         let producer = Producer::new(ProducerConfig::new(&from));
         let message =
             Message { key: Some("k".into()), value: Some("v".into()), headers: vec![], timestamp: None };
-        let (place, mut end, mut sent) =
+        let (topic_partition, mut end, mut sent) =
             (TopicPartition::new(TOPIC, PartitionId::new(0)), Offset::ZERO, Vec::new());
         for gap in (0..30).chain([Producer::GAP_MAX; 50]) {
             let offset = end.plus(gap);
             sent.push((
                 offset,
-                producer.queue_after_gap(&place, end..offset, &message).await.expect("queued"),
+                producer.queue_after_gap(&topic_partition, end..offset, &message).await.expect("queued"),
             ));
             end = offset.next();
         }

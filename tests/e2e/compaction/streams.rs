@@ -1,5 +1,5 @@
-//! Kafka Streams' own system tests under `exactly_once_v2`, with processors and servers killed and stores restored from
-//! compacted changelogs.
+//! Kafka Streams' own system tests under `exactly_once_v2`, with processors and servers killed and stores
+//! restored from compacted changelogs.
 
 use rustix::process::Signal;
 

@@ -38,7 +38,7 @@ fn options_take_away_writes_records_clients_or_everything() {
 }
 
 #[test]
-fn foreign_pages_are_refused_and_the_clusters_nodes_are_not_edited() {
+fn foreign_pages_are_rejected_and_the_clusters_nodes_are_not_edited() {
     let (server, api) = start(&[]);
     let (address, coordinator) =
         (server.addresses().http, server.addresses().coordinator.unwrap().to_string());

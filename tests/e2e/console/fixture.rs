@@ -102,11 +102,11 @@ impl Api {
 
     /// Polls until the body satisfies `condition`.
     #[track_caller]
-    pub fn wait_text(&self, path: &str, wanted: impl Fn(&str) -> bool) -> String {
+    pub fn wait_text(&self, path: &str, condition: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let (status, body) = self.request(path, None);
-            if status == 200 && wanted(&body) {
+            if status == 200 && condition(&body) {
                 return body;
             }
             assert!(Instant::now() < deadline, "{path} stays at {body:.6000}");
@@ -115,9 +115,9 @@ impl Api {
     }
 
     #[track_caller]
-    pub fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    pub fn wait(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let parse = |body: &str| serde_json::from_str(body).expect("JSON");
-        parse(&self.wait_text(&format!("/api/{path}"), |body| wanted(&parse(body))))
+        parse(&self.wait_text(&format!("/api/{path}"), |body| condition(&parse(body))))
     }
 
     /// Waits for a finding with this reason and these words.
@@ -175,7 +175,7 @@ impl Api {
                     Behaviour::Slow => std::thread::sleep(Duration::from_millis(200)),
                     _ => {}
                 }
-                // A rebalance may refuse it.
+                // A rebalance may reject it.
                 let _ = consumer.commit_message(&message, CommitMode::Sync);
             }
         });

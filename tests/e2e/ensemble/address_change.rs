@@ -58,8 +58,8 @@ impl NamedHosts {
             vec!["--coordinator", &ensemble]
         } else {
             // So little traffic that no socket buffer fills up during the test.
-            let patience = ["--lease-ms", "1800", "--heartbeat-ms", "600"];
-            [&["--servers", &servers, "--peer-listen", "0.0.0.0:2888"], &patience[..]].concat()
+            let timeout = ["--lease-ms", "1800", "--heartbeat-ms", "600"];
+            [&["--servers", &servers, "--peer-listen", "0.0.0.0:2888"], &timeout[..]].concat()
         };
         Server::at(data_dir, addresses, wrapper, &[&common, own.as_slice()].concat())
     }
@@ -78,7 +78,7 @@ fn a_machine_that_comes_back_at_another_address_is_found_by_its_name() {
     create_on(&machines[0], TOPIC, &[1, 2, 3, 4], "1");
     eventually("all are in sync", || in_sync_at(&machines[0], TOPIC) == Some(4));
 
-    town.network.cut_off(MOVES, Cut::Full);
+    town.network.isolate(MOVES, Cut::Full);
     machines[MOVES].kill();
     eventually("two are lost", || in_sync_at(&machines[0], TOPIC) == Some(2));
     town.name([0, 1, ELSEWHERE, ALONE]);

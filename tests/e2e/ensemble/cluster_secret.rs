@@ -1,4 +1,4 @@
-//! The cluster secret and the security mode in cells of several servers: forming, joining, changing and
+//! The cluster secret and the security mode in ensembles of several servers: forming, joining, changing and
 //! rotating.
 
 use std::io::{Read, Write};
@@ -21,28 +21,28 @@ fn says(server: &Running, words: &str) {
 }
 
 /// A peer port's response to a plain connection that sends these frames after its hello.
-fn peer_answer(address: &str, channel: u8, frames: &[u8]) -> String {
+fn peer_response(address: &str, channel: u8, frames: &[u8]) -> String {
     let mut socket = TcpStream::connect(address).expect("the port is open");
     socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     socket
         .write_all(&[b"\0\0\0\x23lgpeer02", &[channel][..], &[0; 26], frames].concat())
         .expect("the port reads");
-    let mut answer = Vec::new();
-    let _ = socket.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let _ = socket.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-fn assert_refuses_strangers(address: &str) {
-    assert_eq!(peer_answer(address, 1, &[]), "", "no Paxos channel");
+fn assert_rejects_strangers(address: &str) {
+    assert_eq!(peer_response(address, 1, &[]), "", "no Paxos channel");
     let (transfer, remove, policy) =
         (b"\0\0\0\x03\x03\0\0", b"\0\0\0\x06\x02\x03\0\0\0\0", b"\0\0\0\x02\x06\0");
     for question in [&transfer[..], remove, policy] {
-        assert!(peer_answer(address, 3, question).contains("needs the cluster secret"), "{question:?}");
+        assert!(peer_response(address, 3, question).contains("needs the cluster secret"), "{question:?}");
     }
 }
 
 #[test]
-fn a_secured_cell_forms_rotates_its_secret_and_admits_only_holders_of_it() {
+fn a_secured_ensemble_forms_rotates_its_secret_and_admits_only_its_holders() {
     let scratch = Scratch::new();
     let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let start = |at: usize, extra: &str| {
@@ -58,7 +58,7 @@ fn a_secured_cell_forms_rotates_its_secret_and_admits_only_holders_of_it() {
     says(&second, "clients need TLS and a login");
     says(&first, "clients need TLS and a login");
     assert_eq!((secret(0), secret(2)), (secret(1).for_witness(), secret(1)));
-    assert_refuses_strangers(&peers[1]);
+    assert_rejects_strangers(&peers[1]);
     says(&first, "peer port without the cluster secret");
 
     let old = secret(1);
@@ -84,12 +84,12 @@ fn a_secured_cell_forms_rotates_its_secret_and_admits_only_holders_of_it() {
 }
 
 #[test]
-fn an_open_cell_gives_its_secret_to_a_server_that_joins_and_refuses_other_strangers() {
+fn an_open_ensemble_gives_its_secret_to_a_server_that_joins_and_rejects_other_strangers() {
     let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
     let open = format!("coordinator --names cell.example {ANY_PORTS}");
     let first = scratch.start(&format!("{open} --data-dir a --peer-listen {peer}"));
     says(&first, "start a new cluster with --secure");
-    assert_refuses_strangers(&peer);
+    assert_rejects_strangers(&peer);
     scratch.ok("registry set /before joined --create --data-dir a");
     // This one listens on loopback only, and has no security option.
     let _second = scratch

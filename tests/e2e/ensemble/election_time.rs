@@ -21,17 +21,17 @@ enum Loss {
 }
 
 /// One loss: from then until the first write is acknowledged that was begun after it.
-async fn lose(cell: &mut Ensemble, loss: Loss, round: usize) -> Duration {
-    let leader = cell.wait_for_leader();
+async fn lose(ensemble: &mut Ensemble, loss: Loss, round: usize) -> Duration {
+    let leader = ensemble.wait_for_leader();
     let follower = (leader + 1) % 3;
-    let client = connect(&cell.nodes[follower].client).await;
+    let client = connect(&ensemble.nodes[follower].client).await;
     let path = |number: usize| format!("/{loss:?}-{round}-{number}");
     for number in 0..5 {
-        client.create(&path(number), b"", &OPEN).await.expect("a cell with a leader");
+        client.create(&path(number), b"", &OPEN).await.expect("an ensemble with a leader");
     }
     match loss {
-        Loss::Killed => cell.nodes[leader].kill(),
-        Loss::Paused => cell.nodes[leader].signal(Signal::STOP),
+        Loss::Killed => ensemble.nodes[leader].kill(),
+        Loss::Paused => ensemble.nodes[leader].signal(Signal::STOP),
     }
     let lost = Instant::now();
     match client.create(&path(5), b"", &OPEN).await {
@@ -41,21 +41,21 @@ async fn lose(cell: &mut Ensemble, loss: Loss, round: usize) -> Duration {
     let waited = lost.elapsed();
     assert!(waited < DEADLINE);
     match loss {
-        Loss::Killed => cell.nodes[leader].start(),
-        Loss::Paused => cell.nodes[leader].signal(Signal::CONT),
+        Loss::Killed => ensemble.nodes[leader].start(),
+        Loss::Paused => ensemble.nodes[leader].signal(Signal::CONT),
     }
     eventually("all three are there again", || {
-        let modes: Vec<String> = cell.nodes.iter().map(|node| node.mode()).collect();
+        let modes: Vec<String> = ensemble.nodes.iter().map(|node| node.mode()).collect();
         modes.iter().filter(|mode| *mode == "follower").count() == 2
     });
     waited
 }
 
 async fn distribution(loss: Loss) {
-    let mut cell = Ensemble::form(&[]);
+    let mut ensemble = Ensemble::form(&[]);
     let mut waits = Vec::new();
     for round in 0..rounds() {
-        waits.push(lose(&mut cell, loss, round).await);
+        waits.push(lose(&mut ensemble, loss, round).await);
     }
     waits.sort_unstable();
     let at = |share: f64| waits[((waits.len() - 1) as f64 * share).round() as usize].as_millis();

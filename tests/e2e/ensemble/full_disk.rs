@@ -14,29 +14,29 @@ static VALUE: [u8; 500_000] = [b'x'; 500_000];
 const VALUES: usize = 400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_whose_disk_is_full_gives_way_and_goes_on_when_there_is_room() {
+async fn a_server_whose_disk_is_full_steps_down_and_resumes_when_there_is_space() {
     if !is_root() {
         return;
     }
     let Some(image) = Image::new(IMAGE_MIB) else { return };
-    let dir = TempDir::with_prefix("loggos-cell-").expect("a temporary directory");
+    let dir = TempDir::with_prefix("loggos-ensemble-").expect("a temporary directory");
     let peers: Vec<String> = (0..3).map(|_| format!("127.0.0.1:{}", free_port())).collect();
     let arguments = ["--servers".to_owned(), peers.join(",")];
-    let folders = [image.path().join("server"), dir.path().join("server1"), dir.path().join("server2")];
-    let nodes = folders.into_iter().zip(peers).map(|(folder, peer)| Node::new(folder, &arguments, peer));
-    let mut cell = Ensemble { nodes: nodes.collect(), dir };
-    cell.nodes.iter_mut().for_each(Node::start);
-    if cell.wait_for_leader() != 0 {
-        loggos_ok(&["coordinator", "transfer", "1", "--http", &cell.nodes[0].http]);
+    let dirs = [image.path().join("server"), dir.path().join("server1"), dir.path().join("server2")];
+    let nodes = dirs.into_iter().zip(peers).map(|(directory, peer)| Node::new(directory, &arguments, peer));
+    let mut ensemble = Ensemble { nodes: nodes.collect(), dir };
+    ensemble.nodes.iter_mut().for_each(Node::start);
+    if ensemble.wait_for_leader() != 0 {
+        loggos_ok(&["coordinator", "transfer", "1", "--http", &ensemble.nodes[0].http]);
     }
-    eventually("it leads", || cell.nodes[0].mode() == "leader");
-    let others = format!("{},{}", cell.nodes[1].client, cell.nodes[2].client);
+    eventually("it leads", || ensemble.nodes[0].mode() == "leader");
+    let others = format!("{},{}", ensemble.nodes[1].client, ensemble.nodes[2].client);
     let writer = Writer::start(connect(&others).await, "/full");
     writer.wait_for(50).await;
     image.fill();
     let client = connect(&others).await;
     let mut left = VALUES;
-    while left > 0 && cell.nodes[0].mode() == "leader" {
+    while left > 0 && ensemble.nodes[0].mode() == "leader" {
         client.set_data("/full", &VALUE, None).await.expect("a follower keeps its clients over a fail-over");
         left -= 1;
     }
@@ -46,6 +46,6 @@ async fn a_server_whose_disk_is_full_gives_way_and_goes_on_when_there_is_room() 
     writer.wait_for(50).await;
     let (_client, written) = writer.end().await;
     eprintln!("{} writes, the longest pause {:?}", written.acknowledged.len(), written.gap);
-    cell.wait_for_agreement();
-    check(&cell, "/full", &written).await;
+    ensemble.wait_for_agreement();
+    check(&ensemble, "/full", &written).await;
 }

@@ -16,12 +16,12 @@ use tempfile::TempDir;
 const BROKERS: usize = 3;
 const PARTITIONS: i32 = 6;
 /// Enough for three JVMs on a small machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 struct Cluster {
     java: Java,
     brokers: Vec<Option<Process>>,
-    cell: Ensemble,
+    ensemble: Ensemble,
     ports: Vec<u16>,
     dir: TempDir,
 }
@@ -30,7 +30,7 @@ impl Cluster {
     fn start(java: Java) -> Self {
         let dir = TempDir::with_prefix("loggos-kafka-").expect("a temporary directory");
         let ports = (0..BROKERS).map(|_| free_port()).collect();
-        let mut cluster = Self { dir, java, cell: Ensemble::form(&[]), brokers: Vec::new(), ports };
+        let mut cluster = Self { dir, java, ensemble: Ensemble::form(&[]), brokers: Vec::new(), ports };
         for broker in 0..BROKERS {
             let started = cluster.start_broker(broker);
             cluster.brokers.push(Some(started));
@@ -40,7 +40,7 @@ impl Cluster {
 
     fn start_broker(&self, broker: usize) -> Process {
         let home = self.dir.path().join(format!("broker-{broker}"));
-        std::fs::create_dir_all(&home).expect("a folder");
+        std::fs::create_dir_all(&home).expect("a directory");
         let file = home.join("server.properties");
         let text = format!(
             "broker.id={broker}\nlisteners=PLAINTEXT://127.0.0.1:{}\nzookeeper.connect={}/kafka\nlog.dirs={}\n\
@@ -48,7 +48,7 @@ impl Cluster {
              transaction.state.log.replication.factor=3\ndefault.replication.factor=3\nmin.insync.replicas=2\n\
              group.initial.rebalance.delay.ms=0\ncontrolled.shutdown.enable=false\nnum.io.threads=2\n",
             self.ports[broker],
-            self.cell.addresses(),
+            self.ensemble.addresses(),
             home.join("logs").display()
         );
         std::fs::write(&file, text).expect("a file");
@@ -88,7 +88,7 @@ impl Cluster {
 
     /// A node's text in Kafka's part of the tree, and its stat's version.
     async fn node(&self, path: &str) -> Option<(String, i32)> {
-        let client = zookeeper_client::Client::connect(&self.cell.addresses()).await.ok()?;
+        let client = zookeeper_client::Client::connect(&self.ensemble.addresses()).await.ok()?;
         let (data, stat) = client.get_data(&format!("/kafka{path}")).await.ok()?;
         Some((String::from_utf8(data).expect("text"), stat.version))
     }
@@ -101,9 +101,9 @@ impl Cluster {
 }
 
 fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -120,7 +120,7 @@ async fn produce(bootstrap: &str, numbers: std::ops::Range<u32>) {
         let (producer, text) = (producer.clone(), number.to_string());
         async move {
             let record = FutureRecord::to("orders").key(&text).payload(&text);
-            producer.send(record, PATIENCE).await.map_err(|(error, _)| error).expect("acknowledged");
+            producer.send(record, TIMEOUT).await.map_err(|(error, _)| error).expect("acknowledged");
         }
     });
     futures::future::join_all(sends).await;
@@ -140,7 +140,7 @@ fn consume(bootstrap: &str, end: u32) {
     }
     consumer.assign(&list).expect("an assignment");
     let mut found = Vec::new();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while found.len() < end as usize {
         assert!(Instant::now() < deadline, "{} of {end} came", found.len());
         if let Some(Ok(message)) = consumer.poll(Duration::from_millis(200)) {
@@ -154,7 +154,7 @@ fn consume(bootstrap: &str, end: u32) {
 
 #[test]
 #[ignore = "minutes long; make interop runs it"]
-fn three_brokers_of_apache_kafka_live_on_our_coordinator() {
+fn three_brokers_of_apache_kafka_run_on_our_coordinator() {
     let Some(java) = Java::fetched("kafka-on-zookeeper") else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
@@ -219,13 +219,13 @@ fn three_brokers_of_apache_kafka_live_on_our_coordinator() {
     let before = epochs(&cluster);
     let mut end = 2000;
     for server in 0..3 {
-        cluster.cell.nodes[server].kill();
+        cluster.ensemble.nodes[server].kill();
         runtime.block_on(produce(&bootstrap, end..end + 1000));
         end += 1000;
         let later = format!("later-{server}");
         cluster.topics(&["--create", "--topic", &later, "--partitions", "3", "--replication-factor", "3"]);
-        cluster.cell.nodes[server].start();
-        let back = &cluster.cell.nodes[server];
+        cluster.ensemble.nodes[server].start();
+        let back = &cluster.ensemble.nodes[server];
         eventually("it is back", || ["leader", "follower"].contains(&back.mode().as_str()));
     }
     assert_eq!(epochs(&cluster), before, "the controller kept its session");

@@ -17,7 +17,7 @@ const REGISTERS: usize = 4;
 /// Clients, each with a server of its own at first.
 const CLIENTS: usize = 6;
 /// The quiet time after each fault.
-const PEACE: Duration = Duration::from_millis(500);
+const QUIET: Duration = Duration::from_millis(500);
 /// The pause between a client's calls, which keeps the search short and leaves time for other clients.
 const PAUSE: Duration = Duration::from_millis(3);
 
@@ -29,7 +29,7 @@ fn path(register: usize) -> String {
 }
 
 /// The definite error of a call; `None` if its outcome is unknown.
-fn refusal(error: &Error) -> Option<ErrorCode> {
+fn definite_error(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::BadVersion => Some(ErrorCode::BAD_VERSION),
         Error::NoNode => Some(ErrorCode::NO_NODE),
@@ -41,7 +41,7 @@ fn refusal(error: &Error) -> Option<ErrorCode> {
 /// Makes one call, and returns it with its result.
 async fn call(client: &Client, register: usize, value: Bytes, version: Option<i32>) -> (Call, Observed) {
     let path = path(register);
-    let (call, answer) = if rand::random_ratio(1, 3) {
+    let (call, response) = if rand::random_ratio(1, 3) {
         let read = async {
             client.sync(&path).await?;
             client.get_data(&path).await
@@ -52,7 +52,7 @@ async fn call(client: &Client, register: usize, value: Bytes, version: Option<i3
         let call = Call::Set { value, version: version.unwrap_or(-1) };
         (call, set.map(|stat| Observed::Version(stat.version)))
     };
-    let observed = answer.unwrap_or_else(|error| refusal(&error).map_or(Observed::Unknown, Observed::Failed));
+    let observed = response.unwrap_or_else(|error| definite_error(&error).map_or(Observed::Unknown, Observed::Failed));
     (call, observed)
 }
 
@@ -91,8 +91,8 @@ async fn use_registers(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
-    let mut cell = Ensemble::form(&[]);
-    let client = connect(&cell.addresses()).await;
+    let mut ensemble = Ensemble::form(&[]);
+    let client = connect(&ensemble.addresses()).await;
     for register in 0..REGISTERS {
         client.create(&path(register), b"", &OPEN).await.expect("a new node");
     }
@@ -100,27 +100,27 @@ async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
     let (stop, stopped) = watch::channel(false);
     let users: Vec<_> = (0..CLIENTS)
         .map(|number| {
-            let mut servers: Vec<&str> = cell.nodes.iter().map(|node| node.client.as_str()).collect();
+            let mut servers: Vec<&str> = ensemble.nodes.iter().map(|node| node.client.as_str()).collect();
             servers.rotate_left(number % 3);
             tokio::spawn(use_registers(number, servers.join(","), began, stopped.clone()))
         })
         .collect();
     for round in 0..4 {
-        tokio::time::sleep(PEACE).await;
-        let leader = cell.wait_for_leader();
+        tokio::time::sleep(QUIET).await;
+        let leader = ensemble.wait_for_leader();
         if round % 2 == 0 {
-            cell.nodes[leader].kill();
-            cell.wait_for_leader();
-            cell.nodes[leader].start();
+            ensemble.nodes[leader].kill();
+            ensemble.wait_for_leader();
+            ensemble.nodes[leader].start();
         } else {
-            cell.nodes[leader].signal(Signal::STOP);
+            ensemble.nodes[leader].signal(Signal::STOP);
             eventually("another one leads", || {
-                (0..3).any(|at| at != leader && cell.nodes[at].mode() == "leader")
+                (0..3).any(|at| at != leader && ensemble.nodes[at].mode() == "leader")
             });
-            cell.nodes[leader].signal(Signal::CONT);
+            ensemble.nodes[leader].signal(Signal::CONT);
         }
     }
-    tokio::time::sleep(PEACE).await;
+    tokio::time::sleep(QUIET).await;
     stop.send(true).expect("the clients listen");
     let made = Entry { call: Call::Create(Bytes::new()), observed: Observed::Version(0), from: 0, to: 0 };
     let mut histories = vec![vec![made]; REGISTERS];
@@ -130,9 +130,9 @@ async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
         }
     }
     for history in &histories {
-        let answered = history.iter().filter(|entry| entry.observed != Observed::Unknown).count();
-        eprintln!("{} calls, {answered} of them answered", history.len());
-        assert!(answered > 50, "the registers were hardly used");
+        let responded = history.iter().filter(|entry| entry.observed != Observed::Unknown).count();
+        eprintln!("{} calls, {responded} of them answered", history.len());
+        assert!(responded > 50, "the registers were hardly used");
         assert_eq!(search(history), Verdict::Linearizable, "{history:#?}");
     }
 }

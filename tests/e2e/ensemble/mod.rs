@@ -13,7 +13,7 @@ mod locks;
 mod network_partitions;
 mod reconfig;
 mod recovery;
-mod refused_clients;
+mod rejected_clients;
 mod registry_logins;
 mod resources;
 mod secured_clients;

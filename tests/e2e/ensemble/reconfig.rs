@@ -12,32 +12,32 @@ use crate::support::tree_client::{OPEN, connect};
 
 const CHANGEABLE: [&str; 3] = ["--reconfig-enabled", "--super-digest", zookeeper::SUPER_DIGEST];
 
-/// Founding servers of a cell.
+/// Founding servers of an ensemble.
 const FOUNDERS: usize = 3;
 
-fn kazoo(cell: &Ensemble, what: &str) {
+fn kazoo(ensemble: &Ensemble, what: &str) {
     let Some(interpreter) = python() else { return };
     // Leave out the server that joined: it drops its clients when it is removed.
-    let founders: Vec<_> = cell.nodes[..FOUNDERS].iter().map(|node| node.client.as_str()).collect();
+    let founders: Vec<_> = ensemble.nodes[..FOUNDERS].iter().map(|node| node.client.as_str()).collect();
     let output = Command::new(interpreter)
         .arg(root().join("tests/interop/python/kazoo_reconfig.py"))
         .args([founders.join(",").as_str(), what])
         .stdin(Stdio::null())
         .output()
         .expect("python runs");
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_eq!(said.trim_end(), "kazoo: ok", "{errors}");
+    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_eq!(printed.trim_end(), "kazoo: ok", "{errors}");
 }
 
 #[test]
 fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
-    let mut cell = Ensemble::form(&CHANGEABLE);
-    // It refuses the same changes as a ZooKeeper of three.
-    kazoo(&cell, "refusals");
-    let joined = cell.join(&CHANGEABLE);
-    eventually("it stands by", || cell.nodes[joined].mode() == "observer");
-    kazoo(&cell, "changes");
-    eventually("the one that was taken out says so", || cell.nodes[joined].mode() == "removed");
+    let mut ensemble = Ensemble::form(&CHANGEABLE);
+    // It rejects the same changes as a ZooKeeper of three.
+    kazoo(&ensemble, "refusals");
+    let joined = ensemble.join(&CHANGEABLE);
+    eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
+    kazoo(&ensemble, "changes");
+    eventually("the one that was taken out says so", || ensemble.nodes[joined].mode() == "removed");
 }
 
 /// Runs a zkCli script, and returns its output without the log.
@@ -58,27 +58,27 @@ fn command_line(address: &str, script: &str) -> Option<String> {
 }
 
 #[test]
-fn zookeepers_command_line_takes_a_server_out_and_back_in() {
-    let mut cell = Ensemble::form(&CHANGEABLE);
-    let joined = cell.join(&CHANGEABLE);
-    eventually("it stands by", || cell.nodes[joined].mode() == "observer");
-    let told = cell.nodes[0].four_letter("conf");
-    assert!(told.contains("reconfigEnabled=true"), "{told}");
-    let line = |said: &str| {
-        let found = said.lines().find(|line| line.starts_with("server.4=")).map(str::to_owned);
+fn zkcli_removes_a_server_and_adds_it_again() {
+    let mut ensemble = Ensemble::form(&CHANGEABLE);
+    let joined = ensemble.join(&CHANGEABLE);
+    eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
+    let conf = ensemble.nodes[0].four_letter("conf");
+    assert!(conf.contains("reconfigEnabled=true"), "{conf}");
+    let line = |printed: &str| {
+        let found = printed.lines().find(|line| line.starts_with("server.4=")).map(str::to_owned);
         found.expect("the config node names it")
     };
-    let address = cell.nodes[0].client.clone();
-    let Some(said) = command_line(&address, "config\n") else { return };
-    let observer = line(&said);
+    let address = ensemble.nodes[0].client.clone();
+    let Some(printed) = command_line(&address, "config\n") else { return };
+    let observer = line(&printed);
     let voter = observer.replace(":observer", ":participant");
     let script = format!(
         "reconfig -remove 4\naddauth digest super:test\nreconfig -add {voter}\nreconfig -add some=thing=else\n\
          config\nreconfig -add {observer}\nreconfig -remove 4\nreconfig -remove 4 -v 1\nconfig\n"
     );
-    let said = command_line(&address, &script).expect("it is there");
-    let mut rest = said.as_str();
-    for wanted in [
+    let printed = command_line(&address, &script).expect("it is there");
+    let mut rest = printed.as_str();
+    for expected in [
         // No rights to it at first.
         "Insufficient permission",
         "Committed new configuration:",
@@ -93,26 +93,26 @@ fn zookeepers_command_line_takes_a_server_out_and_back_in() {
         "server.3=",
     ] {
         let at =
-            rest.find(wanted).unwrap_or_else(|| panic!("no {wanted:?} in what follows:\n{rest}\nof\n{said}"));
-        rest = &rest[at + wanted.len()..];
+            rest.find(expected).unwrap_or_else(|| panic!("no {expected:?} in what follows:\n{rest}\nof\n{printed}"));
+        rest = &rest[at + expected.len()..];
     }
     assert!(!rest.contains("server.4="), "{rest}");
-    eventually("it says that it was removed", || cell.nodes[joined].mode() == "removed");
+    eventually("it says that it was removed", || ensemble.nodes[joined].mode() == "removed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_was_away_when_it_was_taken_out_is_told() {
-    let mut cell = Ensemble::form(&CHANGEABLE);
-    let leader = cell.wait_for_leader();
+async fn a_server_that_was_removed_while_down_is_notified() {
+    let mut ensemble = Ensemble::form(&CHANGEABLE);
+    let leader = ensemble.wait_for_leader();
     let (away, number) = ((leader + 1) % 3, (leader + 1) % 3 + 1);
-    cell.nodes[away].kill();
-    let operator = connect(&cell.addresses()).await;
+    ensemble.nodes[away].kill();
+    let operator = connect(&ensemble.addresses()).await;
     operator.auth("digest", b"super:test").await.expect("the super user");
     let number_text = number.to_string();
     let leaving: &[&str] = &[&number_text];
-    let nobody: &[&str] = &[];
+    let none: &[&str] = &[];
     let update = EnsembleUpdate::Incremental {
-        joinings: nobody.iter().copied(),
+        joinings: none.iter().copied(),
         leavings: leaving[..].iter().copied(),
     };
     let (data, stat) = operator.update_ensemble(update, None).await.expect("two voters are left");
@@ -120,15 +120,15 @@ async fn a_server_that_was_away_when_it_was_taken_out_is_told() {
     assert!(!text.contains(&format!("server.{number}=")), "{text}");
     assert!(text.ends_with(&format!("version={:x}", stat.mzxid)), "{text}");
     for _ in 0..2 {
-        cell.nodes[away].start();
-        eventually("it is told", || cell.nodes[away].mode() == "removed");
-        assert_eq!(cell.nodes[away].four_letter("isro"), "null");
-        let status = loggos_ok(&["coordinator", "status", "--http", &cell.nodes[away].http]);
+        ensemble.nodes[away].start();
+        eventually("it is told", || ensemble.nodes[away].mode() == "removed");
+        assert_eq!(ensemble.nodes[away].four_letter("isro"), "null");
+        let status = loggos_ok(&["coordinator", "status", "--http", &ensemble.nodes[away].http]);
         assert!(status.contains("removed"), "{status}");
         let serves = Client::connector().with_connection_timeout(Duration::from_secs(1));
-        assert!(serves.connect(&cell.nodes[away].client).await.is_err(), "it serves nobody");
+        assert!(serves.connect(&ensemble.nodes[away].client).await.is_err(), "it serves nobody");
         // It stays removed, and doesn't disturb the others.
-        cell.nodes[away].stop();
+        ensemble.nodes[away].stop();
     }
-    operator.create("/on", b"", &OPEN).await.expect("the cell goes on");
+    operator.create("/on", b"", &OPEN).await.expect("the ensemble goes on");
 }

@@ -39,7 +39,7 @@ fn records(server: &Server) -> Vec<String> {
 }
 
 #[test]
-fn one_survivor_becomes_a_cell_and_grows_back_to_three() {
+fn one_survivor_becomes_an_ensemble_and_grows_back_to_three() {
     let dir = TempDir::with_prefix("loggos-recovery-").expect("a temporary directory");
     // The survivor must stay in the ISRs, however busy the machine is.
     let mut servers = cluster(&dir, &["--session-timeout-ms", "10000"]);
@@ -51,31 +51,31 @@ fn one_survivor_becomes_a_cell_and_grows_back_to_three() {
     loggos_ok(&["topic", "create", "storm", "--partitions", "6", "--bootstrap", &servers[0].bootstrap()]);
     eventually("all replicas are in sync", || in_sync(&servers[0].bootstrap(), 3));
     produce(&dir, &servers[0], "a\nb\nc\n");
-    let (code, said) = recover(&servers[1], &["--yes"]);
-    assert!(code == Some(2) && said.contains("in use by another process"), "{said}");
+    let (code, output) = recover(&servers[1], &["--yes"]);
+    assert!(code == Some(2) && output.contains("in use by another process"), "{output}");
     servers[1].kill();
-    let (code, said) = recover(&servers[1], &["--yes"]);
-    assert!(code == Some(1) && said.contains("still has a majority"), "{said}");
+    let (code, output) = recover(&servers[1], &["--yes"]);
+    assert!(code == Some(1) && output.contains("still has a majority"), "{output}");
     servers[0].kill();
     servers[2].kill();
 
-    let (code, said) = recover(&servers[1], &[]);
+    let (code, output) = recover(&servers[1], &[]);
     assert!(
-        code == Some(1) && said.contains("in sync for 6 of 6") && said.contains("repeat with --yes"),
-        "{said}"
+        code == Some(1) && output.contains("in sync for 6 of 6") && output.contains("repeat with --yes"),
+        "{output}"
     );
-    let (code, said) = recover(&servers[1], &["--yes"]);
-    assert!(code == Some(0) && said.contains("only member"), "{said}");
+    let (code, output) = recover(&servers[1], &["--yes"]);
+    assert!(code == Some(0) && output.contains("only member"), "{output}");
     assert!(recover(&servers[1], &["--yes"]).1.contains("a cell of its own already"));
     servers[1].restart();
     eventually("the survivor serves its records", || records(&servers[1]) == ["a", "b", "c"]);
 
-    // An old server that meets the new cell stops, and stays stopped when the new cell is away.
+    // An old server that meets the new ensemble stops, and stays stopped when the new ensemble is away.
     for is_survivor_up in [true, false] {
         let log = servers[0].spawn();
         eventually("the old server stops", || servers[0].has_ended().is_some());
-        let said = log.join().expect("its log");
-        assert!(said.contains("`loggos coordinator recover` has replaced"), "{said}");
+        let output = log.join().expect("its log");
+        assert!(output.contains("`loggos coordinator recover` has replaced"), "{output}");
         if is_survivor_up { servers[1].kill() } else { servers[1].restart() }
     }
 

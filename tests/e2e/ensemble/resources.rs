@@ -52,14 +52,14 @@ fn leaked_connections_leave_descriptors_for_logs_and_probes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_stays_level_while_a_large_node_is_rewritten() {
-    let cell = Ensemble::form(&["--lease-ms", "2000"]);
-    let client = connect(&cell.addresses()).await;
+    let ensemble = Ensemble::form(&["--lease-ms", "2000"]);
+    let client = connect(&ensemble.addresses()).await;
     client.create("/state", b"", &OPEN).await.expect("a new node");
     for round in 0..400_u32 {
         // A write whose connection was lost weighs as much as any other.
         let _ = client.set_data("/state", &vec![round as u8; 500_000], None).await;
     }
-    for node in &cell.nodes {
+    for node in &ensemble.nodes {
         let status = format!("/proc/{}/status", node.process.as_ref().expect("it runs").id());
         let status = std::fs::read_to_string(status).expect("a Linux");
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("a line");

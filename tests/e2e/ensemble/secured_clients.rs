@@ -49,8 +49,8 @@ fn registry_users_are_confined_to_their_subtrees_and_others_get_nothing() {
 
     if let Some(python) = python() {
         let script = root().join("tests/interop/python/kazoo_secured.py");
-        let (is_ok, said) = output(Command::new(python).arg(script).arg(&address).arg(scratch.path("")));
-        assert!(is_ok, "{said}");
+        let (is_ok, printed) = output(Command::new(python).arg(script).arg(&address).arg(scratch.path("")));
+        assert!(is_ok, "{printed}");
     }
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -81,16 +81,16 @@ fn interop_zkcli_and_curator_log_in_over_tls_during_a_rotation() {
         ("", "cert", "get /cluster/id", "Insufficient permission"),
     ] {
         let main = format!("org.apache.zookeeper.ZooKeeperMain -server {address}");
-        let said = java(
+        let printed = java(
             "zookeeper",
             format!("{options} {main} -client-configuration {user}-registry/client.properties {command}"),
         );
-        assert!(said.contains(expected), "{said}\n{}", server.log());
+        assert!(printed.contains(expected), "{printed}\n{}", server.log());
     }
     let properties = std::fs::read_to_string(scratch.path("app-registry/client.properties")).unwrap();
     let flags: String = properties.lines().map(|line| format!("-D{} ", line.replace('\\', ""))).collect();
-    let said = java("curator", format!("{jaas} {flags} loggos.Recipes {address}/apps/a"));
-    assert!(said.contains("curator: ok"), "{said}\n{}", server.log());
+    let printed = java("curator", format!("{jaas} {flags} loggos.Recipes {address}/apps/a"));
+    assert!(printed.contains("curator: ok"), "{printed}\n{}", server.log());
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn role(node: &Node, server: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
+async fn a_spare_of_the_same_zone_replaces_a_dead_server() {
     let dir = TempDir::with_prefix("loggos-spares-").expect("a temporary directory");
     let peers: Vec<String> = (0..5).map(|_| format!("127.0.0.1:{}", free_port())).collect();
     let servers = peers[..3].join(",");
@@ -28,60 +28,60 @@ async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
     for (at, zone) in ["east", "north", "west"].into_iter().enumerate() {
         nodes.push(node(&dir, zone, zone, &peers[at], ["--servers", &servers]));
     }
-    let mut cell = Ensemble { nodes, dir };
-    cell.nodes.iter_mut().for_each(Node::start);
-    let leader = cell.wait_for_leader();
+    let mut ensemble = Ensemble { nodes, dir };
+    ensemble.nodes.iter_mut().for_each(Node::start);
+    let leader = ensemble.wait_for_leader();
     // The first spare is in a zone that loses no server, the second in the zone of the lost server.
     let lost = (leader + 1) % 3;
     let zones = ["east", "north", "west"];
     for (number, zone) in [(4, zones[leader]), (5, zones[lost])] {
         let name = format!("spare{number}");
-        let mut spare = node(&cell.dir, &name, zone, &peers[number - 1], ["--join", &peers[leader]]);
+        let mut spare = node(&ensemble.dir, &name, zone, &peers[number - 1], ["--join", &peers[leader]]);
         spare.start();
-        cell.nodes.push(spare);
-        let stands_by = || role(&cell.nodes[leader], number as u64) == "learner";
+        ensemble.nodes.push(spare);
+        let stands_by = || role(&ensemble.nodes[leader], number as u64) == "learner";
         eventually("it stands by", stands_by);
     }
-    let writer = Writer::start(connect(&cell.nodes[leader].client).await, "/spares");
+    let writer = Writer::start(connect(&ensemble.nodes[leader].client).await, "/spares");
     writer.wait_for(50).await;
-    cell.nodes[lost].kill();
-    eventually("the spare of its zone votes", || role(&cell.nodes[leader], 5) == "voter");
-    assert_eq!(role(&cell.nodes[leader], 4), "learner", "the other one stands by");
-    assert_eq!(role(&cell.nodes[leader], lost as u64 + 1), "gone");
+    ensemble.nodes[lost].kill();
+    eventually("the spare of its zone votes", || role(&ensemble.nodes[leader], 5) == "voter");
+    assert_eq!(role(&ensemble.nodes[leader], 4), "learner", "the other one stands by");
+    assert_eq!(role(&ensemble.nodes[leader], lost as u64 + 1), "gone");
     writer.wait_for(50).await;
     // It must vote now, since the leader is the only old voter left.
     let other = 3 - leader - lost;
-    cell.nodes[other].kill();
+    ensemble.nodes[other].kill();
     writer.wait_for(50).await;
     let (_client, written) = writer.end().await;
     // A spare in another zone is better than none.
-    eventually("the other spare votes too", || role(&cell.nodes[leader], 4) == "voter");
-    cell.wait_for_agreement();
-    check(&cell, "/spares", &written).await;
+    eventually("the other spare votes too", || role(&ensemble.nodes[leader], 4) == "voter");
+    ensemble.wait_for_agreement();
+    check(&ensemble, "/spares", &written).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replace_swaps_a_voter_for_a_spare_that_works() {
-    let mut cell = Ensemble::form(&[]);
-    let spare = cell.join(&[]);
-    eventually("it stands by", || cell.nodes[spare].mode() == "observer");
-    let http = cell.nodes[0].http.clone();
+    let mut ensemble = Ensemble::form(&[]);
+    let spare = ensemble.join(&[]);
+    eventually("it stands by", || ensemble.nodes[spare].mode() == "observer");
+    let http = ensemble.nodes[0].http.clone();
     let replace = |old, new| {
         let output = loggos(&["coordinator", "replace", old, new, "--http", &http]);
         String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
     };
-    eventually("the first server knows the spare", || role(&cell.nodes[0], 4) == "learner");
+    eventually("the first server knows the spare", || role(&ensemble.nodes[0], 4) == "learner");
     for (old, new, why) in [("4", "2", "no voter"), ("2", "3", "votes already"), ("2", "9", "no member")] {
         assert!(replace(old, new).contains(why), "{old} {new}");
     }
-    cell.nodes[spare].kill();
+    ensemble.nodes[spare].kill();
     // Longer than the leader counts a silent server as live.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert!(!replace("2", "4").contains("done"), "a dead spare gets no vote");
-    cell.nodes[spare].start();
-    eventually("the spare votes", || replace("2", "4") == "done\n" || role(&cell.nodes[0], 4) == "voter");
-    eventually("the old voter says that it is out", || cell.nodes[1].mode() == "removed");
-    cell.nodes[1].kill();
-    cell.nodes[2].kill();
-    Writer::start(connect(&cell.nodes[0].client).await, "/replaced").wait_for(5).await;
+    ensemble.nodes[spare].start();
+    eventually("the spare votes", || replace("2", "4") == "done\n" || role(&ensemble.nodes[0], 4) == "voter");
+    eventually("the old voter says that it is out", || ensemble.nodes[1].mode() == "removed");
+    ensemble.nodes[1].kill();
+    ensemble.nodes[2].kill();
+    Writer::start(connect(&ensemble.nodes[0].client).await, "/replaced").wait_for(5).await;
 }

@@ -14,12 +14,12 @@ use crate::support::tree_client::{OPEN, connect};
 const CLIENT_DEADLINE: Duration = Duration::from_secs(120);
 
 /// A client program that is driven through stdin, and reports on stdout.
-struct Talker {
+struct ClientProgram {
     child: Process,
     lines: mpsc::Receiver<String>,
 }
 
-impl Talker {
+impl ClientProgram {
     fn start(command: &mut Command) -> Self {
         let mut child = Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
@@ -30,30 +30,30 @@ impl Talker {
         Self { child, lines }
     }
 
-    fn says(&self, word: &str) {
+    fn prints(&self, word: &str) {
         let line = self.lines.recv_timeout(CLIENT_DEADLINE).expect("the client goes on");
         assert_eq!(line, word);
     }
 
-    fn tell(&mut self, word: &str) {
+    fn write_line(&mut self, word: &str) {
         let input = self.child.stdin.as_mut().expect("a pipe");
         writeln!(input, "{word}").expect("the client listens");
     }
 
     /// Closes its stdin.
-    fn hush(&mut self) {
+    fn close_stdin(&mut self) {
         drop(self.child.stdin.take());
     }
 }
 
 /// Writes and `sync`s in flight together on one connection: either may complete first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_ready_first_each_request_is_answered() {
+async fn pipelined_writes_and_syncs_all_get_responses() {
     const CLIENTS: usize = 6;
     const ROUNDS: usize = 300;
-    let cell = Ensemble::form(&[]);
+    let ensemble = Ensemble::form(&[]);
     let all = (0..CLIENTS).map(|number| {
-        let address = cell.nodes[number % 3].client.clone();
+        let address = ensemble.nodes[number % 3].client.clone();
         tokio::spawn(async move {
             let (client, path) = (connect(&address).await, format!("/pipelined-{number}"));
             client.create(&path, b"", &OPEN).await.expect("a new node");
@@ -69,8 +69,8 @@ async fn whatever_is_ready_first_each_request_is_answered() {
                     let version = set.expect("a majority").version;
                     assert_eq!(got.expect("its own node").1.version, version);
                 };
-                let answered = tokio::time::timeout(CLIENT_DEADLINE / 6, several).await;
-                assert!(answered.is_ok(), "round {round}: a request was forgotten");
+                let responded = tokio::time::timeout(CLIENT_DEADLINE / 6, several).await;
+                assert!(responded.is_ok(), "round {round}: a request was forgotten");
             }
         })
     });
@@ -82,40 +82,40 @@ async fn whatever_is_ready_first_each_request_is_answered() {
 #[test]
 fn go_zookeeper_keeps_its_session_and_its_lock_when_the_leader_is_killed() {
     let Some(program) = fetched("go/interop") else { return };
-    let mut cell = Ensemble::form(&[]);
-    let mut client = Talker::start(Command::new(program).args(["zk", &cell.addresses()]));
-    client.says("held");
+    let mut ensemble = Ensemble::form(&[]);
+    let mut client = ClientProgram::start(Command::new(program).args(["zk", &ensemble.addresses()]));
+    client.prints("held");
     for _ in 0..2 {
-        let leader = cell.wait_for_leader();
-        cell.nodes[leader].kill();
-        cell.wait_for_leader();
-        cell.nodes[leader].start();
+        let leader = ensemble.wait_for_leader();
+        ensemble.nodes[leader].kill();
+        ensemble.wait_for_leader();
+        ensemble.nodes[leader].start();
     }
-    cell.wait_for_leader();
-    client.hush();
-    client.says("go: ok");
+    ensemble.wait_for_leader();
+    client.close_stdin();
+    client.prints("go: ok");
 }
 
 #[test]
 fn kazoo_reads_without_a_majority_and_writes_when_there_is_one() {
     let Some(interpreter) = python() else { return };
-    let mut cell = Ensemble::form(&["--read-only-mode"]);
+    let mut ensemble = Ensemble::form(&["--read-only-mode"]);
     let script = root().join("tests/interop/python/kazoo_read_only.py");
-    let mut client = Talker::start(Command::new(interpreter).arg(script).arg(cell.addresses()));
-    client.says("written");
+    let mut client = ClientProgram::start(Command::new(interpreter).arg(script).arg(ensemble.addresses()));
+    client.prints("written");
     // The remaining server must have everything that the client has seen.
-    cell.wait_for_agreement();
-    let leader = cell.wait_for_leader();
+    ensemble.wait_for_agreement();
+    let leader = ensemble.wait_for_leader();
     let (left, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    cell.nodes[leader].kill();
-    cell.nodes[other].kill();
-    client.tell("lost");
-    client.says("read");
+    ensemble.nodes[leader].kill();
+    ensemble.nodes[other].kill();
+    client.write_line("lost");
+    client.prints("read");
     assert_eq!(
-        (cell.nodes[left].mode().as_str(), cell.nodes[left].four_letter("isro").as_str()),
+        (ensemble.nodes[left].mode().as_str(), ensemble.nodes[left].four_letter("isro").as_str()),
         ("read-only", "ro")
     );
-    cell.nodes[other].start();
-    client.tell("back");
-    client.says("kazoo: ok");
+    ensemble.nodes[other].start();
+    client.write_line("back");
+    client.prints("kazoo: ok");
 }

@@ -16,11 +16,11 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 fn consumer(bootstrap: &str, group: &str) -> BaseConsumer {
-    patient_consumer(bootstrap, group, 6)
+    consumer_with_session(bootstrap, group, 6)
 }
 
 /// A consumer with this session timeout in seconds.
-fn patient_consumer(bootstrap: &str, group: &str, seconds: u32) -> BaseConsumer {
+fn consumer_with_session(bootstrap: &str, group: &str, seconds: u32) -> BaseConsumer {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
         .set("group.id", group)
@@ -67,7 +67,7 @@ fn read(consumers: &[&BaseConsumer], count: usize) -> Vec<BTreeSet<u32>> {
 }
 
 /// Polls until each consumer has the expected number of partitions.
-fn settle(consumers: &[&BaseConsumer], wanted: &[usize]) {
+fn wait_for_assignment(consumers: &[&BaseConsumer], expected: &[usize]) {
     let deadline = Instant::now() + DEADLINE;
     loop {
         let held: Vec<usize> = consumers
@@ -77,10 +77,10 @@ fn settle(consumers: &[&BaseConsumer], wanted: &[usize]) {
                 consumer.assignment().expect("an assignment").count()
             })
             .collect();
-        if held == wanted {
+        if held == expected {
             return;
         }
-        assert!(Instant::now() < deadline, "{held:?} instead of {wanted:?}");
+        assert!(Instant::now() < deadline, "{held:?} instead of {expected:?}");
     }
 }
 
@@ -90,7 +90,7 @@ fn two_members_share_the_partitions_and_one_inherits_all() {
 }
 
 #[test]
-fn groups_live_on_a_real_zookeeper_as_on_our_own_coordinator() {
+fn groups_work_on_a_real_zookeeper_as_on_our_own_coordinator() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let ensemble = format!("{}/kafka", zookeeper.address());
     let arguments = ["--coordinator", &ensemble, "--session-timeout-ms", "3000"];
@@ -104,14 +104,14 @@ fn share_and_inherit(server: &Server) {
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "shared", "--partitions", "6", "--bootstrap", &bootstrap]);
     let (one, two) = (consumer(&bootstrap, "pair"), consumer(&bootstrap, "pair"));
-    settle(&[&one, &two], &[3, 3]);
+    wait_for_assignment(&[&one, &two], &[3, 3]);
     produce(&bootstrap, 6, 0..600);
     let found = read(&[&one, &two], 600);
     assert!(found[0].is_disjoint(&found[1]), "each record goes to one member");
     one.commit_consumer_state(CommitMode::Sync).expect("committed");
     two.commit_consumer_state(CommitMode::Sync).expect("committed");
     drop(two);
-    settle(&[&one], &[6]);
+    wait_for_assignment(&[&one], &[6]);
     produce(&bootstrap, 6, 600..700);
     let rest = read(&[&one], 100);
     assert_eq!(rest[0], (600..700).collect::<BTreeSet<u32>>(), "what was committed is not read again");
@@ -126,7 +126,7 @@ fn survive_a_kill(mut server: Server) {
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "shared", "--partitions", "3", "--bootstrap", &bootstrap]);
     let member = consumer(&bootstrap, "a group/with ümlauts");
-    settle(&[&member], &[3]);
+    wait_for_assignment(&[&member], &[3]);
     produce(&bootstrap, 3, 0..300);
     assert_eq!(read(&[&member], 300)[0].len(), 300);
     member.commit_consumer_state(CommitMode::Sync).expect("committed");
@@ -136,11 +136,11 @@ fn survive_a_kill(mut server: Server) {
     assert_eq!(read(&[&member], 100)[0], (300..400).collect::<BTreeSet<u32>>(), "it goes on where it was");
     member.commit_consumer_state(CommitMode::Sync).expect("committed");
     drop(member);
-    let heir = consumer(&bootstrap, "a group/with ümlauts");
+    let successor = consumer(&bootstrap, "a group/with ümlauts");
     produce(&bootstrap, 3, 400..420);
-    assert_eq!(read(&[&heir], 20)[0], (400..420).collect::<BTreeSet<u32>>(), "an heir goes on where it was");
-    let committed = heir.committed(DEADLINE).expect("told");
-    let sum: i64 = committed.elements().iter().filter_map(|place| place.offset().to_raw()).sum();
+    assert_eq!(read(&[&successor], 20)[0], (400..420).collect::<BTreeSet<u32>>(), "an heir goes on where it was");
+    let committed = successor.committed(DEADLINE).expect("told");
+    let sum: i64 = committed.elements().iter().filter_map(|position| position.offset().to_raw()).sum();
     assert_eq!(sum, 400, "what was committed last");
 }
 
@@ -170,7 +170,7 @@ fn committed(consumer: &BaseConsumer) -> Vec<i64> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         match consumer.committed(DEADLINE) {
-            Ok(told) => return told.elements().iter().filter_map(|place| place.offset().to_raw()).collect(),
+            Ok(offsets) => return offsets.elements().iter().filter_map(|position| position.offset().to_raw()).collect(),
             // librdkafka looks up the group coordinator again, but leaves the retry to us.
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
@@ -189,9 +189,9 @@ fn a_lost_broker_s_groups_go_on_elsewhere_without_a_rejoin() {
     // Enough groups that each broker coordinates some.
     let names: Vec<String> = (0..6).map(|n| format!("takeover-{n}")).collect();
     let members: Vec<BaseConsumer> =
-        names.iter().map(|name| patient_consumer(&bootstrap, name, 60)).collect();
+        names.iter().map(|name| consumer_with_session(&bootstrap, name, 60)).collect();
     let all: Vec<&BaseConsumer> = members.iter().collect();
-    settle(&all, &[6; 6]);
+    wait_for_assignment(&all, &[6; 6]);
     produce(&bootstrap, 6, 0..600);
     let found = read(&all, 6 * 600);
     assert!(found.iter().all(|found| found.len() == 600));
@@ -235,7 +235,7 @@ impl Tree {
     }
 
     fn get(&self, path: &str) -> Option<String> {
-        let node = self.runtime.block_on(self.registry.session().get(path)).expect("an answer");
+        let node = self.runtime.block_on(self.registry.session().get(path)).expect("a response");
         node.map(|node| String::from_utf8(node.data).expect("text"))
     }
 
@@ -244,7 +244,7 @@ impl Tree {
     }
 
     fn children(&self, path: &str) -> Vec<String> {
-        self.runtime.block_on(self.registry.session().children(path)).expect("an answer")
+        self.runtime.block_on(self.registry.session().children(path)).expect("a response")
     }
 
     fn put(&self, path: &str, data: &str) {
@@ -254,13 +254,13 @@ impl Tree {
 }
 
 #[test]
-fn membership_ownership_and_offsets_stand_in_the_tree() {
+fn membership_ownership_and_offsets_are_stored_in_the_tree() {
     let server = Server::start(&["--set", "offsets.retention.check.interval.ms=200"]);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "shared", "--partitions", "4", "--bootstrap", &bootstrap]);
     let tree = Tree::connect(&server.addresses().coordinator.expect("built in").to_string());
     let (one, two) = (consumer(&bootstrap, "seen"), consumer(&bootstrap, "seen"));
-    settle(&[&one, &two], &[2, 2]);
+    wait_for_assignment(&[&one, &two], &[2, 2]);
     produce(&bootstrap, 4, 0..40);
     read(&[&one, &two], 40);
     one.commit_consumer_state(CommitMode::Sync).expect("committed");
@@ -280,8 +280,8 @@ fn membership_ownership_and_offsets_stand_in_the_tree() {
     }
     assert_eq!(held.values().collect::<Vec<_>>(), vec![&2, &2], "{held:?}");
     drop(two);
-    settle(&[&one], &[4]);
-    eventually("the heir holds everything", || tree.children("/consumers/seen/ids").len() == 1);
+    wait_for_assignment(&[&one], &[4]);
+    eventually("the successor holds everything", || tree.children("/consumers/seen/ids").len() == 1);
     drop(one);
     eventually("nobody holds anything", || tree.children("/consumers/seen/owners/shared").is_empty());
     // A topic's offsets are deleted with it, so a new topic of that name has none.
@@ -291,7 +291,7 @@ fn membership_ownership_and_offsets_stand_in_the_tree() {
 }
 
 #[test]
-fn who_comes_first_says_who_runs_a_group() {
+fn the_first_member_decides_the_kind_of_a_group() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "shared", "--partitions", "1", "--bootstrap", &bootstrap]);
@@ -299,14 +299,14 @@ fn who_comes_first_says_who_runs_a_group() {
     let mark = |group: &str| {
         let group = GroupId::new(group);
         let marked = tree.registry.mark_group(&group, RunBy::Members);
-        tree.runtime.block_on(marked).expect("an answer")
+        tree.runtime.block_on(marked).expect("a response")
     };
     assert_eq!(mark("theirs"), RunBy::Members);
-    let refused = consumer(&bootstrap, "theirs");
+    let rejected = consumer(&bootstrap, "theirs");
     let deadline = Instant::now() + DEADLINE;
     loop {
         assert!(Instant::now() < deadline, "the consumer is told");
-        if let Some(Err(error)) = refused.poll(Duration::from_millis(50)) {
+        if let Some(Err(error)) = rejected.poll(Duration::from_millis(50)) {
             let code = error.rdkafka_error_code();
             if code == Some(rdkafka::types::RDKafkaErrorCode::InconsistentGroupProtocol) {
                 break;
@@ -314,7 +314,7 @@ fn who_comes_first_says_who_runs_a_group() {
         }
     }
     let member = consumer(&bootstrap, "ours");
-    settle(&[&member], &[1]);
+    wait_for_assignment(&[&member], &[1]);
     assert_eq!(mark("ours"), RunBy::Broker, "its members are told that a broker runs it");
     // Their partitions and offsets are shown like any group's.
     for (path, data) in [
@@ -375,7 +375,7 @@ fn old_offsets_expire_and_what_groups_hold_is_bounded() {
 }
 
 #[test]
-fn a_living_group_loses_the_old_offsets_of_topics_that_it_no_longer_reads() {
+fn an_active_group_loses_the_old_offsets_of_topics_that_it_no_longer_reads() {
     let server = Server::start(&["--set", "offsets.retention.check.interval.ms=100"]);
     let tree = Tree::connect(&server.addresses().coordinator.expect("built in").to_string());
     for topic in ["shared", "dropped"] {
@@ -403,12 +403,12 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
         let all = [&["group"], arguments, &["--bootstrap", &bootstrap]].concat();
         loggos(&all)
     };
-    let said = |arguments: &[&str]| {
+    let printed = |arguments: &[&str]| {
         let output = group(arguments);
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     };
-    let refused = |arguments: &[&str]| {
+    let rejected = |arguments: &[&str]| {
         let output = group(arguments);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}");
         String::from_utf8(output.stderr).expect("text")
@@ -419,13 +419,13 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
     };
     loggos_ok(&["topic", "create", "shared", "--partitions", "2", "--bootstrap", &bootstrap]);
     let member = consumer(&bootstrap, "told");
-    settle(&[&member], &[2]);
+    wait_for_assignment(&[&member], &[2]);
     produce(&bootstrap, 2, 0..20);
     read(&[&member], 20);
     member.commit_consumer_state(CommitMode::Sync).expect("committed");
     produce(&bootstrap, 2, 20..26);
-    assert_eq!(words(&said(&["list"]), "told"), [["told", "classic", "Stable"]]);
-    let described = said(&["describe", "told"]);
+    assert_eq!(words(&printed(&["list"]), "told"), [["told", "classic", "Stable"]]);
+    let described = printed(&["describe", "told"]);
     let rows = words(&described, "shared");
     assert_eq!(rows.len(), 2, "{described}");
     for row in &rows {
@@ -433,13 +433,13 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
         assert_eq!(row[6], "/127.0.0.1", "{described}");
     }
     assert!(described.contains("state Stable\n") && described.contains("members 1\n"), "{described}");
-    assert!(refused(&["delete", "told"]).contains("has members"));
-    assert!(refused(&["reset-offsets", "told", "--to-earliest", "--execute"]).contains("has members"));
+    assert!(rejected(&["delete", "told"]).contains("has members"));
+    assert!(rejected(&["reset-offsets", "told", "--to-earliest", "--execute"]).contains("has members"));
     drop(member);
-    eventually("it has left", || said(&["describe", "told"]).contains("state Empty"));
+    eventually("it has left", || printed(&["describe", "told"]).contains("state Empty"));
     let news = |arguments: &[&str]| -> Vec<String> {
         let all = [&["reset-offsets", "told"], arguments].concat();
-        words(&said(&all), "shared").iter().map(|row| row[3].clone()).collect()
+        words(&printed(&all), "shared").iter().map(|row| row[3].clone()).collect()
     };
     assert_eq!(news(&["--to-earliest"]), ["0", "0"]);
     assert_eq!(news(&["--to-latest"]), ["13", "13"]);
@@ -447,14 +447,14 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
     assert_eq!(news(&["--to-offset", "99"]), ["13", "13"], "as near as there are records");
     assert_eq!(news(&["--by-duration", "1h"]), ["0", "0"]);
     assert_eq!(news(&["--to-time", "2200-01-01T00:00:00Z"]), ["13", "13"]);
-    assert_eq!(words(&said(&["describe", "told"]), "shared")[0][2], "10", "nothing was changed so far");
+    assert_eq!(words(&printed(&["describe", "told"]), "shared")[0][2], "10", "nothing was changed so far");
     assert_eq!(news(&["--to-offset", "4", "--execute"]), ["4", "4"]);
-    assert_eq!(words(&said(&["describe", "told"]), "shared")[0][2], "4");
-    let heir = consumer(&bootstrap, "told");
-    assert_eq!(read(&[&heir], 18)[0], (8..26).collect::<BTreeSet<u32>>(), "from there on");
-    drop(heir);
-    eventually("it has left", || said(&["describe", "told"]).contains("state Empty"));
-    said(&["delete", "told"]);
-    assert!(refused(&["describe", "told"]).contains("GROUP_ID_NOT_FOUND"));
-    assert!(words(&said(&["list"]), "told").is_empty());
+    assert_eq!(words(&printed(&["describe", "told"]), "shared")[0][2], "4");
+    let successor = consumer(&bootstrap, "told");
+    assert_eq!(read(&[&successor], 18)[0], (8..26).collect::<BTreeSet<u32>>(), "from there on");
+    drop(successor);
+    eventually("it has left", || printed(&["describe", "told"]).contains("state Empty"));
+    printed(&["delete", "told"]);
+    assert!(rejected(&["describe", "told"]).contains("GROUP_ID_NOT_FOUND"));
+    assert!(words(&printed(&["list"]), "told").is_empty());
 }

@@ -43,8 +43,8 @@ fn commit(client: &mut Client, id: &str, who: (&str, i32), note: &str, topic: &s
     code(&client.call(9, &commit_of(id, who, (1, note), topic)))
 }
 
-pub fn code(answer: &OffsetCommitResponse) -> i16 {
-    answer.topics[0].partitions[0].error_code
+pub fn code(response: &OffsetCommitResponse) -> i16 {
+    response.topics[0].partitions[0].error_code
 }
 
 pub fn commit_of(
@@ -67,13 +67,13 @@ pub fn commit_of(
 }
 
 pub fn committed(client: &mut Client, id: &str) -> i64 {
-    let asked = offset_fetch_request::OffsetFetchRequestGroup::default().with_group_id(group(id));
-    let request = OffsetFetchRequest::default().with_groups(vec![asked.with_topics(None)]);
+    let requested = offset_fetch_request::OffsetFetchRequestGroup::default().with_group_id(group(id));
+    let request = OffsetFetchRequest::default().with_groups(vec![requested.with_topics(None)]);
     client.call(8, &request).groups[0].topics[0].partitions[0].committed_offset
 }
 
 #[test]
-fn a_commit_that_its_client_gave_up_takes_no_group_back() {
+fn an_abandoned_commit_rewinds_no_group() {
     let server = Server::start(&[]);
     loggos_ok(&["topic", "create", "there", "--bootstrap", &server.bootstrap()]);
     let (mut before, mut now) = (Client::connect(&server), Client::connect(&server));
@@ -83,7 +83,7 @@ fn a_commit_that_its_client_gave_up_takes_no_group_back() {
     // A commit that the same member sent on a connection that it abandoned arrives only now.
     before.send(9, &at(100)).expect("sent");
     before.hang_up();
-    assert_eq!(code(&before.receive::<OffsetCommitRequest>(9).expect("an answer")), 7, "it comes too late");
+    assert_eq!(code(&before.receive::<OffsetCommitRequest>(9).expect("a response")), 7, "it comes too late");
     assert_eq!(committed(&mut now, "g"), 200);
     // A client that waits for the response means to rewind.
     assert_eq!(code(&now.call(9, &at(100))), 0);
@@ -91,7 +91,7 @@ fn a_commit_that_its_client_gave_up_takes_no_group_back() {
 }
 
 #[test]
-fn classic_groups_refuse_with_kafka_s_codes() {
+fn classic_groups_return_kafka_s_error_codes() {
     let server = Server::start(&["--set", "group.max.size=1", "--set", "offset.metadata.max.bytes=10"]);
     for topic in ["there", "other"] {
         loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
@@ -148,7 +148,7 @@ fn beat(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
 }
 
 #[test]
-fn consumer_groups_refuse_with_kafka_s_codes() {
+fn consumer_groups_return_kafka_s_error_codes() {
     let server = Server::start(&["--set", "group.consumer.max.size=1"]);
     loggos_ok(&["topic", "create", "there", "--partitions", "3", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);
@@ -173,10 +173,10 @@ fn consumer_groups_refuse_with_kafka_s_codes() {
     loggos_ok(&["topic", "delete", "there", "--bootstrap", &server.bootstrap()]);
     let mut epoch = 1;
     eventually("it has nothing to read", || {
-        let told = client.call(1, &beat("me", epoch));
-        assert_eq!(told.error_code, 0);
-        epoch = told.member_epoch;
-        told.assignment.is_some_and(|given| given.topic_partitions.is_empty())
+        let response = client.call(1, &beat("me", epoch));
+        assert_eq!(response.error_code, 0);
+        epoch = response.member_epoch;
+        response.assignment.is_some_and(|given| given.topic_partitions.is_empty())
     });
     let nothing = beat("me", epoch).with_topic_partitions(Some(Vec::new()));
     assert_eq!(client.call(1, &nothing).error_code, 0);
@@ -208,8 +208,8 @@ fn a_commit_that_crosses_a_heartbeat_counts_for_the_partitions_held_since() {
     assert_eq!(client.call(1, &both).member_epoch, 2);
     let mut request = commit_of("c", ("me", 1), (7, ""), "there");
     request.topics.extend(commit_of("c", ("me", 1), (9, ""), "later").topics);
-    let answer = client.call(9, &request);
-    assert_eq!((code(&answer), answer.topics[1].partitions[0].error_code), (0, 113));
+    let response = client.call(9, &request);
+    assert_eq!((code(&response), response.topics[1].partitions[0].error_code), (0, 113));
     assert_eq!(committed(&mut client, "c"), 7);
     assert_eq!(commit(&mut client, "c", ("me", 3), "", "there"), 113, "an epoch that is still to come");
 }

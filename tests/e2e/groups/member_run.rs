@@ -54,8 +54,8 @@ impl Member {
                 // A killed process may leave half a line.
                 let Ok(record) = serde_json::from_str::<serde_json::Value>(&line) else { continue };
                 let number = |field: &str| record[field].as_i64().expect("a number");
-                let place = (i32::try_from(number("partition")).expect("small"), number("offset"));
-                kept.lock().expect("no panic holds it").push(place);
+                let position = (i32::try_from(number("partition")).expect("small"), number("offset"));
+                kept.lock().expect("no panic holds it").push(position);
             }
         });
         Self { child, seen }
@@ -162,26 +162,26 @@ fn all_seen(cluster: &Cluster, runtime: &Runtime, members: &[&Member]) {
 fn members_come_and_go(server: &mut Server, cluster: &Cluster) {
     let runtime = runtime();
     cluster.create_topic(PARTITIONS);
-    let storm = ProduceLoad::start(cluster.plan());
+    let load = ProduceLoad::start(cluster.plan());
     let first = Member::start(cluster, "g");
     cluster.owned_by(&runtime, "g", 1);
-    storm.wait_for(300);
+    load.wait_for(300);
     let (mut second, mut third) = (Member::start(cluster, "g"), Member::start(cluster, "g"));
     cluster.owned_by(&runtime, "g", 3);
     let before = [second.count(), third.count()];
-    storm.wait_for(600);
+    load.wait_for(600);
     eventually("all three get records", || second.count() > before[0] && third.count() > before[1]);
     server.kill();
     server.restart();
-    storm.wait_for(300);
+    load.wait_for(300);
     second.kill();
     let owners = cluster.owned_by(&runtime, "g", 2);
     assert_eq!(owners.len(), PARTITIONS as usize);
-    storm.wait_for(300);
+    load.wait_for(300);
     third.stop();
     cluster.owned_by(&runtime, "g", 1);
-    storm.wait_for(300);
-    storm.end();
+    load.wait_for(300);
+    load.end();
     all_seen(cluster, &runtime, &[&first, &second, &third]);
     // An owner prints a partition's records consecutively. Only a change of owner makes it go back to the
     // committed offset, or skip what others have read.
@@ -221,9 +221,9 @@ fn each_group_gets_everything_and_each_message_goes_to_one_member() {
         ["one", "one", "two"].into_iter().map(|group| Member::start(&cluster, group)).collect();
     cluster.owned_by(&runtime, "one", 2);
     cluster.owned_by(&runtime, "two", 1);
-    let storm = ProduceLoad::start(cluster.plan());
-    storm.wait_for(500);
-    storm.end();
+    let load = ProduceLoad::start(cluster.plan());
+    load.wait_for(500);
+    load.end();
     all_seen(&cluster, &runtime, &[&members[0], &members[1]]);
     all_seen(&cluster, &runtime, &[&members[2]]);
     let (left, right): (BTreeSet<_>, BTreeSet<_>) =
@@ -244,13 +244,13 @@ async fn take(stream: &mut MessageStream, count: usize) -> Vec<(i32, i64)> {
 }
 
 #[test]
-fn a_member_rewinds_to_an_offset_a_time_and_the_beginning_and_its_heir_goes_on_there() {
+fn a_member_rewinds_to_an_offset_a_time_and_the_beginning_and_its_successor_resumes_there() {
     let server = Server::start(&[]);
     let (cluster, runtime) = (Cluster::of(&server), runtime());
     cluster.create_topic(1);
-    let storm = ProduceLoad::start(Plan { partitions: 1, ..cluster.plan() });
-    storm.wait_for(100);
-    storm.end();
+    let load = ProduceLoad::start(Plan { partitions: 1, ..cluster.plan() });
+    load.wait_for(100);
+    load.end();
     let partition = TopicPartition::new(TOPIC, PartitionId::new(0));
     runtime.block_on(async {
         let consumer = ConsumerConnector::connect(cluster.config("g")).await.expect("a group");
@@ -269,21 +269,21 @@ fn a_member_rewinds_to_an_offset_a_time_and_the_beginning_and_its_heir_goes_on_t
         consumer.commit().await.expect("committed");
         consumer.close().await.expect("left");
         assert!(streams[0].next().await.is_none(), "the streams of a closed connector end");
-        let heir = ConsumerConnector::connect(cluster.config("g")).await.expect("a group");
-        let mut streams = heir.create_message_streams(TOPIC, 2).await.expect("streams");
-        heir.settled().await.expect("settled");
-        let mut mine = streams.remove(heir.assignment()[0].1);
+        let successor = ConsumerConnector::connect(cluster.config("g")).await.expect("a group");
+        let mut streams = successor.create_message_streams(TOPIC, 2).await.expect("streams");
+        successor.settled().await.expect("settled");
+        let mut mine = streams.remove(successor.assignment()[0].1);
         assert_eq!(offsets(take(&mut mine, 2).await), [20, 21]);
         let other = TopicPartition::new(TOPIC, PartitionId::new(7));
-        let refused = heir.seek(other, OffsetSpec::Earliest).await.expect_err("not its own");
-        assert!(refused.to_string().contains("not read by this consumer"), "{refused}");
-        let twice = heir.create_message_streams(TOPIC, 1).await.expect_err("once per topic");
+        let rejected = successor.seek(other, OffsetSpec::Earliest).await.expect_err("not its own");
+        assert!(rejected.to_string().contains("not read by this consumer"), "{rejected}");
+        let twice = successor.create_message_streams(TOPIC, 1).await.expect_err("once per topic");
         assert!(twice.to_string().contains("already"), "{twice}");
     });
 }
 
 #[test]
-fn a_group_is_run_in_one_way_and_the_other_kind_is_refused() {
+fn a_group_is_run_in_one_way_and_the_other_kind_is_rejected() {
     let server = Server::start(&[]);
     kinds_keep_apart(&Cluster::of(&server));
 }
@@ -301,7 +301,7 @@ fn kinds_keep_apart(cluster: &Cluster) {
         broker_run.poll(Duration::from_millis(50));
         broker_run.assignment().is_ok_and(|assignment| assignment.count() == PARTITIONS as usize)
     });
-    let said = loggos(&[
+    let output = loggos(&[
         "consume",
         TOPIC,
         "--group",
@@ -311,24 +311,24 @@ fn kinds_keep_apart(cluster: &Cluster) {
         "--bootstrap",
         &cluster.bootstrap,
     ]);
-    assert_eq!(said.status.code(), Some(2), "{said:?}");
-    let said = String::from_utf8(said.stderr).expect("text");
-    assert!(said.contains("run by the brokers"), "{said}");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    let output = String::from_utf8(output.stderr).expect("text");
+    assert!(output.contains("run by the brokers"), "{output}");
     let _member = Member::start(cluster, "ours");
     cluster.owned_by(&runtime, "ours", 1);
-    let refused: BaseConsumer = ClientConfig::new()
+    let rejected: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &cluster.bootstrap)
         .set("group.id", "ours")
         .create()
         .expect("a consumer");
-    refused.subscribe(&[TOPIC]).expect("subscribed");
-    eventually("librdkafka's consumer is refused", || {
-        matches!(refused.poll(Duration::from_millis(50)), Some(Err(_)))
+    rejected.subscribe(&[TOPIC]).expect("subscribed");
+    eventually("librdkafka's consumer is rejected", || {
+        matches!(rejected.poll(Duration::from_millis(50)), Some(Err(_)))
     });
-    let said = loggos(&["consume", TOPIC, "--group", "ours", "--bootstrap", &cluster.bootstrap]);
-    assert_ne!(said.status.code(), Some(0), "{said:?}");
-    let said = String::from_utf8(said.stderr).expect("text");
-    assert!(said.contains("run by its members"), "by KIP-848 too: {said}");
+    let output = loggos(&["consume", TOPIC, "--group", "ours", "--bootstrap", &cluster.bootstrap]);
+    assert_ne!(output.status.code(), Some(0), "{output:?}");
+    let output = String::from_utf8(output.stderr).expect("text");
+    assert!(output.contains("run by its members"), "by KIP-848 too: {output}");
     assert_eq!(cluster.owned_by(&runtime, "ours", 1).len(), PARTITIONS as usize);
 }
 
@@ -359,10 +359,10 @@ fn the_tools_rewind_and_delete_a_group_once_its_members_have_stopped() {
         eventually("it reads to the end", || member.seen().last() == Some(&(0, 2)));
         assert_eq!(Vec::from_iter(member.seen().into_iter().map(|(_, offset)| offset)), offsets);
         for words in [&rewind[..], &delete] {
-            let refused = tool(words);
+            let rejected = tool(words);
             assert!(
-                !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("has members"),
-                "{refused:?}"
+                !rejected.status.success() && String::from_utf8_lossy(&rejected.stderr).contains("has members"),
+                "{rejected:?}"
             );
         }
         member.stop();

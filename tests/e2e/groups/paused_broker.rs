@@ -37,7 +37,7 @@ async fn read(consumer: &mut GroupConsumer, seen: &mut BTreeSet<String>, rounds:
 }
 
 #[test]
-fn a_consumer_goes_on_while_a_leader_or_its_groups_broker_stands_still() {
+fn a_consumer_goes_on_while_a_leader_or_its_group_coordinator_is_paused() {
     let cluster = Cluster::combined(&[]);
     cluster.create(TOPIC, 6);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

@@ -1,4 +1,4 @@
-//! Offset commits that a client sends without waiting for the answers, as `commitAsync` does.
+//! Offset commits that a client sends without waiting for the responses, as `commitAsync` does.
 
 use loggos_harness::wire::{Client, text};
 use loggos_harness::{STEADY, Server, loggos_ok};
@@ -21,7 +21,7 @@ fn send(client: &mut Client, who: (&str, i32), offset: i64) {
 }
 
 fn receive(client: &mut Client, later: i32) -> i16 {
-    code(&client.receive_pipelined::<OffsetCommitRequest>(9, later).expect("an answer"))
+    code(&client.receive_pipelined::<OffsetCommitRequest>(9, later).expect("a response"))
 }
 
 #[test]
@@ -37,13 +37,13 @@ fn commits_keep_their_order_among_all_requests_of_a_connection() {
     client.send(2, &leave).expect("sent");
     send(&mut client, who, 30);
     assert_eq!([4, 3, 2].map(|later| receive(&mut client, later)), [0; 3]);
-    assert_eq!(client.receive_pipelined::<LeaveGroupRequest>(2, 1).expect("an answer").error_code, 0);
+    assert_eq!(client.receive_pipelined::<LeaveGroupRequest>(2, 1).expect("a response").error_code, 0);
     assert_eq!(receive(&mut client, 0), 25, "the member has left");
     assert_eq!(committed(&mut client, "g"), 20);
 }
 
 #[test]
-fn an_offset_fetch_is_answered_while_commits_are_always_in_flight() {
+fn an_offset_fetch_completes_while_commits_are_always_in_flight() {
     const IN_FLIGHT: i32 = 50;
     let (server, mut client) = start();
     let mut next = 0..;

@@ -41,7 +41,7 @@ async fn produce(server: &Server, count: usize) {
 }
 
 /// Polls all until the assignment is even, and what they read on the way.
-async fn settle(members: &mut [GroupConsumer]) -> Vec<Received> {
+async fn wait_for_assignment(members: &mut [GroupConsumer]) -> Vec<Received> {
     let (deadline, share) = (Instant::now() + DEADLINE, PARTITIONS as usize / members.len());
     let mut read = Vec::new();
     while members.iter().any(|member| member.assignment().len() != share) {
@@ -58,17 +58,17 @@ async fn settle(members: &mut [GroupConsumer]) -> Vec<Received> {
     read
 }
 
-fn place(received: &Received) -> (i32, i64) {
+fn position(received: &Received) -> (i32, i64) {
     (received.partition.partition.raw(), received.offset().raw())
 }
 
 #[test]
-fn members_share_partitions_seek_pause_and_leave_their_offsets_to_their_heirs() {
+fn members_share_partitions_seek_pause_and_leave_their_offsets_to_their_successors() {
     share_seek_pause_and_leave(&Server::start(&[]));
 }
 
 #[test]
-fn kip_848_groups_live_on_a_real_zookeeper_as_well() {
+fn kip_848_groups_work_on_a_real_zookeeper_as_well() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let ensemble = format!("{}/kafka", zookeeper.address());
     share_seek_pause_and_leave(&Server::start(&["--coordinator", &ensemble, "--session-timeout-ms", "3000"]));
@@ -79,9 +79,9 @@ fn share_seek_pause_and_leave(server: &Server) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let mut members = vec![member(server, "g").await];
-        settle(&mut members).await;
+        wait_for_assignment(&mut members).await;
         members.push(member(server, "g").await);
-        settle(&mut members).await;
+        wait_for_assignment(&mut members).await;
         let (left, right) = (members[0].assignment(), members[1].assignment());
         assert!(left.is_disjoint(&right), "{left:?} {right:?}");
         produce(server, 25).await;
@@ -93,7 +93,7 @@ fn share_seek_pause_and_leave(server: &Server) {
                 let records = member.poll(1000, Duration::from_millis(50)).await.expect("a poll");
                 for record in &records {
                     assert!(member.assignment().contains(&record.partition));
-                    assert!(seen.insert(place(record)), "in a group that rests, each record is read once");
+                    assert!(seen.insert(position(record)), "in a group that rests, each record is read once");
                 }
             }
         }
@@ -110,26 +110,26 @@ fn share_seek_pause_and_leave(server: &Server) {
         );
         second.resume(&mine).expect("its own");
         let again = timeout(DEADLINE, second.recv()).await.expect("in time").expect("a record");
-        assert_eq!(place(&again), (mine.partition.raw(), 20));
+        assert_eq!(position(&again), (mine.partition.raw(), 20));
         let all: BTreeSet<TopicPartition> =
             (0..PARTITIONS).map(|number| TopicPartition::new(TOPIC, PartitionId::new(number))).collect();
         let committed = second.committed(all.clone()).await.expect("committed");
         assert!(committed.len() == 4 && committed.values().all(|offset| offset.raw() == 25), "{committed:?}");
         // The last commit carries the seek, so the next owner continues from there.
         second.close().await.expect("left");
-        let mut next: BTreeSet<(i32, i64)> = settle(&mut members).await.iter().map(place).collect();
+        let mut next: BTreeSet<(i32, i64)> = wait_for_assignment(&mut members).await.iter().map(position).collect();
         produce(server, 1).await;
-        let mut heir = members.pop().expect("one");
+        let mut successor = members.pop().expect("one");
         while next.iter().filter(|(_, offset)| *offset == 25).count() < 4 {
-            next.insert(place(&timeout(DEADLINE, heir.recv()).await.expect("in time").expect("a record")));
+            next.insert(position(&timeout(DEADLINE, successor.recv()).await.expect("in time").expect("a record")));
         }
         let expected = |(partition, offset): &(i32, i64)| {
             *offset == 25 || (*partition == mine.partition.raw() && *offset >= 20)
         };
         assert!(next.iter().all(expected), "{next:?}");
         let stranger = TopicPartition::new(TOPIC, PartitionId::new(9));
-        assert!(matches!(heir.pause(&stranger), Err(ConsumerError::NotAssigned { .. })));
-        heir.close().await.expect("left");
+        assert!(matches!(successor.pause(&stranger), Err(ConsumerError::NotAssigned { .. })));
+        successor.close().await.expect("left");
     });
 }
 
@@ -142,14 +142,14 @@ fn a_pattern_finds_topics_and_a_killed_broker_is_waited_for() {
         let consumer = GroupConsumer::new(config(&server, "pattern"));
         consumer.subscribe(Subscription::Pattern("sha.*".to_owned())).await.expect("subscribed");
         let mut members = vec![consumer];
-        settle(&mut members).await;
+        wait_for_assignment(&mut members).await;
         server.kill();
         server.restart();
         produce(&server, 3).await;
         let mut seen = BTreeSet::new();
         while seen.len() < 12 {
             let next = timeout(DEADLINE, members[0].recv()).await.expect("in time").expect("a record");
-            seen.insert(place(&next));
+            seen.insert(position(&next));
         }
         members[0].commit().await.expect("committed");
     });
@@ -169,8 +169,8 @@ fn a_group_on_the_command_line_goes_on_where_it_was() {
     assert_eq!(consume(), 40);
     runtime.block_on(produce(&server, 1));
     assert_eq!(consume(), 4);
-    let said = loggos(&["consume", TOPIC, "--group", "cli", "--from", "17", "--bootstrap", &bootstrap]);
-    assert_eq!(said.status.code(), Some(2), "{said:?}");
+    let output = loggos(&["consume", TOPIC, "--group", "cli", "--from", "17", "--bootstrap", &bootstrap]);
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
 
 /// An example that Cargo has built beside this test.

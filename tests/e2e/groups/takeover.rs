@@ -44,9 +44,9 @@ async fn open(port: u16) -> Option<Connection> {
 async fn runner(ports: &[u16], group: &str) -> Option<u16> {
     for port in ports {
         let Some(connection) = open(*port).await else { continue };
-        let asked =
+        let requested =
             FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![text(group)]);
-        let Ok(found) = connection.call_at(&asked, 4, Duration::from_secs(1)).await else { continue };
+        let Ok(found) = connection.call_at(&requested, 4, Duration::from_secs(1)).await else { continue };
         let found = found.coordinators.first().filter(|one| one.error_code == 0);
         if let Some(port) = found.and_then(|one| u16::try_from(one.port).ok()) {
             return Some(port);
@@ -87,7 +87,7 @@ impl Member {
             .with_protocol_type(text("consumer"))
             .with_protocols(vec![offered]);
         join.member_id = connection.call_at(&join, 9, DEADLINE).await.ok()?.member_id;
-        let joined = connection.call_at(&join, 9, DEADLINE).await.ok().filter(|said| said.error_code == 0)?;
+        let joined = connection.call_at(&join, 9, DEADLINE).await.ok().filter(|output| output.error_code == 0)?;
         let given = sync_group_request::SyncGroupRequestAssignment::default()
             .with_member_id(joined.member_id.clone())
             .with_assignment(vec![0, 0, 0, 0, 0, 0, 0, 0, 0, 0].into());
@@ -109,8 +109,8 @@ impl Member {
             .with_group_id(self.group_id())
             .with_member_id(text(&self.id))
             .with_generation_id(self.generation);
-        let answer = self.connection.as_ref()?.call_at(&request, 4, Duration::from_secs(1)).await.ok()?;
-        Some(ErrorCode::new(answer.error_code))
+        let response = self.connection.as_ref()?.call_at(&request, 4, Duration::from_secs(1)).await.ok()?;
+        Some(ErrorCode::new(response.error_code))
     }
 
     async fn commit(&mut self) -> Option<ErrorCode> {
@@ -125,8 +125,8 @@ impl Member {
             .with_member_id(text(&self.id))
             .with_generation_id_or_member_epoch(self.generation)
             .with_topics(vec![topic]);
-        let answer = self.connection.as_ref()?.call_at(&request, 8, Duration::from_secs(5)).await.ok()?;
-        let code = ErrorCode::new(answer.topics[0].partitions[0].error_code);
+        let response = self.connection.as_ref()?.call_at(&request, 8, Duration::from_secs(5)).await.ok()?;
+        let code = ErrorCode::new(response.topics[0].partitions[0].error_code);
         self.offset += i64::from(code == ErrorCode::NONE);
         Some(code)
     }
@@ -137,8 +137,8 @@ impl Member {
             .with_partition_indexes(vec![0]);
         let request =
             OffsetFetchRequest::default().with_group_id(self.group_id()).with_topics(Some(vec![topic]));
-        let answer = self.connection.as_ref()?.call_at(&request, 7, Duration::from_secs(5)).await.ok()?;
-        (answer.error_code == 0).then(|| answer.topics[0].partitions[0].committed_offset)
+        let response = self.connection.as_ref()?.call_at(&request, 7, Duration::from_secs(5)).await.ok()?;
+        (response.error_code == 0).then(|| response.topics[0].partitions[0].committed_offset)
     }
 
     /// Finds the new coordinator and heartbeats there. Returns when that succeeded, and whether it had to
@@ -210,14 +210,14 @@ fn lose_each(rounds: usize) -> Vec<Duration> {
 }
 
 #[test]
-fn a_lost_server_s_groups_are_heard_elsewhere_and_nobody_joins_again() {
+fn a_lost_server_s_groups_are_served_elsewhere_without_a_rejoin() {
     let took = lose_each(3);
     assert!(took.len() > 3, "each server ran some of them: {took:?}");
 }
 
 #[test]
 #[ignore = "figures, on a quiet machine"]
-fn how_soon_groups_of_a_lost_broker_are_answered() {
+fn how_soon_groups_of_a_lost_broker_are_served() {
     let rounds = std::env::var("LOGGOS_TAKE_OVERS").ok().and_then(|text| text.parse().ok()).unwrap_or(9);
     let mut took = lose_each(rounds);
     took.sort_unstable();

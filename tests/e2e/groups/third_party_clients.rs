@@ -19,26 +19,26 @@ const TOPIC: &str = "shared";
 /// Records between two checks of who reads.
 const WINDOW: usize = 20 * PARTITIONS as usize;
 /// Clients of every language rebalance slowly on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// Pause between two records of the traffic.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// A record as a member printed it.
-type Told = (i32, i64, u32);
+type Report = (i32, i64, u32);
 
 /// A member in its own process; it leaves when its input ends.
 struct Member {
     child: Process,
     input: Option<ChildStdin>,
-    told: Arc<Mutex<Vec<Told>>>,
+    reports: Arc<Mutex<Vec<Report>>>,
 }
 
 impl Member {
     fn start(command: &mut Command) -> Self {
         let mut child =
             Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()));
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let (mine, pipe) = (Arc::clone(&told), child.stdout.take().expect("a pipe"));
+        let reports = Arc::new(Mutex::new(Vec::new()));
+        let (mine, pipe) = (Arc::clone(&reports), child.stdout.take().expect("a pipe"));
         std::thread::spawn(move || {
             for line in BufReader::new(pipe).lines().map_while(Result::ok) {
                 let mut words = line.split_whitespace();
@@ -49,16 +49,16 @@ impl Member {
                 mine.lock().expect("unharmed").push((partition, offset, value));
             }
         });
-        Self { input: child.stdin.take(), child, told }
+        Self { input: child.stdin.take(), child, reports }
     }
 
     fn count(&self) -> usize {
-        self.told.lock().expect("unharmed").len()
+        self.reports.lock().expect("unharmed").len()
     }
 
     /// The partitions of what it has read after the first `skip` records.
     fn partitions_after(&self, skip: usize) -> BTreeSet<i32> {
-        self.told.lock().expect("unharmed").iter().skip(skip).map(|(partition, ..)| *partition).collect()
+        self.reports.lock().expect("unharmed").iter().skip(skip).map(|(partition, ..)| *partition).collect()
     }
 
     /// Leaves the group and ends.
@@ -138,12 +138,12 @@ fn one_three_one(server: &Server, member: impl Fn(&str) -> Command) {
     }
     eventually("the one that stays reads everything", || members[0].partitions_after(mark).len() == 6);
     let count = traffic.end();
-    let told = |members: &[Member]| -> Vec<Vec<Told>> {
-        members.iter().map(|member| member.told.lock().expect("unharmed").clone()).collect()
+    let reports = |members: &[Member]| -> Vec<Vec<Report>> {
+        members.iter().map(|member| member.reports.lock().expect("unharmed").clone()).collect()
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let seen: BTreeSet<u32> = told(&members).into_iter().flatten().map(|(_, _, value)| value).collect();
+        let seen: BTreeSet<u32> = reports(&members).into_iter().flatten().map(|(_, _, value)| value).collect();
         if seen.len() == count as usize {
             break;
         }
@@ -152,35 +152,35 @@ fn one_three_one(server: &Server, member: impl Fn(&str) -> Command) {
         std::thread::sleep(Duration::from_millis(50));
     }
     members[0].leave();
-    check(&told(&members), count);
+    check(&reports(&members), count);
 }
 
 /// Waits until `condition` holds.
 fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Nothing is missing, every partition's order is kept, and little is read twice: what a member had read and
 /// not yet committed when it lost a partition.
-fn check(told: &[Vec<Told>], count: u32) {
-    let mut places: BTreeMap<(i32, i64), u32> = BTreeMap::new();
+fn check(reports: &[Vec<Report>], count: u32) {
+    let mut positions: BTreeMap<(i32, i64), u32> = BTreeMap::new();
     let mut times = 0;
-    for told in told {
+    for reports in reports {
         let mut last: BTreeMap<i32, i64> = BTreeMap::new();
-        for (partition, offset, value) in told {
+        for (partition, offset, value) in reports {
             times += 1;
-            let before = places.insert((*partition, *offset), *value);
+            let before = positions.insert((*partition, *offset), *value);
             assert!(before.is_none_or(|before| before == *value), "{partition} {offset} is one record");
             assert_eq!(i64::from(*value), offset * i64::from(PARTITIONS) + i64::from(*partition), "in order");
             last.insert(*partition, *offset);
         }
     }
-    assert_eq!(places.len(), count as usize, "every record once");
-    let twice = times - places.len();
+    assert_eq!(positions.len(), count as usize, "every record once");
+    let twice = times - positions.len();
     assert!(twice * 4 < count as usize, "{twice} of {count} were read twice");
 }
 
@@ -286,8 +286,8 @@ fn java_groups_rewind_come_back_are_administered_and_upgraded() {
     let server = Server::start(&QUICK);
     let bootstrap = server.bootstrap();
     let output = java.command().args(["loggos.GroupRound", &bootstrap]).output().expect("java starts");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.trim_end().ends_with("ok"), "{said}\n{}", String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.trim_end().ends_with("ok"), "{printed}\n{}", String::from_utf8_lossy(&output.stderr));
     // Kafka's own tool for lags.
     let tool = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
     let lags = java

@@ -1,7 +1,7 @@
-//! Third-party clients. Each program reads the committed records of `in` up to `last`, and copies them to `out` in three
-//! transactions, with an offset for the group `copy`:
+//! Third-party clients. Each program reads the committed records of `in` up to `last`, and copies them to
+//! `out` in three transactions, with an offset for the group `copy`:
 //!
-//! 1. one that it commits, with the offset behind `last`;
+//! 1. one that it commits, with the offset after `last`;
 //! 2. one that it aborts, with offset 1;
 //! 3. one with offset 2 whose commit must fail, because a second producer has taken the transactional id.
 

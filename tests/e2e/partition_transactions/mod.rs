@@ -1,4 +1,5 @@
-//! Transactions as partitions see them: Produce, markers, `read_committed`, and the clients and tools that read them.
+//! Transactions as partitions see them: Produce, markers, `read_committed`, and the clients and tools that
+//! read them.
 
 mod clients;
 mod producer;

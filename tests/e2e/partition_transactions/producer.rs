@@ -1,4 +1,5 @@
-//! A transactional producer for partition 0 of one topic, request by request, and the requests that show its effect.
+//! A transactional producer for partition 0 of one topic, request by request, and the requests that show its
+//! effect.
 
 use loggos_harness::wire::{Client, batch, name, text};
 use loggos_harness::{DEADLINE, STEADY, Server, eventually, loggos_ok};
@@ -68,9 +69,9 @@ impl Producer {
 
     pub fn try_send(&mut self, version: i16, value: &str) -> ErrorCode {
         let request = self.request(value);
-        let answer = settled(|| code(&self.leader.call(version, &request)));
-        self.sequence += i32::from(answer.is_none());
-        answer
+        let response = retried(|| code(&self.leader.call(version, &request)));
+        self.sequence += i32::from(response.is_none());
+        response
     }
 
     /// Sends a record with transaction version 2.
@@ -98,8 +99,8 @@ impl Producer {
             .with_coordinator_epoch(coordinator_epoch)
             .with_topics(vec![topic])
             .with_transaction_version(transaction_version);
-        let answer = self.leader.call(2, &WriteTxnMarkersRequest::default().with_markers(vec![marker]));
-        ErrorCode::new(answer.markers[0].topics[0].partitions[0].error_code)
+        let response = self.leader.call(2, &WriteTxnMarkersRequest::default().with_markers(vec![marker]));
+        ErrorCode::new(response.markers[0].topics[0].partitions[0].error_code)
     }
 
     pub fn described(&mut self) -> describe_producers_response::ProducerState {
@@ -109,7 +110,7 @@ impl Producer {
 }
 
 /// Repeats a request for as long as a slow machine may be the reason for its error.
-pub fn settled(mut request: impl FnMut() -> ErrorCode) -> ErrorCode {
+pub fn retried(mut request: impl FnMut() -> ErrorCode) -> ErrorCode {
     let passing =
         [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
     let mut code = ErrorCode::NONE;
@@ -131,9 +132,9 @@ pub fn describe(client: &mut Client, partition: i32) -> describe_producers_respo
 
 /// ListOffsets with `read_committed`.
 pub fn committed_offset(server: &Server, timestamp: i64) -> i64 {
-    let asked = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
+    let requested = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
     let topic =
-        list_offsets_request::ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![asked]);
+        list_offsets_request::ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![requested]);
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_isolation_level(1)
@@ -165,7 +166,8 @@ pub fn server_with_topic() -> Server {
     server
 }
 
-/// Commits [`COMMITTED`] among nested aborted transactions. `last` has offset 10, and the log ends with a marker at 13.
+/// Commits [`COMMITTED`] among nested aborted transactions. `last` has offset 10, and the log ends with a
+/// marker at 13.
 pub fn mixed_history(server: &Server) {
     let (mut outer, mut inner) = (Producer::new(server, "outer"), Producer::new(server, "inner"));
     outer.send("a").end(true).send("aborted");

@@ -30,7 +30,7 @@ fn consume_obeys_the_isolation_level_and_dump_log_names_markers() {
 }
 
 #[test]
-fn mirror_and_load_copy_committed_records_and_resume_behind_a_marker() {
+fn mirror_and_load_copy_committed_records_and_resume_after_a_marker() {
     let (source, target, dir) = (server_with_history(), Server::start(&STEADY), Scratch::new());
     let copy = |expected: &[&str]| {
         dir.ok(&format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap()));

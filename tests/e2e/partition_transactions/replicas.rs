@@ -51,7 +51,7 @@ fn a_marker_counts_once_it_is_replicated() {
     }
     assert_eq!(committed_offset(&leader, -1), 0);
     follower.resume();
-    assert_eq!(settled(|| producer.mark(1, producer.epoch, 1)), ErrorCode::NONE);
+    assert_eq!(retried(|| producer.mark(1, producer.epoch, 1)), ErrorCode::NONE);
     assert_eq!(committed_offset(&leader, -1), 2);
 }
 

@@ -1,4 +1,5 @@
-//! The answers of Produce, WriteTxnMarkers, DescribeProducers, Fetch and ListOffsets in each state of a transaction.
+//! The responses of Produce, WriteTxnMarkers, DescribeProducers, Fetch and ListOffsets in each state of a
+//! transaction.
 
 use loggos_harness::loggos_ok;
 use loggos_harness::wire::{Client, name, text};
@@ -29,7 +30,7 @@ fn a_batch_that_the_coordinator_does_not_know_opens_no_transaction() {
     let server = server_with_topic();
     let (mut zombie, mut producer) = (Producer::new(&server, "p"), Producer::new(&server, "p"));
     let request = producer.request("x");
-    let mut call = |request| settled(|| code(&producer.leader.call(12, &request)));
+    let mut call = |request| retried(|| code(&producer.leader.call(12, &request)));
     assert_eq!(
         call(request.clone().with_transactional_id(None)),
         ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
@@ -68,7 +69,7 @@ fn only_an_administrator_s_marker_ends_a_later_transaction() {
     let mut producer = Producer::new(&server, "p");
     let number = producer.send("a").end(false).described().coordinator_epoch;
     let epoch = producer.epoch;
-    assert_eq!(settled(|| producer.mark(2, epoch, number)), ErrorCode::NONE);
+    assert_eq!(retried(|| producer.mark(2, epoch, number)), ErrorCode::NONE);
     producer.send("b");
     assert_eq!(producer.mark(2, epoch, number), ErrorCode::INVALID_PRODUCER_EPOCH);
     assert_eq!(producer.mark(1, epoch, number), ErrorCode::NONE);
@@ -81,7 +82,7 @@ fn only_an_administrator_s_marker_ends_a_later_transaction() {
     assert_eq!(committed_offset(&server, -1), 4);
     assert_eq!(describe(&mut producer.leader, 9).error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw());
     loggos_ok(&["topic", "delete", TOPIC, "--bootstrap", &server.bootstrap()]);
-    assert_eq!(settled(|| producer.mark(1, epoch, number)), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(retried(|| producer.mark(1, epoch, number)), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn a_fetch_names_the_aborted_transactions_of_its_records() {
 }
 
 #[test]
-fn records_behind_an_open_transaction_wait_for_its_marker() {
+fn records_after_an_open_transaction_wait_for_its_marker() {
     let server = server_with_topic();
     let (mut producer, mut client) = (Producer::new(&server, "p"), Client::connect(&server));
     producer.send("open");

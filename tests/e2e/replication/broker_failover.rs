@@ -12,43 +12,43 @@ const PARTITIONS: i32 = 6;
 const RECORDS_BETWEEN: usize = 300;
 
 #[test]
-fn a_paused_leader_is_replaced_and_acknowledges_nothing_when_it_wakes() {
+fn a_paused_leader_is_replaced_and_acknowledges_nothing_when_it_resumes() {
     let cluster = Cluster::combined(&[]);
     cluster.create("paused", PARTITIONS);
     let plan = Plan::on(&cluster, "paused", PARTITIONS);
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for victim in [0, 1] {
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         let id = (victim + 11).to_string();
         cluster.brokers[victim].pause();
         eventually("others lead", || {
             let leaders = cluster.leaders("paused");
             !leaders.is_empty() && !leaders.contains(&id) && !leaders.contains("none")
         });
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         cluster.brokers[victim].resume();
         eventually("who was paused is in sync again", || cluster.in_sync("paused") == Some(3));
     }
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
-fn who_stops_hands_over_first_and_who_comes_back_leads_again() {
+fn a_stopping_broker_hands_over_first_and_leads_again_after_its_restart() {
     let mut cluster = Cluster::combined(&["--set", "leader.imbalance.check.interval.seconds=1"]);
     cluster.create("stopped", PARTITIONS);
     assert_eq!(cluster.leaders("stopped").len(), 3, "leaders are spread");
     let plan = Plan::on(&cluster, "stopped", PARTITIONS);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS_BETWEEN);
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS_BETWEEN);
     assert_eq!(cluster.brokers[0].stop(), Some(0));
     let leaders = cluster.leaders("stopped");
     assert!(!leaders.contains("11") && !leaders.contains("none"), "handed over before it ended: {leaders:?}");
-    storm.wait_for(RECORDS_BETWEEN);
+    load.wait_for(RECORDS_BETWEEN);
     cluster.brokers[0].restart();
     eventually("its partitions are led by it again", || cluster.leaders("stopped").contains("11"));
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
@@ -56,19 +56,19 @@ fn a_broker_whose_disk_was_replaced_refills_itself() {
     let mut cluster = Cluster::combined(&[]);
     cluster.create("refilled", PARTITIONS);
     let plan = Plan::on(&cluster, "refilled", PARTITIONS);
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for _ in 0..2 {
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         cluster.brokers[0].kill();
         std::fs::remove_dir_all(cluster.brokers[0].data_dir()).expect("its disk goes");
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         cluster.brokers[0].restart();
         eventually("it has everything again", || cluster.in_sync("refilled") == Some(3));
     }
     // Now it holds what the others lose.
     cluster.brokers[1].kill();
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
@@ -78,28 +78,28 @@ fn on_a_real_zookeeper_leaders_are_replaced_as_well() {
     let mut cluster = Cluster { first: None, brokers: brokers(&ensemble, 3, &[]) };
     cluster.create("elsewhere", PARTITIONS);
     let plan = Plan::on(&cluster, "elsewhere", PARTITIONS);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS_BETWEEN);
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS_BETWEEN);
     cluster.brokers[1].kill();
-    storm.wait_for(RECORDS_BETWEEN);
+    load.wait_for(RECORDS_BETWEEN);
     cluster.brokers[1].restart();
     eventually("in sync again", || cluster.in_sync("elsewhere") == Some(3));
     cluster.brokers[2].pause();
-    storm.wait_for(RECORDS_BETWEEN);
+    load.wait_for(RECORDS_BETWEEN);
     cluster.brokers[2].resume();
     eventually("in sync again", || cluster.in_sync("elsewhere") == Some(3));
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
-fn a_damaged_batch_is_found_and_mended_from_a_peer() {
+fn a_corrupt_batch_is_found_and_repaired_from_a_peer() {
     let mut cluster = Cluster::combined(&["--set", "loggos.scrub.bytes.per.second=100000000"]);
     cluster.create("rotten", 1);
     let plan = Plan::on(&cluster, "rotten", 1);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(3 * RECORDS_BETWEEN);
-    let acknowledged = storm.end();
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(3 * RECORDS_BETWEEN);
+    let acknowledged = load.end();
     eventually("everybody has everything", || {
         let [a, b] = [0, 1].map(|at| segments(&cluster.brokers[at], "rotten"));
         a.first().map(|(_, bytes)| bytes) == b.first().map(|(_, bytes)| bytes)
@@ -110,12 +110,12 @@ fn a_damaged_batch_is_found_and_mended_from_a_peer() {
     bytes[middle] ^= 0x40;
     std::fs::write(&path, &bytes).expect("rot");
     cluster.brokers[0].restart();
-    eventually("the damage is mended", || {
+    eventually("the damage is repaired", || {
         let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
         metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
     });
     eventually("it is in sync again", || cluster.in_sync("rotten") == Some(3));
-    let [mended, whole] = [0, 1].map(|at| segments(&cluster.brokers[at], "rotten").swap_remove(0).1);
-    assert!(mended == whole, "byte by byte what its peer has");
+    let [repaired, whole] = [0, 1].map(|at| segments(&cluster.brokers[at], "rotten").swap_remove(0).1);
+    assert!(repaired == whole, "byte by byte what its peer has");
     check(&plan, &acknowledged);
 }

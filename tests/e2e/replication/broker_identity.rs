@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const RECORDS: usize = 500;
-/// Long enough for the refused broker to take the id, if it were going to.
-const TEMPTATION: Duration = Duration::from_secs(2);
+/// Long enough for the rejected broker to take the id, if it were going to.
+const TAKEOVER_TIME: Duration = Duration::from_secs(2);
 
 /// A combined server, broker 1, and broker 2 on a directory of its own.
 struct Two {
@@ -32,7 +32,7 @@ impl Two {
     }
 
     /// A topic of one partition on these brokers, under a produce load.
-    fn storm(&self, topic: &str, brokers: &str) -> (Plan, ProduceLoad) {
+    fn load(&self, topic: &str, brokers: &str) -> (Plan, ProduceLoad) {
         let (near, factor) = (self.first.bootstrap(), brokers.split(',').count().to_string());
         let one = ["topic", "create", topic, "--partitions", "1", "--replication-factor", &factor];
         loggos_ok(&[&one[..], &["--bootstrap", &near]].concat());
@@ -56,13 +56,13 @@ impl Two {
 
     /// Its partition's description: number, leader, epoch, replicas, ISR.
     fn row(&self, topic: &str) -> Vec<String> {
-        let said = loggos_ok(&["topic", "describe", topic, "--bootstrap", &self.first.bootstrap()]);
-        let row = said.lines().find(|line| line.starts_with('0')).expect("a partition");
+        let printed = loggos_ok(&["topic", "describe", topic, "--bootstrap", &self.first.bootstrap()]);
+        let row = printed.lines().find(|line| line.starts_with('0')).expect("a partition");
         // An empty ISR leaves its column blank.
         row.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn place(&self, name: &str) -> PathBuf {
+    fn path_of(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
@@ -98,39 +98,39 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_second_broker_with_a_living_ones_number_changes_nothing() {
+fn a_duplicate_of_a_live_broker_s_id_changes_nothing() {
     let two = Two::start();
-    let (plan, storm) = two.storm("shared", "1,2");
-    storm.wait_for(RECORDS);
+    let (plan, load) = two.load("shared", "1,2");
+    load.wait_for(RECORDS);
     let before = two.row("shared")[..5].to_vec();
-    let copied = two.place("copied");
+    let copied = two.path_of("copied");
     copy(two.second.data_dir(), &copied);
-    for dir in [two.place("empty"), two.place("empty"), copied] {
-        let refused = two.twin(&dir);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert_eq!(refused.status.code(), Some(2), "{said}");
+    for dir in [two.path_of("empty"), two.path_of("empty"), copied] {
+        let rejected = two.twin(&dir);
+        let printed = String::from_utf8_lossy(&rejected.stderr);
+        assert_eq!(rejected.status.code(), Some(2), "{printed}");
         assert!(
-            said.contains("another broker is registered as 2") && said.contains(&two.second.bootstrap()),
-            "{said}"
+            printed.contains("another broker is registered as 2") && printed.contains(&two.second.bootstrap()),
+            "{printed}"
         );
     }
     assert_eq!(two.row("shared")[..5], before);
-    storm.wait_for(RECORDS);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS);
+    check(&plan, &load.end());
 }
 
 #[test]
-fn who_was_refused_comes_after_the_broker_that_it_was_refused_for() {
+fn a_rejected_duplicate_does_not_take_the_id_while_its_owner_restarts() {
     let mut two = Two::start();
-    let (plan, storm) = two.storm("only", "2");
-    storm.wait_for(RECORDS);
-    let acknowledged = storm.end();
-    let place = two.place("twin");
-    assert_eq!(two.twin(&place).status.code(), Some(2));
+    let (plan, load) = two.load("only", "2");
+    load.wait_for(RECORDS);
+    let acknowledged = load.end();
+    let path_of = two.path_of("twin");
+    assert_eq!(two.twin(&path_of).status.code(), Some(2));
     two.second.kill();
     // A supervisor starts it again, just while the other one is restarted.
-    let twin = two.twin_command(&place).spawn().expect("the binary starts");
-    std::thread::sleep(TEMPTATION);
+    let twin = two.twin_command(&path_of).spawn().expect("the binary starts");
+    std::thread::sleep(TAKEOVER_TIME);
     two.second.restart();
     check(&plan, &acknowledged);
     assert_eq!(twin.wait_with_output().expect("it ends").status.code(), Some(2));
@@ -140,19 +140,19 @@ fn who_was_refused_comes_after_the_broker_that_it_was_refused_for() {
 #[test]
 fn the_only_copy_is_awaited_and_taken_when_it_is_back() {
     let mut two = Two::start();
-    let (plan, storm) = two.storm("only", "2");
-    storm.wait_for(RECORDS);
-    let (acknowledged, original) = (storm.end(), two.second.data_dir().to_owned());
-    let backup = two.place("backup");
+    let (plan, load) = two.load("only", "2");
+    load.wait_for(RECORDS);
+    let (acknowledged, original) = (load.end(), two.second.data_dir().to_owned());
+    let backup = two.path_of("backup");
     copy(&original, &backup);
     let plan = Plan { idempotent: false, ..plan };
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS);
-    storm.end();
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS);
+    load.end();
     let end = range(&two.first);
     two.second.kill();
-    for place in [two.place("empty"), backup] {
-        two.second_on(&place);
+    for path_of in [two.path_of("empty"), backup] {
+        two.second_on(&path_of);
         eventually("nobody leads", || two.row("only")[1] == "none");
         two.second.kill();
     }
@@ -161,7 +161,7 @@ fn the_only_copy_is_awaited_and_taken_when_it_is_back() {
     check(&plan, &acknowledged);
     // A copy of a cleanly stopped directory is as good as the original, and from then on the newer one.
     assert_eq!(two.second.stop(), Some(0));
-    let moved = two.place("moved");
+    let moved = two.path_of("moved");
     copy(&original, &moved);
     two.second_on(&moved);
     eventually("the copy is taken", || range(&two.first) == end);
@@ -177,22 +177,22 @@ fn the_only_copy_is_awaited_and_taken_when_it_is_back() {
 
 /// Where the topic `only` begins and ends, as its leader says.
 fn range(first: &Server) -> Vec<String> {
-    let said = loggos_ok(&["topic", "describe", "only", "--bootstrap", &first.bootstrap()]);
-    let row = said.lines().find(|line| line.starts_with('0')).expect("a partition");
+    let printed = loggos_ok(&["topic", "describe", "only", "--bootstrap", &first.bootstrap()]);
+    let row = printed.lines().find(|line| line.starts_with('0')).expect("a partition");
     row.split_whitespace().rev().take(2).map(str::to_owned).collect()
 }
 
 #[test]
-fn what_a_shorter_leader_has_not_is_put_aside() {
+fn records_that_a_shorter_leader_lacks_are_set_aside() {
     let mut two = Two::start();
     let coordinator = two.first.addresses().coordinator.expect("a combined server").to_string();
     let mut third = Server::start(&["--broker-id", "3", "--coordinator", &coordinator]);
-    let (_, storm) = two.storm("cut", "2,3");
-    storm.wait_for(RECORDS);
+    let (_, load) = two.load("cut", "2,3");
+    load.wait_for(RECORDS);
     third.kill();
     eventually("broker 2 goes on alone", || two.row("cut")[4] == "2");
-    storm.wait_for(RECORDS);
-    storm.abandon();
+    load.wait_for(RECORDS);
+    load.abandon();
     two.second.kill();
     third.restart();
     let near = two.first.bootstrap();
@@ -202,9 +202,9 @@ fn what_a_shorter_leader_has_not_is_put_aside() {
     two.second.restart();
     eventually("broker 2 follows", || two.row("cut")[4].contains('2'));
     let aside = two.second.data_dir().join("broker/aside/cut-0");
-    let cuts: Vec<_> = std::fs::read_dir(aside).expect("what it had is put aside").flatten().collect();
-    assert_eq!(cuts.len(), 1);
-    let file = std::fs::read_dir(cuts[0].path()).expect("a folder").flatten().next().expect("a file");
+    let truncated: Vec<_> = std::fs::read_dir(aside).expect("what it had is put aside").flatten().collect();
+    assert_eq!(truncated.len(), 1);
+    let file = std::fs::read_dir(truncated[0].path()).expect("a directory").flatten().next().expect("a file");
     let dumped = loggos_ok(&["dump-log", file.path().to_str().expect("text")]);
     assert!(dumped.lines().count() > 1, "{dumped}");
 }
@@ -235,7 +235,7 @@ fn an_identity_file_without_the_logs_vouches_for_nothing() {
     one_record(&two.second, 2);
     two.second.stop();
     for name in ["only-0", "journal", "checkpoint"] {
-        std::fs::rename(two.second.data_dir().join("broker").join(name), two.place(name))
+        std::fs::rename(two.second.data_dir().join("broker").join(name), two.path_of(name))
             .expect("moved away");
     }
     two.second.restart();
@@ -256,7 +256,7 @@ fn a_registry_from_an_old_backup_deletes_no_newer_topic() {
     first.restart();
     second.logs(&["set aside", "only-0", "stray"]);
     let strays = second.data_dir().join("broker/stray");
-    let kept = std::fs::read_dir(&strays).expect("a folder").flatten().next().expect("one").path();
+    let kept = std::fs::read_dir(&strays).expect("a directory").flatten().next().expect("one").path();
     std::fs::create_dir(strays.join("1000")).expect("a stray of 1970");
     eventually("old strays expire", || !strays.join("1000").exists());
     let segment = std::fs::read(kept.join("only-0/00000000000000000000.log")).expect("its segment");

@@ -1,4 +1,4 @@
-//! Three combined servers, each a broker and a coordination server: they form a cluster by themselves, and go on
+//! Three combined servers, each a broker and a coordinator: they form a cluster by themselves, and go on
 //! whichever of them dies.
 
 use loggos_harness::combined::{PARTITIONS, cluster, in_sync};
@@ -25,14 +25,14 @@ fn whichever_of_three_combined_servers_dies_nothing_acknowledged_is_lost() {
         idempotent: true,
         record_bytes: 200,
     };
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for victim in [0, 1, 2] {
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         servers[victim].kill();
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         servers[victim].restart();
         eventually("who came back is in sync again", || in_sync(&all, 3));
     }
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }

@@ -20,11 +20,11 @@ use crate::support::scratch::{Scratch, records};
 const PARTITIONS: i32 = 3;
 const RECORDS: usize = 3_000;
 /// The broker with the corrupt log.
-const ROTTEN: &str = "11";
+const CORRUPT_BROKER: &str = "11";
 
-/// Flips a bit at `position` of a batch in the middle of a segment that broker 11 leads, and reads the whole
+/// Flips a bit at `byte` of a batch in the middle of a segment that broker 11 leads, and reads the whole
 /// log. `segment` picks the segment, given their number.
-fn read_past_rot(topic: &str, segment: impl Fn(usize) -> usize, place: usize) {
+fn read_past_corruption(topic: &str, segment: impl Fn(usize) -> usize, byte: usize) {
     let mut cluster = Cluster::combined(&[
         "--set",
         "loggos.scrub.bytes.per.second=0",
@@ -35,41 +35,41 @@ fn read_past_rot(topic: &str, segment: impl Fn(usize) -> usize, place: usize) {
         "log.segment.bytes=1048576",
     ]);
     cluster.create(topic, PARTITIONS);
-    let storm = ProduceLoad::start(Plan { record_bytes: 2_000, ..Plan::on(&cluster, topic, PARTITIONS) });
-    storm.wait_for(RECORDS);
-    let acknowledged = storm.end();
-    let preferred = |row: &&Vec<String>| row[3].starts_with(ROTTEN);
+    let load = ProduceLoad::start(Plan { record_bytes: 2_000, ..Plan::on(&cluster, topic, PARTITIONS) });
+    load.wait_for(RECORDS);
+    let acknowledged = load.end();
+    let preferred = |row: &&Vec<String>| row[3].starts_with(CORRUPT_BROKER);
     let led = cluster.rows(topic).iter().find(preferred).expect("leaders are spread")[0].clone();
-    let folder = format!("{topic}-{led}");
+    let dir = format!("{topic}-{led}");
     eventually("everybody has everything", || {
-        let [a, b] = [0, 1].map(|at| contents(&cluster.brokers[at], &folder));
+        let [a, b] = [0, 1].map(|at| contents(&cluster.brokers[at], &dir));
         a.len() > 1 << 20 && a == b
     });
     assert_eq!(cluster.brokers[0].stop(), Some(0));
-    let mut files = segments(&cluster.brokers[0], &folder);
+    let mut files = segments(&cluster.brokers[0], &dir);
     let (path, mut bytes) = files.swap_remove(segment(files.len()));
     let batches: Vec<usize> =
         loggos_protocol::batch::scan(&bytes).map(|view| view.expect("it is whole").position).collect();
-    bytes[batches[batches.len() / 2] + place] ^= 0x40;
+    bytes[batches[batches.len() / 2] + byte] ^= 0x40;
     std::fs::write(&path, &bytes).expect("rot");
     cluster.brokers[0].restart();
-    eventually("it leads again", || cluster.rows(topic).iter().any(|row| row[0] == led && row[1] == ROTTEN));
+    eventually("it leads again", || cluster.rows(topic).iter().any(|row| row[0] == led && row[1] == CORRUPT_BROKER));
 
     let partition = led.parse().expect("a number");
     let read = read_unchecked(&cluster.bootstrap(), topic, partition, acknowledged[&partition].len());
     assert!(read == acknowledged[&partition], "what was written, and nothing else");
-    eventually("the damage is mended", || {
+    eventually("the damage is repaired", || {
         let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
         metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
     });
     eventually("it is in sync again", || cluster.in_sync(topic) == Some(3));
     eventually("it has byte by byte what its peer has", || {
-        contents(&cluster.brokers[0], &folder) == contents(&cluster.brokers[1], &folder)
+        contents(&cluster.brokers[0], &dir) == contents(&cluster.brokers[1], &dir)
     });
 }
 
-fn contents(server: &Server, folder: &str) -> Vec<u8> {
-    segments(server, folder).into_iter().flat_map(|(_, bytes)| bytes).collect()
+fn contents(server: &Server, dir: &str) -> Vec<u8> {
+    segments(server, dir).into_iter().flat_map(|(_, bytes)| bytes).collect()
 }
 
 /// The first `count` numbers of a partition, read without `check.crcs`.
@@ -97,24 +97,24 @@ fn read_unchecked(bootstrap: &str, topic: &str, partition: i32, count: usize) ->
 }
 
 #[test]
-fn who_reads_a_damaged_record_from_its_leader_is_given_what_a_peer_has() {
+fn a_consumer_of_a_corrupt_record_gets_a_peer_s_copy() {
     // After the batch's header and the first record's: in its number or the padding.
-    read_past_rot("rotten-record", |_| 0, 61 + 20);
+    read_past_corruption("rotten-record", |_| 0, 61 + 20);
 }
 
 #[test]
-fn a_damaged_length_hides_nothing_from_who_reads() {
-    read_past_rot("rotten-length", |_| 0, 8);
+fn a_corrupt_length_hides_no_record_from_consumers() {
+    read_past_corruption("rotten-length", |_| 0, 8);
 }
 
 #[test]
 fn a_flipped_base_offset_moves_no_record() {
-    read_past_rot("rotten-offset", |_| 0, 7);
+    read_past_corruption("rotten-offset", |_| 0, 7);
 }
 
 #[test]
 fn a_corrupt_header_in_the_active_segment_is_repaired() {
-    read_past_rot("rotten-end", |segments| segments - 1, 16);
+    read_past_corruption("rotten-end", |segments| segments - 1, 16);
 }
 
 /// Five batches of one record fill a segment.
@@ -141,8 +141,8 @@ fn flip_record(server: &Server, topic: &str, offset: usize) {
 }
 
 fn fetch_error(server: &Server, topic: &str, offset: usize) -> ErrorCode {
-    let wanted = FetchPartition::default().with_fetch_offset(offset as i64).with_partition_max_bytes(1000);
-    let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![wanted]);
+    let requested = FetchPartition::default().with_fetch_offset(offset as i64).with_partition_max_bytes(1000);
+    let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![requested]);
     let request = FetchRequest::default().with_max_bytes(1000).with_topics(vec![topic]);
     let data = Client::connect(server).call(11, &request).responses.remove(0).partitions.remove(0);
     assert!(
@@ -217,8 +217,8 @@ fn a_lone_server_serves_what_is_intact_and_names_the_rest() {
     }
     server.logs(&["are missing", "first=10", "next=15"]);
     let doctor = loggos(&["doctor", "--bootstrap", &server.bootstrap()]);
-    let said = String::from_utf8_lossy(&doctor.stdout);
-    assert!(doctor.status.code() == Some(2) && said.contains("offsets 10 to 14 of lone-0"), "{said}");
+    let output = String::from_utf8_lossy(&doctor.stdout);
+    assert!(doctor.status.code() == Some(2) && output.contains("offsets 10 to 14 of lone-0"), "{output}");
 
     let (tools, target, source) = (Scratch::new(), Server::start(&STEADY), server.bootstrap());
     let readers = [

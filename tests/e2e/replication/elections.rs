@@ -13,15 +13,15 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 fn elect(server: &Server, topic: &str, kind: i8) -> ErrorCode {
-    let asked =
+    let requested =
         elect_leaders_request::TopicPartitions::default().with_topic(name(topic)).with_partitions(vec![0]);
     let request = ElectLeadersRequest::default()
         .with_election_type(kind)
-        .with_topic_partitions(Some(vec![asked]))
+        .with_topic_partitions(Some(vec![requested]))
         .with_timeout_ms(30_000);
-    let answer = Client::connect(server).call(2, &request);
-    assert_eq!(answer.error_code, 0, "{answer:?}");
-    ErrorCode::new(answer.replica_election_results[0].partition_result[0].error_code)
+    let response = Client::connect(server).call(2, &request);
+    assert_eq!(response.error_code, 0, "{response:?}");
+    ErrorCode::new(response.replica_election_results[0].partition_result[0].error_code)
 }
 
 /// The leader and the ISR in the first broker's metadata.
@@ -62,9 +62,9 @@ fn an_unclean_election_loses_what_only_the_dead_had_and_nothing_else() {
         elect(cluster_first(&cluster), "unclean", PREFERRED) == ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE
             && cluster.rows("unclean")[0][1] == "none"
     });
-    let refused = Client::connect(&cluster.brokers[1]).call(9, &write("unclean", -1));
+    let rejected = Client::connect(&cluster.brokers[1]).call(9, &write("unclean", -1));
     assert_eq!(
-        code(&refused),
+        code(&rejected),
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
         "it has not all, and doesn't lead by itself"
     );
@@ -98,7 +98,7 @@ fn cluster_first(cluster: &Cluster) -> &Server {
 }
 
 #[test]
-fn with_too_few_in_sync_a_producer_is_told_so_before_the_append_and_after_it() {
+fn a_producer_gets_not_enough_replicas_before_the_append_and_after_it() {
     let mut cluster = Cluster::combined(&[]);
     create_on(cluster_first(&cluster), "few", &[11, 12], "2");
     eventually("both are in sync", || is(&cluster, "few", "11", "11,12"));
@@ -122,7 +122,7 @@ fn with_too_few_in_sync_a_producer_is_told_so_before_the_append_and_after_it() {
     assert_eq!(code(&producer.call(9, &write("few", -1))), ErrorCode::NOT_ENOUGH_REPLICAS);
     // A producer with `acks=1` is served, but nothing is committed without the follower.
     written(&mut producer, "few", 1);
-    eventually("the high watermark stands still", || end(&cluster.brokers[0], "few") == 1);
+    eventually("the high watermark is paused", || end(&cluster.brokers[0], "few") == 1);
     cluster.brokers[1].resume();
     eventually("both are in sync", || is(&cluster, "few", "11", "11,12"));
     eventually("both appended records are committed", || end(&cluster.brokers[0], "few") == 3);

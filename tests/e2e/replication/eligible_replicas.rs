@@ -38,7 +38,7 @@ fn the_last_follower_to_leave_leads_with_every_committed_record() {
     eventually("one is eligible", || state(&brokers[0]) == (11, vec![11], vec![12]));
 
     written(&mut Client::connect(&brokers[0]), TOPIC, 1);
-    eventually("acks=all is refused", || {
+    eventually("acks=all is rejected", || {
         code(&Client::connect(&brokers[0]).call(9, &write(TOPIC, -1))) == ErrorCode::NOT_ENOUGH_REPLICAS
     });
     eventually("only the committed records are visible", || end(&brokers[0], TOPIC) == 2);

@@ -65,21 +65,21 @@ fn nothing_acknowledged_is_lost_when_leaders_are_killed() {
         idempotent: true,
         record_bytes: 200,
     };
-    let storm = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start(plan.clone());
     for victim in [0, 1, 0] {
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         others[victim].kill();
-        storm.wait_for(RECORDS_BETWEEN);
+        load.wait_for(RECORDS_BETWEEN);
         others[victim].restart();
         eventually("who came back is in sync again", || all_in_sync(&first.bootstrap(), "storm", 3));
     }
-    storm.wait_for(RECORDS_BETWEEN);
-    let acknowledged = storm.end();
+    load.wait_for(RECORDS_BETWEEN);
+    let acknowledged = load.end();
     check(&plan, &acknowledged);
 }
 
 #[test]
-fn with_too_few_replicas_in_sync_nothing_is_taken_and_reads_go_on() {
+fn with_too_few_replicas_in_sync_writes_are_rejected_and_reads_go_on() {
     let (first, mut others) = cluster(&[]);
     let here = first.bootstrap();
     loggos_ok(&[
@@ -103,36 +103,36 @@ fn with_too_few_replicas_in_sync_nothing_is_taken_and_reads_go_on() {
         idempotent: true,
         record_bytes: 50,
     };
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS_BETWEEN);
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS_BETWEEN);
     for other in &mut others {
         other.kill();
     }
     eventually("one replica is left", || all_in_sync(&here, "careful", 1));
-    let before = storm.acknowledged();
-    let refused = loggos(&["topic", "describe", "careful", "--bootstrap", &here]);
-    assert!(refused.status.success(), "reads and questions go on");
+    let before = load.acknowledged();
+    let rejected = loggos(&["topic", "describe", "careful", "--bootstrap", &here]);
+    assert!(rejected.status.success(), "reads and questions go on");
     for other in &mut others {
         other.restart();
     }
-    storm.wait_for(RECORDS_BETWEEN);
-    assert!(storm.acknowledged() > before);
-    let acknowledged = storm.end();
+    load.wait_for(RECORDS_BETWEEN);
+    assert!(load.acknowledged() > before);
+    let acknowledged = load.end();
     check(&plan, &acknowledged);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_producer_waits_for_no_leader_that_stands_still() {
+async fn a_producer_does_not_wait_for_a_paused_leader() {
     let (first, others) = cluster(&["--set", "default.replication.factor=3"]);
     let near = first.bootstrap();
     loggos_ok(&["topic", "create", "still", "--partitions", "6", "--bootstrap", &near]);
     eventually("all replicas are in sync", || all_in_sync(&near, "still", 3));
     // A request timeout that outlasts this test.
-    let patience = DEADLINE * 2;
+    let timeout = DEADLINE * 2;
     let cluster =
-        ClusterConfig { request_timeout: patience, ..ClusterConfig::new(&bootstrap(&first, &others)) };
+        ClusterConfig { request_timeout: timeout, ..ClusterConfig::new(&bootstrap(&first, &others)) };
     let producer =
-        Producer::new(ProducerConfig { cluster, delivery_timeout: patience, ..ProducerConfig::default() });
+        Producer::new(ProducerConfig { cluster, delivery_timeout: timeout, ..ProducerConfig::default() });
     let topic = TopicName::new("still");
     for round in 0..2 {
         let sent = (0..PARTITIONS).map(|partition| {

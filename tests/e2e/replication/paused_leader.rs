@@ -24,11 +24,11 @@ fn client(server: &Server) -> Client {
 /// A group that broker 11 coordinates.
 fn group_of(cluster: &Cluster, round: usize) -> String {
     let first = cluster.first.as_ref().expect("the coordinator's own");
-    let mut asks = client(first);
+    let mut requester = client(first);
     let mut names = (0..500).map(|number| format!("woken-{round}-{number}"));
     let found = names.find(|group| {
         let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(group)]);
-        asks.call(4, &request).coordinators[0].node_id.0 == 11
+        requester.call(4, &request).coordinators[0].node_id.0 == 11
     });
     found.expect("one of five hundred groups is its own")
 }
@@ -49,11 +49,11 @@ fn committed(server: &Server, group: &str) -> Option<i64> {
     let topic = offset_fetch_request::OffsetFetchRequestTopics::default()
         .with_name(name("woken"))
         .with_partition_indexes(vec![0]);
-    let asked = offset_fetch_request::OffsetFetchRequestGroup::default()
+    let requested = offset_fetch_request::OffsetFetchRequestGroup::default()
         .with_group_id(GroupId(text(group)))
         .with_topics(Some(vec![topic]));
-    let answer = client(server).call(8, &OffsetFetchRequest::default().with_groups(vec![asked]));
-    let group = &answer.groups[0];
+    let response = client(server).call(8, &OffsetFetchRequest::default().with_groups(vec![requested]));
+    let group = &response.groups[0];
     (group.error_code == 0).then(|| group.topics[0].partitions[0].committed_offset)
 }
 
@@ -68,7 +68,7 @@ fn fetch(offset: i64) -> FetchRequest {
 }
 
 #[test]
-fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
+fn a_deposed_leader_acknowledges_no_request_that_queued_during_its_pause() {
     let cluster = Cluster::combined(&["--set", "auto.leader.rebalance.enable=false"]);
     let first = cluster.first.as_ref().expect("the coordinator's own");
     create_on(first, "woken", &[11, 12], "1");
@@ -115,8 +115,8 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
         sleeper.resume();
         for (acks, client) in &mut produces {
             // It may also close the connection, which acknowledges nothing.
-            let Ok(answer) = client.receive::<ProduceRequest>(9) else { continue };
-            if code(&answer) == ErrorCode::NONE {
+            let Ok(response) = client.receive::<ProduceRequest>(9) else { continue };
+            if code(&response) == ErrorCode::NONE {
                 // It must have been elected again, and have what the others wrote.
                 assert!(epoch(&cluster) > elected, "acks={acks} in an old epoch");
                 expected += 1;
@@ -124,11 +124,11 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
         }
         // If it coordinates the group again, the offset counts; otherwise it returns an error.
         let later = match commits.receive::<OffsetCommitRequest>(8) {
-            Ok(answer) if answer.topics[0].partitions[0].error_code == 0 => 6,
+            Ok(response) if response.topics[0].partitions[0].error_code == 0 => 6,
             _ => 9,
         };
-        if let Ok(answer) = fetches.receive::<FetchRequest>(LEADER_ONLY) {
-            let partition = &answer.responses[0].partitions[0];
+        if let Ok(response) = fetches.receive::<FetchRequest>(LEADER_ONLY) {
+            let partition = &response.responses[0].partitions[0];
             let is_old = partition.error_code == 0 && epoch(&cluster) == elected;
             assert!(!is_old, "another leads, and may have more: {partition:?}");
         }

@@ -14,15 +14,15 @@ const RECORDS_BETWEEN: usize = 300;
 const BULKY: [&str; 3] = ["bulky-1", "bulky-2", "bulky-3"];
 
 /// Three brokers, and a topic of two replicas under a produce load.
-fn stormy(topic: &str) -> (Cluster, String, Plan, ProduceLoad) {
+fn under_load(topic: &str) -> (Cluster, String, Plan, ProduceLoad) {
     let cluster = Cluster::combined(&[]);
     let here = cluster.bootstrap();
     create(topic, PARTITIONS, 2, &here);
     eventually("in sync", || cluster.in_sync(topic) == Some(2));
     let plan = Plan::on(&cluster, topic, PARTITIONS);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS_BETWEEN);
-    (cluster, here, plan, storm)
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS_BETWEEN);
+    (cluster, here, plan, load)
 }
 
 fn create(topic: &str, partitions: i32, replicas: i32, here: &str) {
@@ -33,11 +33,11 @@ fn create(topic: &str, partitions: i32, replicas: i32, here: &str) {
 
 #[test]
 fn a_topic_moves_under_load_and_nothing_is_lost() {
-    let (cluster, here, plan, storm) = stormy("moved");
+    let (cluster, here, plan, load) = under_load("moved");
     let before = cluster.rows("moved");
     let dry = ["topic", "reassign", "moved", "--brokers", "11,12", "--dry-run", "--bootstrap", &here];
-    let said = loggos_ok(&dry);
-    assert!(said.contains("->"), "something would move: {said}");
+    let output = loggos_ok(&dry);
+    assert!(output.contains("->"), "something would move: {output}");
     assert_eq!(replicas(&before), replicas(&cluster.rows("moved")), "a dry run moves nothing");
     loggos_ok(&["topic", "reassign", "moved", "--brokers", "11,12", "--bootstrap", &here]);
     for row in cluster.rows("moved") {
@@ -45,7 +45,7 @@ fn a_topic_moves_under_load_and_nothing_is_lost() {
         on.sort_unstable();
         assert_eq!(on, ["11", "12"], "partition {} has moved", row[0]);
     }
-    storm.wait_for(RECORDS_BETWEEN);
+    load.wait_for(RECORDS_BETWEEN);
     loggos_ok(&[
         "topic",
         "reassign",
@@ -60,8 +60,8 @@ fn a_topic_moves_under_load_and_nothing_is_lost() {
     assert_eq!(cluster.in_sync("moved"), Some(3));
     let described = loggos_ok(&["topic", "describe", "moved", "--bootstrap", &here]);
     assert!(!described.contains("throttled"), "the throttle is taken back: {described}");
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 fn replicas(rows: &[Vec<String>]) -> Vec<String> {
@@ -69,13 +69,13 @@ fn replicas(rows: &[Vec<String>]) -> Vec<String> {
 }
 
 #[test]
-fn a_throttled_move_takes_its_time_and_can_be_called_back() {
+fn a_throttled_reassignment_takes_its_time_and_can_be_cancelled() {
     let cluster = Cluster::combined(&[]);
     let here = cluster.bootstrap();
     create("slow", 1, 1, &here);
     let plan = Plan::on(&cluster, "slow", 1);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(4 * RECORDS_BETWEEN);
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(4 * RECORDS_BETWEEN);
     let before = replicas(&cluster.rows("slow"));
     for broker in broker_ids(&here) {
         let rate = "follower.replication.throttled.rate=1";
@@ -96,13 +96,13 @@ fn a_throttled_move_takes_its_time_and_can_be_called_back() {
         .spawn()
         .expect("the binary starts");
     eventually("it moves", || cluster.rows("slow").first().is_some_and(|row| row[3].split(',').count() == 3));
-    storm.wait_for(RECORDS_BETWEEN);
-    assert!(moving.try_wait().expect("a child to ask").is_none(), "one byte a second takes longer");
+    load.wait_for(RECORDS_BETWEEN);
+    assert!(moving.try_wait().expect("our own child").is_none(), "one byte a second takes longer");
     loggos_ok(&["topic", "reassign", "slow", "--cancel", "--bootstrap", &here]);
     eventually("it is where it was", || replicas(&cluster.rows("slow")) == before);
     assert!(moving.wait().expect("it ends").success(), "there is nothing left to wait for");
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
@@ -121,8 +121,8 @@ fn a_move_outlives_its_tool_and_its_controller() {
         idempotent: true,
         record_bytes: 150,
     };
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(4 * RECORDS_BETWEEN);
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(4 * RECORDS_BETWEEN);
     let grow = |throttle| {
         let what = ["topic", "reassign", topic, "--replication-factor", "3", "--throttle", throttle];
         [&what[..], &["--bootstrap", &here]].concat()
@@ -146,19 +146,19 @@ fn a_move_outlives_its_tool_and_its_controller() {
     let address = controller.and_then(|line| line.split_whitespace().nth(1)).expect("there is one");
     let controller = servers.iter_mut().find(|server| server.bootstrap() == address).expect("one of ours");
     controller.kill();
-    storm.wait_for(RECORDS_BETWEEN);
+    load.wait_for(RECORDS_BETWEEN);
     controller.restart();
     assert!(copies(4).iter().any(|in_sync| *in_sync < 3), "the next controller goes on as slowly");
     loggos_ok(&grow("50000000"));
     assert_eq!(copies(4), [3; PARTITIONS as usize]);
     assert!(!describe().contains("throttled"), "the throttle is taken back");
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
 fn batches_larger_than_what_one_fetch_may_take_are_copied_beside_busy_partitions() {
-    let (cluster, here, plan, storm) = stormy("busy");
+    let (cluster, here, plan, load) = under_load("busy");
     // Several topics, so that some have ids after the busy one's.
     for topic in BULKY {
         create(topic, 1, 1, &here);
@@ -179,7 +179,7 @@ fn batches_larger_than_what_one_fetch_may_take_are_copied_beside_busy_partitions
         loggos_ok(&[&more[..], &["--bootstrap", &here]].concat());
         assert_eq!(cluster.in_sync(topic), Some(3));
     }
-    check(&plan, &storm.end());
+    check(&plan, &load.end());
 }
 
 fn broker_ids(here: &str) -> Vec<String> {
@@ -196,26 +196,26 @@ fn kafka_configs(here: &str, broker: &str, pair: &str) {
     let resource = ResourceSpecifier::Broker(broker.parse().expect("a number"));
     let change = AlterConfig::new(resource).set(name, value);
     let altered = futures::executor::block_on(admin.alter_configs([&change], &AdminOptions::new()));
-    altered.expect("an answer").into_iter().for_each(|one| {
+    altered.expect("a response").into_iter().for_each(|one| {
         one.expect("it is set");
     });
 }
 
 #[test]
 fn a_drained_broker_leads_and_keeps_nothing() {
-    let (cluster, here, plan, storm) = stormy("kept");
+    let (cluster, here, plan, load) = under_load("kept");
     assert!(cluster.leaders("kept").contains("11"), "leaders are spread");
     loggos_ok(&["broker", "drain", "11", "--bootstrap", &here]);
     eventually("it leads nothing", || !cluster.leaders("kept").contains("11"));
-    storm.wait_for(RECORDS_BETWEEN);
+    load.wait_for(RECORDS_BETWEEN);
     loggos_ok(&["broker", "drain", "11", "--replicas", "--bootstrap", &here]);
     for row in cluster.rows("kept") {
         assert!(!row[3].split(',').any(|broker| broker == "11"), "partition {} has left: {}", row[0], row[3]);
     }
     let described = loggos_ok(&["broker", "describe", "11", "--bootstrap", &here]);
     assert!(!described.contains("kept-"), "it keeps nothing: {described}");
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
 }
 
 #[test]
@@ -228,9 +228,9 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
     create("near", 1, 2, &here);
     eventually("in sync", || cluster.in_sync("near") == Some(2));
     let plan = Plan::on(&cluster, "near", 1);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS_BETWEEN);
-    let acknowledged = storm.end();
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS_BETWEEN);
+    let acknowledged = load.end();
     let leader = cluster.rows("near")[0][1].clone();
     let racks = if leader == "21" { ("b", "a") } else { ("a", "b") };
     for rack in [racks.0, racks.1] {
@@ -245,9 +245,9 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
         assignment.add_partition_offset("near", 0, Offset::Beginning).expect("an offset");
         consumer.assign(&assignment).expect("an assignment");
         let deadline = std::time::Instant::now() + DEADLINE;
-        let (mut read, wanted) = (0, acknowledged.values().map(Vec::len).sum::<usize>());
-        while read < wanted {
-            assert!(std::time::Instant::now() < deadline, "rack {rack}: {read} of {wanted} are read");
+        let (mut read, expected) = (0, acknowledged.values().map(Vec::len).sum::<usize>());
+        while read < expected {
+            assert!(std::time::Instant::now() < deadline, "rack {rack}: {read} of {expected} are read");
             if let Some(message) = consumer.poll(std::time::Duration::from_millis(100)) {
                 message.expect("a record");
                 read += 1;

@@ -92,13 +92,13 @@ impl Cluster {
         usize::try_from(self.metadata(0).controller_id.0 - 1).expect("there is one")
     }
 
-    fn cell_leader(&self) -> usize {
+    fn ensemble_leader(&self) -> usize {
         let leads = |server: &Server| {
             let (_, status) = http_get(server.addresses().http, "/commands/status");
             serde_json::from_str::<serde_json::Value>(&status).is_ok_and(|status| status["mode"] == "leader")
         };
         let mut found = None;
-        eventually("the cell has a leader", || {
+        eventually("the ensemble has a leader", || {
             found = self.servers.iter().position(leads);
             found.is_some()
         });
@@ -132,10 +132,10 @@ impl Cluster {
         });
     }
 
-    fn doctor_says(&self, sentence: &str) {
-        eventually(sentence, || {
+    fn doctor_says(&self, message: &str) {
+        eventually(message, || {
             String::from_utf8_lossy(&loggos(&["doctor", "--bootstrap", &self.bootstrap()]).stdout)
-                .contains(sentence)
+                .contains(message)
         });
     }
 }
@@ -212,7 +212,7 @@ fn longest_gaps_while_one_disk_is_sick() {
         let load = ProduceLoad::start(cluster.plan());
         progresses(&load);
         let calm = longest_gap(&load, Duration::from_secs(1));
-        let at = cluster.cell_leader();
+        let at = cluster.ensemble_leader();
         cluster.disks[at].inject(fault, part);
         let gap = longest_gap(&load, Duration::from_secs(6));
         println!(
@@ -240,8 +240,8 @@ fn a_server_that_can_reserve_no_space_steps_aside() {
 }
 
 #[test]
-fn the_cell_s_leader_steps_aside_while_its_whole_volume_fails_or_hangs() {
-    survives(&[(Fault::Failed, "/", "has failed"), (Fault::Hung, "/", "is hung")], Cluster::cell_leader);
+fn the_ensemble_s_leader_steps_aside_while_its_whole_volume_fails_or_hangs() {
+    survives(&[(Fault::Failed, "/", "has failed"), (Fault::Hung, "/", "is hung")], Cluster::ensemble_leader);
 }
 
 #[test]

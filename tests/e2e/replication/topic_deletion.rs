@@ -13,8 +13,8 @@ use crate::support::tree_client::OPEN;
 const PARTITIONS: i32 = 3;
 const RECORDS: usize = 300;
 
-/// The folders of a topic's replicas on a server's disk.
-fn folders(data_dir: &Path, topic: &str) -> usize {
+/// The directories of a topic's replicas on a server's disk.
+fn dirs(data_dir: &Path, topic: &str) -> usize {
     let entries = std::fs::read_dir(data_dir.join("broker")).expect("a data directory").flatten();
     let of_topic = |name: &str| name.strip_prefix(topic).is_some_and(|rest| rest.starts_with('-'));
     entries.filter(|entry| of_topic(&entry.file_name().to_string_lossy())).count()
@@ -25,13 +25,13 @@ fn delete(topic: &str, bootstrap: &str) {
 }
 
 fn written(plan: &Plan) -> std::collections::BTreeMap<i32, Vec<u64>> {
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS);
-    storm.end()
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS);
+    load.end()
 }
 
 #[test]
-fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
+fn a_restarted_broker_removes_topics_that_were_deleted_meanwhile() {
     let mut cluster = Cluster::combined(&[]);
     cluster.create("gone", PARTITIONS);
     cluster.create("again", PARTITIONS);
@@ -43,7 +43,7 @@ fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
     delete("again", &first);
     eventually("two brokers have nothing of it", || {
         let others = [cluster.first.as_ref().expect("it stays"), &cluster.brokers[1]];
-        others.iter().all(|server| folders(server.data_dir(), "gone") == 0)
+        others.iter().all(|server| dirs(server.data_dir(), "gone") == 0)
     });
     // One of the same name, on the same brokers in the end.
     loggos_ok(&[
@@ -57,10 +57,10 @@ fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
         "--bootstrap",
         &first,
     ]);
-    assert!(folders(cluster.brokers[0].data_dir(), "gone") > 0, "it was away");
+    assert!(dirs(cluster.brokers[0].data_dir(), "gone") > 0, "it was away");
     cluster.brokers[0].restart();
     eventually("who was away has nothing of it either", || {
-        folders(cluster.brokers[0].data_dir(), "gone") == 0
+        dirs(cluster.brokers[0].data_dir(), "gone") == 0
     });
     loggos_ok(&[
         "topic",
@@ -88,7 +88,7 @@ fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
 }
 
 #[test]
-fn a_topic_that_is_made_anew_at_once_keeps_what_it_is_given() {
+fn a_topic_that_is_recreated_at_once_keeps_its_new_records() {
     let mut server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     let create = || {
@@ -112,7 +112,7 @@ fn a_topic_that_is_made_anew_at_once_keeps_what_it_is_given() {
     }
     create();
     let acknowledged = written(&plan);
-    assert_eq!(folders(server.data_dir(), "anew"), PARTITIONS as usize);
+    assert_eq!(dirs(server.data_dir(), "anew"), PARTITIONS as usize);
     server.kill();
     server.restart();
     check(&plan, &acknowledged);
@@ -120,11 +120,11 @@ fn a_topic_that_is_made_anew_at_once_keeps_what_it_is_given() {
     server.restart();
     check(&plan, &acknowledged);
     delete("anew", &bootstrap);
-    eventually("nothing is left", || folders(server.data_dir(), "anew") == 0);
+    eventually("nothing is left", || dirs(server.data_dir(), "anew") == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_creation_that_was_cut_short_does_not_keep_the_name() {
+async fn an_interrupted_creation_does_not_block_the_name() {
     // A topic of thousands of partitions is created in steps, with the topic's own node last.
     let server = Server::start(&[]);
     let registry = server.addresses().coordinator.expect("a combined server").to_string();
@@ -146,7 +146,7 @@ async fn a_creation_that_was_cut_short_does_not_keep_the_name() {
 }
 
 #[test]
-fn a_deletion_that_was_cut_short_is_seen_through() {
+fn an_interrupted_deletion_is_completed() {
     // The broker is killed while it deletes, again and again: in the end the topic is whole or gone.
     let mut server = Server::start(&[]);
     for round in 0..5 {
@@ -173,10 +173,10 @@ fn a_deletion_that_was_cut_short_is_seen_through() {
         eventually("it is whole or gone", || {
             let is_there =
                 listed().lines().any(|line| line.split_whitespace().next() == Some(topic.as_str()));
-            folders(server.data_dir(), &topic) == if is_there { 40 } else { 0 }
+            dirs(server.data_dir(), &topic) == if is_there { 40 } else { 0 }
         });
         // It may have been marked for deletion, and disappear just now.
         let _ = loggos(&["topic", "delete", &topic, "--bootstrap", &server.bootstrap()]);
-        eventually("it is gone", || folders(server.data_dir(), &topic) == 0);
+        eventually("it is gone", || dirs(server.data_dir(), &topic) == 0);
     }
 }

@@ -30,7 +30,7 @@ fn records_flow_without_a_coordinator_and_stay_readable_without_a_follower() {
     eventually("both are committed", || end(&cluster.brokers[0], TOPIC) == 3);
 
     cluster.brokers[2].kill();
-    eventually("writes are refused", || {
+    eventually("writes are rejected", || {
         let request = write(TOPIC, 1).with_timeout_ms(100);
         let code = code(&leader.call(9, &request));
         assert_ne!(code, ErrorCode::NONE, "a successor could lack this record");

@@ -25,8 +25,8 @@ pub fn run_in(dir: &Scratch, command: &mut Command) -> (bool, String) {
 /// A directory with the keys and stores that the script `stores` makes; `None` without OpenSSL.
 pub fn stores(flags: &[&str]) -> Option<Scratch> {
     let dir = have("openssl").then(Scratch::new)?;
-    let (made, said) = run_in(&dir, Command::new(script("stores")).args(flags));
-    assert!(made, "{said}");
+    let (made, output) = run_in(&dir, Command::new(script("stores")).args(flags));
+    assert!(made, "{output}");
     Some(dir)
 }
 

@@ -22,7 +22,7 @@ fn load(dir: &Scratch, file: &str, [store, key]: [&str; 2]) -> Result<KeyPair, S
 }
 
 #[test]
-fn every_form_of_store_is_read_or_refused_with_its_remedy() {
+fn every_form_of_store_is_read_or_rejected_with_its_remedy() {
     let Some(dir) = have("keytool").then(|| stores(&["--java"])).flatten() else { return };
     keystores_read_alike(&dir);
     truststores_read_alike(&dir);

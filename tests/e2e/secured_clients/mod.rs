@@ -1,4 +1,5 @@
-//! Clients of a secured cluster: the files that they bring, `loggos user`, our own clients, and third-party ones.
+//! Clients of a secured cluster: the files that they bring, `loggos user`, our own clients, and third-party
+//! ones.
 
 mod fixture;
 mod keystores;

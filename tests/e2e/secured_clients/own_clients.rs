@@ -15,7 +15,7 @@ use super::token_endpoint::{CLIENT_SECRET, TokenEndpoint};
 use crate::support::scratch::Scratch;
 
 #[test]
-fn every_mechanism_works_and_every_refusal_names_its_cause() {
+fn every_mechanism_works_and_every_rejection_names_its_cause() {
     let issuer = TokenEndpoint::start(3600);
     let site =
         Fixture::start(Scratch::new(), &issuer.server_flags).with_app().with_oauth(&issuer).with_variants();
@@ -165,9 +165,9 @@ fn openssl_finds_its_name_in_the_certificate() {
         "-noservername -verify_hostname localhost -tls1_2",
         "-servername kafka.example -verify_hostname kafka.example",
     ] {
-        let (verified, said) =
+        let (verified, output) =
             s_client(&site, &format!("-CAfile loggos-data/ca.pem -verify_return_error -x509_strict {flags}"));
-        assert!(verified, "{flags}: {said}");
+        assert!(verified, "{flags}: {output}");
     }
     assert!(!s_client(&site, "-tls1_1 -cipher DEFAULT@SECLEVEL=0").0);
     site.server.logs(&["127.0.0.1", "TLS 1.2"]);

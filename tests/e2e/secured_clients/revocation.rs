@@ -1,4 +1,5 @@
-//! Each kind of credential, through each port, and each way of ending it: access ends, also on open connections.
+//! Each kind of credential, through each port, and each way of ending it: access ends, also on open
+//! connections.
 
 use std::process::Command;
 use std::time::Duration;
@@ -28,7 +29,7 @@ const TAIL: &str = "/api/topics/orders/records?format=tail";
 #[derive(Clone, Copy, Debug)]
 enum Credential {
     Password,
-    /// Valid for so many seconds.
+    /// Valid for this many seconds.
     Token(u64),
     Certificate,
     /// From an authority in the truststore.
@@ -230,8 +231,8 @@ impl Site {
 }
 
 fn shell(dir: &Scratch, script: &str) {
-    let (is_ok, said) = run_in(dir, Command::new("sh").args(["-ec", script]));
-    assert!(is_ok, "{said}");
+    let (is_ok, output) = run_in(dir, Command::new("sh").args(["-ec", script]));
+    assert!(is_ok, "{output}");
 }
 
 /// Adds the authority `USER.ca` to the truststore, and writes the user's key and certificate to `USER.pem`.

@@ -1,10 +1,11 @@
-//! Kafka Streams and Kafka Connect, exactly once, with nothing but the files and ACLs of `loggos user create`.
+//! Kafka Streams and Kafka Connect, exactly once, with nothing but the files and ACLs of `loggos user
+//! create`.
 
 use loggos_harness::{free_port, loggos_ok};
 use serde_json::json;
 
 use super::fixture::Fixture;
-use crate::compaction::jvm::{Program, java, patiently};
+use crate::compaction::jvm::{Program, java, eventually_slow};
 use crate::support::scratch::Scratch;
 
 /// Adds the words of `settings` to the file of the user `app`, and returns its path.
@@ -45,7 +46,7 @@ fn apache_kafka_streams_is_denied_nothing() {
     // Any four bytes are an integer to it.
     let lines: String = (0..200).map(|number| format!("k{}:{number:04}\n", number % 7)).collect();
     site.dir.produce("data --key-separator :", lines);
-    patiently("it prunes its repartition topic", || {
+    eventually_slow("it prunes its repartition topic", || {
         let described = as_server(&site, "topic describe SmokeTest-cntByCnt-repartition");
         let first_offset = described.lines().nth(3).and_then(|row| row.split_whitespace().nth(5));
         first_offset.expect("a partition") != "0"
@@ -78,8 +79,8 @@ fn apache_kafka_connect_is_denied_nothing() {
             json!({ "connector.class": class, "file": site.dir.path(name), key: "orders" }).to_string();
         let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
         let url = format!("http://127.0.0.1:{port}/connectors/{name}/config");
-        patiently(name, || agent.put(&url).content_type("application/json").send(&config).is_ok());
+        eventually_slow(name, || agent.put(&url).content_type("application/json").send(&config).is_ok());
     }
-    patiently("the line arrives", || std::fs::read(site.dir.path("sink")).is_ok_and(|text| text == b"one\n"));
+    eventually_slow("the line arrives", || std::fs::read(site.dir.path("sink")).is_ok_and(|text| text == b"one\n"));
     assert_nothing_was_denied(&site);
 }

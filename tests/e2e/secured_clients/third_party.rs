@@ -1,4 +1,5 @@
-//! Real clients with the files that `loggos user` writes. Each script prints a line per file: `ok`, or the error.
+//! Real clients with the files that `loggos user` writes. Each script prints a line per file: `ok`, or the
+//! error.
 
 use std::process::Command;
 
@@ -65,11 +66,11 @@ impl Client {
         command
             .env("ROUND_SECONDS", self.seconds.to_string())
             .env("NODE_PATH", peer_path("node/node_modules"));
-        let (_, said) = run_in(&site.dir, &mut command);
-        eprintln!("{said}\n{}", site.server.log());
+        let (_, output) = run_in(&site.dir, &mut command);
+        eprintln!("{output}\n{}", site.server.log());
         for (file, words) in cases {
             assert!(
-                said.lines().any(|line| line.starts_with(&file) && line.contains(words)),
+                output.lines().any(|line| line.starts_with(&file) && line.contains(words)),
                 "{file} lacks {words:?}"
             );
         }
@@ -77,7 +78,7 @@ impl Client {
 }
 
 /// What a client says for a wrong password, and when it may not write.
-fn refusals<'a>(authentication: &'a str, authorization: &'a str) -> [(&'a str, &'a str); 4] {
+fn rejections<'a>(authentication: &'a str, authorization: &'a str) -> [(&'a str, &'a str); 4] {
     [
         ("no-tls", authentication),
         ("wrong-password", authentication),
@@ -118,12 +119,12 @@ fn java_logs_in_in_every_way(jars: &str) {
     let Some(java) = Client::java(jars, &issuer) else { return };
     let Some(stores) = stores(&["--java"]) else { return };
     let logins = ["oauth", "certificate", "pem", "pkcs12", "jks", "transaction"].map(|stem| (stem, OK));
-    let [_no_tls, refused @ ..] = refusals("SaslAuthenticationException", "TopicAuthorizationException");
+    let [_no_tls, rejected @ ..] = rejections("SaslAuthenticationException", "TopicAuthorizationException");
     let foreign = [("foreign-transaction", "TransactionalIdAuthorizationException")];
     let site = with_every_login(stores, &issuer);
-    // Without TLS, Java retries until this limit and gives the reason only in its log.
+    // Without TLS, Java retries until this limit and returns the reason only in its log.
     site.dir.write("no-tls.properties", site.read("no-tls.properties") + "max.block.ms=5000");
-    java.expect(&site, &[&PASSWORDS, &logins, &refused, &foreign, &[("no-tls", "TimeoutException")]]);
+    java.expect(&site, &[&PASSWORDS, &logins, &rejected, &foreign, &[("no-tls", "TimeoutException")]]);
     site.server.logs(&["without TLS", "security.protocol=SASL_SSL"]);
 }
 
@@ -145,15 +146,15 @@ fn librdkafka_logs_in_in_every_way() {
     let issuer = TokenEndpoint::start(3600);
     let site = with_every_login(stores, &issuer);
     let certificates = [("certificate", OK), ("pkcs12", OK)];
-    let refused = refusals("Authentication failed", "Topic authorization failed");
+    let rejected = rejections("Authentication failed", "Topic authorization failed");
     let more = [
         ("oauth", OK),
         ("transaction", OK),
         ("foreign-transaction", "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"),
     ];
-    python.expect(&site, &[&PASSWORDS, &certificates, &refused, &more]);
+    python.expect(&site, &[&PASSWORDS, &certificates, &rejected, &more]);
     if have("kcat") {
-        Client::new(&[&script("round-kcat")]).expect(&site, &[&PASSWORDS, &certificates, &refused]);
+        Client::new(&[&script("round-kcat")]).expect(&site, &[&PASSWORDS, &certificates, &rejected]);
     }
 }
 
@@ -163,7 +164,7 @@ fn interop_kafka_python_logs_in_with_passwords() {
     let Some(client) = Client::python("kafka-python") else { return };
     client.expect(
         &with_passwords(),
-        &[&PASSWORDS, &refusals("SaslAuthenticationFailed", "AuthorizationFailed")],
+        &[&PASSWORDS, &rejections("SaslAuthenticationFailed", "AuthorizationFailed")],
     );
 }
 
@@ -171,22 +172,22 @@ fn interop_kafka_python_logs_in_with_passwords() {
 fn aiokafka_logs_in_with_passwords() {
     let Some(client) = Client::python("aiokafka") else { return };
     // It ignores the error code of ApiVersions, by which others learn that they lack TLS.
-    let [_no_tls, refused @ ..] = refusals("SaslAuthenticationFailed", "AuthorizationFailed");
-    client.expect(&with_passwords(), &[&PASSWORDS, &refused]);
+    let [_no_tls, rejected @ ..] = rejections("SaslAuthenticationFailed", "AuthorizationFailed");
+    client.expect(&with_passwords(), &[&PASSWORDS, &rejected]);
 }
 
 #[test]
 fn franz_go_logs_in_with_passwords() {
     let Some(program) = fetched("go/secured") else { return };
-    let refused = refusals("SASL_AUTHENTICATION_FAILED", "AUTHORIZATION_FAILED");
-    Client::new(&[&program]).expect(&with_passwords(), &[&PASSWORDS, &refused]);
+    let rejected = rejections("SASL_AUTHENTICATION_FAILED", "AUTHORIZATION_FAILED");
+    Client::new(&[&program]).expect(&with_passwords(), &[&PASSWORDS, &rejected]);
 }
 
 #[test]
 fn kafkajs_logs_in_with_passwords() {
     let Some(_) = fetched("node/node_modules") else { return };
-    let refused = refusals("Authentication failed", "Not authorized");
-    Client::new(&["node", &script("round.js")]).expect(&with_passwords(), &[&PASSWORDS, &refused]);
+    let rejected = rejections("Authentication failed", "Not authorized");
+    Client::new(&["node", &script("round.js")]).expect(&with_passwords(), &[&PASSWORDS, &rejected]);
 }
 
 #[test]
@@ -224,8 +225,8 @@ fn apache_kafka_tools_manage_users_with_the_file_of_an_administrator() {
         let mut command = java.command();
         command.args(line.split(' '));
         command.args(["--bootstrap-server", &site.server.bootstrap(), "--command-config", "me.properties"]);
-        let (succeeded, said) = run_in(&site.dir, &mut command);
-        assert!(succeeded && said.contains(words), "{line}: {said}");
+        let (succeeded, output) = run_in(&site.dir, &mut command);
+        assert!(succeeded && output.contains(words), "{line}: {output}");
     };
     let configs = "kafka.admin.ConfigCommand --entity-type users --entity-name app";
     tool(

@@ -32,7 +32,7 @@ fn a_user_is_created_renewed_and_deleted() {
 }
 
 #[test]
-fn a_refused_command_changes_nothing() {
+fn a_rejected_command_changes_nothing() {
     let site = Fixture::start(Scratch::new(), "").with_app();
     site.dir.run("user create app --admin", 1, &["User:app exists"]);
     site.dir.run("user create new --admin --output app.properties", 2, &["exists"]);
@@ -119,7 +119,7 @@ fn streams_and_connect_get_what_they_need_and_nothing_of_others() {
     site.dir.run("user create worker --connect etl --consume orders", 2, &["connect-CONNECTOR"]);
     site.dir.ok("user create worker --connect etl --consume orders --group connect-sink");
     site.dir.ok("user create named --connect old --connect-topics configs,offsets,statuses");
-    for (question, answer) in [
+    for (question, response) in [
         ("app read group count", "yes:"),
         ("app delete topic count-store-repartition", "yes:"),
         ("app write transactional-id count-3f2a-1", "yes:"),
@@ -132,7 +132,7 @@ fn streams_and_connect_get_what_they_need_and_nothing_of_others() {
         ("named create topic statuses", "yes:"),
         ("named create topic old-status", "no:"),
     ] {
-        site.dir.run(&format!("why {question}"), 0, &[answer]);
+        site.dir.run(&format!("why {question}"), 0, &[response]);
     }
     site.dir.ok("user renew worker");
     let file = site.read("worker.properties");

@@ -22,8 +22,8 @@ fn run(dir: &Scratch, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_is_text(said: &str) {
-    assert!(!said.contains("\nROW") && !said.replace('\n', "").contains(is_control), "{said:?}");
+fn assert_is_text(output: &str) {
+    assert!(!output.contains("\nROW") && !output.replace('\n', "").contains(is_control), "{output:?}");
 }
 
 #[test]
@@ -64,9 +64,9 @@ fn control_characters_reach_neither_the_tools_output_nor_the_log() {
         "quota list",
         "topic alter orders --config message.timestamp.type=ODD",
     ] {
-        let said = run(&dir, &format!("{line} {kafka}"));
-        assert_is_text(&said);
-        assert!(said.contains(ESCAPED), "{line}: {said}");
+        let output = run(&dir, &format!("{line} {kafka}"));
+        assert_is_text(&output);
+        assert!(output.contains(ESCAPED), "{line}: {output}");
     }
     assert_is_text(&run(&dir, &format!("doctor {kafka}")));
     run(&dir, &format!("registry set /app/a\u{202e}b x --create {registry}"));
@@ -92,8 +92,8 @@ fn an_advised_command_allows_exactly_what_was_denied() {
         let principal = format!("User:{user}");
         let why = json(&["why", "--json", "--", &principal, "read", "group", group]);
         let command = format!("./{}", why["remedy"].as_str().expect("advice"));
-        let (is_ok, said) = run_in(&site.dir, Command::new("sh").args(["-c", &command]));
-        assert!(is_ok, "{command}: {said}");
+        let (is_ok, output) = run_in(&site.dir, Command::new("sh").args(["-c", &command]));
+        assert!(is_ok, "{command}: {output}");
         let expected = json!([{
             "permission": "allow", "principal": principal, "operation": "read", "resource_type": "group",
             "name": group, "pattern_type": "literal", "host": "*",

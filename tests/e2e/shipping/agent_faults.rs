@@ -124,7 +124,7 @@ fn records_wait_for_a_topic_that_is_not_created() {
 }
 
 #[test]
-fn a_refused_record_fails_once() {
+fn a_rejected_record_fails_once() {
     let server = Server::start(&["--set", "message.max.bytes=100"]);
     configured(&server.bootstrap(), "[metrics]").run(ONCE, 1, &["records for logs", "MESSAGE_TOO_LARGE"]);
 }
@@ -193,7 +193,7 @@ fn a_failed_journalctl_is_reported_and_started_again_after_its_cursor() {
 }
 
 #[test]
-fn a_timestamp_that_brokers_refuse_blocks_nothing() {
+fn a_timestamp_that_brokers_reject_blocks_nothing() {
     let server = Server::start(&STEADY);
     let bootstrap = server.bootstrap();
     let dir = configured(&bootstrap, "[[journal]]");

@@ -130,8 +130,8 @@ fn a_real_rsyslog_forwards_to_the_agent() {
     let _ = rsyslog.wait();
     let shipped = shipped(&bootstrap);
     for n in 0..5_000 {
-        let wanted = format!("line {n:05} through rsyslog");
-        assert_eq!(shipped.iter().filter(|line| line.ends_with(&wanted)).count(), 1, "{wanted}");
+        let expected = format!("line {n:05} through rsyslog");
+        assert_eq!(shipped.iter().filter(|line| line.ends_with(&expected)).count(), 1, "{expected}");
     }
     agent.stop();
 }
@@ -252,11 +252,11 @@ fn real_lines_arrive_once_and_in_order() {
         .set("group.id", "lines")
         .create()
         .expect("a consumer");
-    let mut places = TopicPartitionList::new();
+    let mut assignment = TopicPartitionList::new();
     for partition in 0..3 {
-        places.add_partition_offset("logs", partition, Offset::Beginning).expect("an offset");
+        assignment.add_partition_offset("logs", partition, Offset::Beginning).expect("an offset");
     }
-    consumer.assign(&places).expect("assigned");
+    consumer.assign(&assignment).expect("assigned");
     let mut files: BTreeMap<String, BufReader<File>> = BTreeMap::new();
     for number in 0..lines {
         // A poll may end with an event that is no record.

@@ -253,7 +253,7 @@ fn a_killed_agent_and_absent_brokers_lose_no_line() {
 }
 
 #[test]
-fn brokers_that_are_away_fill_the_spool_and_find_everything_later() {
+fn unreachable_brokers_fill_the_spool_and_get_everything_later() {
     let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
     let mut server = Server::start(&[]);
     let bootstrap = server.bootstrap();

@@ -1,8 +1,10 @@
-//! A soak test of `loggos agent`: logrotate in each mode and the kubelet's rotation under steady writers, while the agent
-//! is killed and stopped and the clock jumps. Every line must arrive, in order, under its own path; a line may come
-//! twice only if the run that sent it was killed. `LOGGOS_AGENT_SOAK_SECONDS` sets the duration.
+//! A soak test of `loggos agent`: logrotate in each mode and the kubelet's rotation under steady writers,
+//! while the agent is killed and stopped and the clock jumps. Every line must arrive, in order, under its own
+//! path; a line may come twice only if the run that sent it was killed. `LOGGOS_AGENT_SOAK_SECONDS` sets the
+//! duration.
 //!
-//! The machine's clock is never set: libfaketime shifts the agent's, and the writers shift the times of their files.
+//! The machine's clock is never set: libfaketime shifts the agent's, and the writers shift the times of their
+//! files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,7 +23,8 @@ use crate::support::agent::Agent;
 const TICK: Duration = Duration::from_millis(100);
 /// Rotated files that are kept of each log: far more than can be made while the agent is down.
 const KEPT: usize = 20;
-/// Each log's directory and its directives for logrotate. Patterns match the rotated files of the `wide` ones too.
+/// Each log's directory and its directives for logrotate. Patterns match the rotated files of the `wide` ones
+/// too.
 const MODES: [(&str, &str); 14] = [
     ("create", "create"),
     ("nocreate", "nocreate"),

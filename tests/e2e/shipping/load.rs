@@ -149,9 +149,9 @@ fn kill(mut child: Child) {
 
 fn load(arguments: &[&str]) -> String {
     let output = loggos(&[&["load"], arguments].concat());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{said}");
-    said
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{printed}");
+    printed
 }
 
 #[test]
@@ -197,31 +197,31 @@ fn a_load_goes_on_and_is_rewound_to_a_time() {
     expected.extend(fill(&bootstrap, "days", 9_000..12_000));
     load(&arguments);
     same(&loaded(&root), &expected);
-    // A damaged file is written again, and nothing before it is touched.
+    // A corrupt file is written again, and nothing before it is touched.
     let (first, last) = (visible(&root, "jsonl")[0].clone(), visible(&root, "jsonl").pop().expect("files"));
     fs::write(&last, "broken").expect("writable");
     let age = |file: &Path| fs::metadata(file).expect("there").modified().expect("a time");
     let before = age(&first);
-    let said = load(&[&arguments[..], &["--rewind", "@1700000008000"]].concat());
+    let printed = load(&[&arguments[..], &["--rewind", "@1700000008000"]].concat());
     same(&loaded(&root), &expected);
-    assert!(age(&first) == before && !said.contains(" 12000 records"), "{said}");
+    assert!(age(&first) == before && !printed.contains(" 12000 records"), "{printed}");
     load(&[&arguments[..], &["--rewind", "2023-01-01T00:00:00Z"]].concat());
     same(&loaded(&root), &expected);
     assert!(!first.exists(), "it was made again, under another name");
     // Another format, and another topic of the same name, don't go there.
-    let refused = |more: &[&str]| {
+    let rejected = |more: &[&str]| {
         let output = loggos(&[&["load"], &arguments[..3], &["--bootstrap", &bootstrap], more].concat());
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    assert!(refused(&["--format", "raw"]).contains("holds jsonl files"));
+    assert!(rejected(&["--format", "raw"]).contains("holds jsonl files"));
     loggos_ok(&["topic", "delete", "days", "--bootstrap", &bootstrap]);
     create(&bootstrap, "days");
-    assert!(refused(&["--format", "jsonl"]).contains("deleted and made again"));
+    assert!(rejected(&["--format", "jsonl"]).contains("deleted and made again"));
 }
 
 #[test]
-fn a_follower_cuts_by_time_and_commits_when_it_is_stopped() {
+fn a_follower_rolls_files_by_time_and_commits_when_it_is_stopped() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     create(&bootstrap, "live");
@@ -247,8 +247,8 @@ fn a_follower_cuts_by_time_and_commits_when_it_is_stopped() {
         .iter()
         .map(|f| fs::read(f).expect("readable").len())
         .sum();
-    let wanted: usize = expected.values().map(|one| one.value.as_ref().map_or(0, Vec::len) + 1).sum();
-    assert_eq!(bytes, wanted);
+    let requested: usize = expected.values().map(|one| one.value.as_ref().map_or(0, Vec::len) + 1).sum();
+    assert_eq!(bytes, requested);
 }
 
 #[test]
@@ -280,9 +280,9 @@ fn parquet_is_read_back_by_pyarrow_and_duckdb() {
     fs::write(&list, all.collect::<Value>().to_string()).expect("writable");
     let script = loggos_harness::root().join("tests/interop/python/load_read_back.py");
     let output = Command::new(python()).arg(script).arg(&root).arg(&list).output().expect("it runs");
-    let said =
+    let printed =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.trim_end().ends_with("ok"), "{said}");
+    assert!(output.status.success() && printed.trim_end().ends_with("ok"), "{printed}");
 }
 
 #[test]
@@ -467,7 +467,7 @@ fn a_large_object_is_put_in_pieces() {
     assert!(store.load(&arguments).status().expect("it runs").success());
     let copy = store.copy();
     let files = visible(&copy.path().join("large"), "raw");
-    let wanted: Vec<u8> = (0..20).flat_map(|n| [value(n), b"\n".to_vec()].concat()).collect();
+    let requested: Vec<u8> = (0..20).flat_map(|n| [value(n), b"\n".to_vec()].concat()).collect();
     assert_eq!(files.len(), 1);
-    assert!(fs::read(&files[0]).expect("readable") == wanted, "the object differs");
+    assert!(fs::read(&files[0]).expect("readable") == requested, "the object differs");
 }

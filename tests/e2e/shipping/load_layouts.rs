@@ -1,4 +1,5 @@
-//! `loggos load`: text columns, folders by date, late records, and topics that change while they are loaded.
+//! `loggos load`: text columns, directories by date, late records, and topics that change while they are
+//! loaded.
 
 use std::fs;
 use std::process::Command;
@@ -24,9 +25,9 @@ async fn send(server: &Server, messages: impl IntoIterator<Item = Message>) {
     futures::future::try_join_all(deliveries).await.expect("written");
 }
 
-/// The sorted lines of the raw files below a folder.
-fn lines(dir: &Scratch, folder: &str) -> Vec<String> {
-    let text: String = visible(&dir.path(folder), "raw").iter().flat_map(fs::read_to_string).collect();
+/// The sorted lines of the raw files below a directory.
+fn lines(dir: &Scratch, directory: &str) -> Vec<String> {
+    let text: String = visible(&dir.path(directory), "raw").iter().flat_map(fs::read_to_string).collect();
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines
@@ -63,7 +64,7 @@ async fn shuffled_dates_make_a_file_a_day_and_an_interrupted_commit_is_completed
         (10..100).map(|n| Message::of(n.to_string()).with_timestamp(Timestamp::new(n % 10 * DAY_MS))),
     )
     .await;
-    // A file in the place of a folder ends the run when half of its files are visible.
+    // A file in the place of a directory ends the run when half of its files are visible.
     let obstacle = "lake/t/partition=0/date=1970-01-06";
     dir.ok(&load);
     fs::remove_dir_all(dir.path(obstacle)).expect("there");
@@ -78,7 +79,7 @@ async fn shuffled_dates_make_a_file_a_day_and_an_interrupted_commit_is_completed
 }
 
 #[test]
-fn a_folder_with_manifests_of_version_1_keeps_its_columns() {
+fn a_directory_with_manifests_of_version_1_keeps_its_columns() {
     let (server, dir) = (Server::start(&["--set", "num.partitions=2"]), Scratch::new());
     let topic = format!("t --bootstrap {}", server.bootstrap());
     fs::create_dir_all(dir.path("lake/t/partition=0")).expect("writable");
@@ -95,13 +96,13 @@ fn a_folder_with_manifests_of_version_1_keeps_its_columns() {
 }
 
 #[test]
-fn added_partitions_are_loaded_whole_and_a_recreated_topic_is_refused() {
+fn added_partitions_are_loaded_whole_and_a_recreated_topic_is_rejected() {
     let (server, dir) = (Server::start(&STEADY), Scratch::new());
     let topic = format!("t --bootstrap {}", server.bootstrap());
     let load = format!("load {topic} --format raw --max-seconds 0");
-    let folders = ["alone", "group"];
+    let dirs = ["alone", "group"];
     let await_lines = |expected: &[&str]| {
-        eventually("they are loaded", || folders.iter().all(|folder| lines(&dir, folder) == expected));
+        eventually("they are loaded", || dirs.iter().all(|directory| lines(&dir, directory) == expected));
     };
     dir.produce(&topic, "a");
     dir.ok(&format!("{load} --to hourly --since end"));

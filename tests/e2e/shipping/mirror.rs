@@ -85,17 +85,17 @@ fn dump(bootstrap: &str, topic: &str) -> Vec<String> {
 }
 
 fn same(here: &str, topic: &str, there: &str, target: &str) {
-    let wanted = dump(here, topic);
-    assert!(!wanted.is_empty());
+    let expected = dump(here, topic);
+    assert!(!expected.is_empty());
     let deadline = Instant::now() + 3 * DEADLINE;
     let mut found = dump(there, target);
-    while found.len() < wanted.len() && Instant::now() < deadline {
+    while found.len() < expected.len() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(100));
         found = dump(there, target);
     }
-    let differs = wanted.iter().zip(&found).find(|(wanted, found)| wanted != found);
+    let differs = expected.iter().zip(&found).find(|(expected, found)| expected != found);
     assert_eq!(differs, None);
-    assert_eq!(wanted.len(), found.len());
+    assert_eq!(expected.len(), found.len());
 }
 
 fn commit(bootstrap: &str, group: &str, topic: &str, partition: i32, offset: i64) {
@@ -115,9 +115,9 @@ fn committed(bootstrap: &str, group: &str, topic: &str, partition: i32) -> Optio
         .set("group.id", group)
         .create()
         .expect("a consumer");
-    let mut asked = TopicPartitionList::new();
-    asked.add_partition(topic, partition);
-    let offsets = consumer.committed_offsets(asked, DEADLINE).ok()?;
+    let mut requested = TopicPartitionList::new();
+    requested.add_partition(topic, partition);
+    let offsets = consumer.committed_offsets(requested, DEADLINE).ok()?;
     offsets.elements().first().and_then(|one| one.offset().to_raw()).filter(|offset| *offset >= 0)
 }
 
@@ -143,10 +143,10 @@ fn create_late_topic(from: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let cluster = loggos_client::Cluster::new(loggos_client::ClusterConfig::new(from));
-        let place =
+        let topic_partition =
             loggos_protocol::ids::TopicPartition::new("late", loggos_protocol::ids::PartitionId::new(0));
         let admin = loggos_client::Admin::new(cluster);
-        admin.delete_records(&place, loggos_protocol::ids::Offset::new(700)).await.expect("deleted");
+        admin.delete_records(&topic_partition, loggos_protocol::ids::Offset::new(700)).await.expect("deleted");
     });
 }
 
@@ -214,7 +214,7 @@ fn groups_move_with_their_offsets_and_nothing_goes_in_circles() {
 }
 
 #[test]
-fn a_target_with_another_writer_is_refused() {
+fn a_target_with_another_writer_is_rejected() {
     let (here, there) = (Server::start(&[]), Server::start(&[]));
     let (from, to) = (here.bootstrap(), there.bootstrap());
     for bootstrap in [&from, &to] {
@@ -224,8 +224,8 @@ fn a_target_with_another_writer_is_refused() {
     produce(&to, "t", 1, 50..60);
     let output = loggos(&["mirror", "--once", "--from", &from, "--to", &to, "--topics", "t"]);
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains("another record at 9"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(printed.contains("another record at 9"), "{printed}");
 }
 
 #[test]

@@ -66,9 +66,9 @@ async fn retention_on_either_side_stops_nothing_and_a_loss_is_logged() {
     let (orders, once) =
         (format!("orders --bootstrap {from}"), format!("mirror --once --from {from} --to {to}"));
     let delete_before = async |bootstrap: &str, offset| {
-        let place = TopicPartition { topic: "orders".into(), partition: PartitionId::new(0) };
+        let topic_partition = TopicPartition { topic: "orders".into(), partition: PartitionId::new(0) };
         let admin = Admin::new(Cluster::new(ClusterConfig::new(bootstrap)));
-        admin.delete_records(&place, Offset::new(offset)).await.expect("deleted");
+        admin.delete_records(&topic_partition, Offset::new(offset)).await.expect("deleted");
     };
     dir.produce(&orders, "a");
     dir.ok(&once);

@@ -31,7 +31,7 @@ const OUTSTANDING_LIMIT: i32 = 2_000;
 /// The delivery timeout, which ends long after all faults.
 const DELIVERY: Duration = Duration::from_secs(600);
 /// How long the last records and commits may take after all faults have ended.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// How often a member commits. Commits are synchronous, because librdkafka retries a failed one after later
 /// ones, which no broker can distinguish from a rewind. So an offset that goes back is the brokers' fault.
 const COMMIT_EVERY: Duration = Duration::from_millis(300);
@@ -42,7 +42,7 @@ const MEMBERS: usize = 3;
 
 /// The cluster and topic of the workload.
 #[derive(Clone)]
-pub struct Place {
+pub struct Target {
     pub bootstrap: String,
     pub topic: String,
     pub partitions: i32,
@@ -65,7 +65,7 @@ impl Tally {
         self.sent.store(number + 1, Ordering::Relaxed);
     }
 
-    fn settled(&self, number: u64, error: Option<String>) {
+    fn completed(&self, number: u64, error: Option<String>) {
         if let Some(error) = error {
             return self.errors.lock().expect("no panic").push(format!("record {number} failed: {error}"));
         }
@@ -96,13 +96,13 @@ impl ProducerContext for Count {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, number: usize) {
-        self.tally.settled(number as u64, result.as_ref().err().map(|(error, _)| error.to_string()));
+        self.tally.completed(number as u64, result.as_ref().err().map(|(error, _)| error.to_string()));
     }
 }
 
 /// Producers, until they are ended.
 pub struct Producers {
-    place: Place,
+    target: Target,
     over: Arc<AtomicBool>,
     tallies: Vec<Arc<Tally>>,
     threads: Vec<JoinHandle<()>>,
@@ -111,21 +111,21 @@ pub struct Producers {
 impl Producers {
     /// Starts two of librdkafka's, of which one sends each record by itself, and one of our own. librdkafka's
     /// debug logs go to the directory `logs`.
-    pub fn start(place: &Place, logs: Option<&Path>) -> Self {
+    pub fn start(target: &Target, logs: Option<&Path>) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let tallies: Vec<Arc<Tally>> = (0..3).map(|_| Arc::default()).collect();
         let threads = tallies.iter().enumerate().map(|(id, tally)| {
-            let (place, over, tally) = (place.clone(), Arc::clone(&over), Arc::clone(tally));
+            let (target, over, tally) = (target.clone(), Arc::clone(&over), Arc::clone(tally));
             let path = logs.map(|logs| logs.join(format!("producer-{id}.log")));
             let log = move || path.as_deref().map(ClientLog::create);
             std::thread::spawn(move || match id {
-                0 => librdkafka(id, &place, "5", &over, &tally, log()),
-                1 => librdkafka(id, &place, "0", &over, &tally, log()),
-                _ => own(id, &place, &over, &tally),
+                0 => librdkafka(id, &target, "5", &over, &tally, log()),
+                1 => librdkafka(id, &target, "0", &over, &tally, log()),
+                _ => own(id, &target, &over, &tally),
             })
         });
         let threads = threads.collect();
-        Self { place: place.clone(), over, tallies, threads }
+        Self { target: target.clone(), over, tallies, threads }
     }
 
     /// How many records have been acknowledged.
@@ -153,9 +153,9 @@ impl Producers {
                 (pending > 0).then(|| format!("producer {id}: {pending} records are not acknowledged")),
             );
         }
-        let ends = (0..self.place.partitions).map(|partition| {
-            let (end, found) = read_back(&self.place, partition, &self.tallies);
-            let named = |problem: &String| format!("{}-{partition}: {problem}", self.place.topic);
+        let ends = (0..self.target.partitions).map(|partition| {
+            let (end, found) = read_back(&self.target, partition, &self.tallies);
+            let named = |problem: &String| format!("{}-{partition}: {problem}", self.target.topic);
             problems.extend(found.iter().take(PROBLEMS_SHOWN).map(named));
             problems
                 .extend((found.len() > PROBLEMS_SHOWN).then(|| named(&format!("{} in all", found.len()))));
@@ -175,14 +175,14 @@ fn payload(id: usize, number: u64) -> String {
 
 fn librdkafka(
     id: usize,
-    place: &Place,
+    target: &Target,
     linger: &str,
     over: &AtomicBool,
     tally: &Arc<Tally>,
     log: Option<ClientLog>,
 ) {
     let producer: BaseProducer<Count> = ClientConfig::new()
-        .set("bootstrap.servers", &place.bootstrap)
+        .set("bootstrap.servers", &target.bootstrap)
         .set("enable.idempotence", "true")
         .set("acks", "all")
         .set("linger.ms", linger)
@@ -203,33 +203,33 @@ fn librdkafka(
             continue;
         }
         let text = payload(id, number);
-        let partition = i32::try_from(number % place.partitions as u64).expect("small");
-        let record = BaseRecord::<str, str, _>::with_opaque_to(&place.topic, number as usize);
+        let partition = i32::try_from(number % target.partitions as u64).expect("small");
+        let record = BaseRecord::<str, str, _>::with_opaque_to(&target.topic, number as usize);
         if producer.send(record.partition(partition).payload(&text)).is_ok() {
             tally.sending(number);
             number += 1;
         }
     }
-    let _ = producer.flush(PATIENCE);
+    let _ = producer.flush(TIMEOUT);
 }
 
-fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
+fn own(id: usize, target: &Target, over: &AtomicBool, tally: &Arc<Tally>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let config = ProducerConfig {
-            cluster: ClusterConfig::new(&place.bootstrap),
+            cluster: ClusterConfig::new(&target.bootstrap),
             idempotence: true,
             delivery_timeout: DELIVERY,
             max_block: DELIVERY,
             ..ProducerConfig::default()
         };
         let producer = OwnProducer::new(config);
-        let topic = TopicName::new(place.topic.clone());
+        let topic = TopicName::new(target.topic.clone());
         let outstanding = Arc::new(tokio::sync::Semaphore::new(OUTSTANDING_LIMIT as usize));
         for number in (0_u64..).take_while(|_| !over.load(Ordering::Acquire)) {
             tokio::time::sleep(PACE).await;
             let permit = Arc::clone(&outstanding).acquire_owned().await.expect("open");
-            let partition = i32::try_from(number % place.partitions as u64).expect("small");
+            let partition = i32::try_from(number % target.partitions as u64).expect("small");
             let message = OwnMessage::of(payload(id, number));
             tally.sending(number);
             let queued = producer.queue(&topic, Some(PartitionId::new(partition)), message).await;
@@ -240,32 +240,32 @@ fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
                     Ok(delivery) => delivery.await,
                     Err(error) => Err(error),
                 };
-                tally.settled(number, written.err().map(|error| error.to_string()));
+                tally.completed(number, written.err().map(|error| error.to_string()));
             });
         }
-        let _ = tokio::time::timeout(PATIENCE, producer.flush()).await;
+        let _ = tokio::time::timeout(TIMEOUT, producer.flush()).await;
         let all = u32::try_from(OUTSTANDING_LIMIT).expect("small");
-        let _ = tokio::time::timeout(PATIENCE, outstanding.acquire_many(all)).await;
+        let _ = tokio::time::timeout(TIMEOUT, outstanding.acquire_many(all)).await;
     });
 }
 
 /// Reads a partition, which must hold each producer's acknowledged records once and in order. Returns its
 /// length and all that is wrong.
-fn read_back(place: &Place, partition: i32, tallies: &[Arc<Tally>]) -> (i64, Vec<String>) {
+fn read_back(target: &Target, partition: i32, tallies: &[Arc<Tally>]) -> (i64, Vec<String>) {
     let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &place.bootstrap)
+        .set("bootstrap.servers", &target.bootstrap)
         .set("group.id", "crowd-check")
         .set("enable.auto.commit", "false")
         .set("check.crcs", "true")
         .create()
         .expect("a consumer");
-    let (low, high) = watermarks(&consumer, &place.topic, partition);
+    let (low, high) = watermarks(&consumer, &target.topic, partition);
     let mut assignment = TopicPartitionList::new();
-    assignment.add_partition_offset(&place.topic, partition, Offset::Offset(low)).expect("an offset");
+    assignment.add_partition_offset(&target.topic, partition, Offset::Offset(low)).expect("an offset");
     consumer.assign(&assignment).expect("an assignment");
     let mut problems = Vec::new();
     let mut numbers: Vec<Vec<(u64, i64)>> = vec![Vec::new(); tallies.len()];
-    let (mut next, deadline) = (0, Instant::now() + PATIENCE);
+    let (mut next, deadline) = (0, Instant::now() + TIMEOUT);
     while next < high && Instant::now() < deadline {
         let Some(Ok(message)) = consumer.poll(Duration::from_millis(200)) else { continue };
         let offset = message.offset();
@@ -278,7 +278,7 @@ fn read_back(place: &Place, partition: i32, tallies: &[Arc<Tally>]) -> (i64, Vec
     }
     problems.extend((next < high).then(|| format!("reading is stuck at {next} of {high}")));
     for (id, (tally, numbers)) in tallies.iter().zip(numbers).enumerate() {
-        let due = (partition as u64..tally.sent.load(Ordering::Relaxed)).step_by(place.partitions as usize);
+        let due = (partition as u64..tally.sent.load(Ordering::Relaxed)).step_by(target.partitions as usize);
         let found = compare(&numbers, due.collect(), &tally.pending.lock().expect("no panic"));
         problems.extend(found.into_iter().map(|problem| format!("producer {id}'s {problem}")));
     }
@@ -310,47 +310,47 @@ struct Progress {
 /// A group of consumers.
 pub struct Group {
     name: String,
-    place: Place,
+    target: Target,
     over: Arc<AtomicBool>,
     progress: Arc<Progress>,
     threads: Vec<JoinHandle<()>>,
-    asker: JoinHandle<()>,
+    offset_client: JoinHandle<()>,
 }
 
 impl Group {
     /// Starts its members; `protocol` is librdkafka's `group.protocol`. They live for some seconds each,
     /// which `seed` says, and are replaced.
-    pub fn start(place: &Place, protocol: &'static str, seed: u64) -> Self {
+    pub fn start(target: &Target, protocol: &'static str, seed: u64) -> Self {
         let name = format!("crowd-{protocol}");
         let (over, progress) = (Arc::new(AtomicBool::new(false)), Arc::new(Progress::default()));
         // Each partition has an offset from now on, and a member that finds none fails.
-        let first = asker(place, &name);
-        let zeros: BTreeMap<i32, i64> = (0..place.partitions).map(|partition| (partition, 0)).collect();
+        let first = offset_client(target, &name);
+        let zeros: BTreeMap<i32, i64> = (0..target.partitions).map(|partition| (partition, 0)).collect();
         let mut offsets = TopicPartitionList::new();
         for partition in zeros.keys() {
-            offsets.add_partition_offset(&place.topic, *partition, Offset::Offset(0)).expect("an offset");
+            offsets.add_partition_offset(&target.topic, *partition, Offset::Offset(0)).expect("an offset");
         }
         eventually("the group has its first offsets", || first.commit(&offsets, CommitMode::Sync).is_ok());
         let threads = (0..MEMBERS).map(|at| {
-            let (place, name) = (place.clone(), name.clone());
+            let (target, name) = (target.clone(), name.clone());
             let (over, progress) = (Arc::clone(&over), Arc::clone(&progress));
             std::thread::spawn(move || {
                 let mut rng = SmallRng::seed_from_u64(seed.wrapping_add(at as u64));
                 while !over.load(Ordering::Acquire) {
-                    let life = Duration::from_millis(rng.random_range(5_000..40_000));
-                    live(&place, &name, protocol, life, &over, &progress);
+                    let lifetime = Duration::from_millis(rng.random_range(5_000..40_000));
+                    run_member(&target, &name, protocol, lifetime, &over, &progress);
                 }
             })
         });
         let threads = threads.collect();
-        let asker = {
-            let (place, name) = (place.clone(), name.clone());
+        let offset_client = {
+            let (target, name) = (target.clone(), name.clone());
             let (over, progress) = (Arc::clone(&over), Arc::clone(&progress));
             std::thread::spawn(move || {
                 let mut last = zeros;
                 while !over.load(Ordering::Acquire) {
                     std::thread::sleep(Duration::from_millis(300));
-                    let Some(now) = committed(&first, &place) else { continue };
+                    let Some(now) = committed(&first, &target) else { continue };
                     let read = progress.read.lock().expect("nobody skipped a record").clone();
                     for (partition, offset) in &now {
                         let (before, read) = (last[partition], read.get(partition).copied().unwrap_or(0));
@@ -368,7 +368,7 @@ impl Group {
                 }
             })
         };
-        Self { name, place: place.clone(), threads, over, progress, asker }
+        Self { name, target: target.clone(), threads, over, progress, offset_client }
     }
 
     /// How many records precede its committed offsets.
@@ -378,16 +378,16 @@ impl Group {
 
     /// Waits until the group has read and committed all of it.
     pub fn end(self, ends: &BTreeMap<i32, i64>) {
-        let (asker, deadline) = (asker(&self.place, &self.name), Instant::now() + PATIENCE);
+        let (offset_client, deadline) = (offset_client(&self.target, &self.name), Instant::now() + TIMEOUT);
         let mut known = BTreeMap::new();
         while known != *ends {
             let read = self.progress.read.lock().expect("nobody skipped a record").clone();
             assert!(Instant::now() < deadline, "group {}: {known:?} of {ends:?}, read {read:?}", self.name);
             std::thread::sleep(Duration::from_millis(200));
-            known = committed(&asker, &self.place).unwrap_or(known);
+            known = committed(&offset_client, &self.target).unwrap_or(known);
         }
         self.over.store(true, Ordering::Release);
-        for thread in self.threads.into_iter().chain([self.asker]) {
+        for thread in self.threads.into_iter().chain([self.offset_client]) {
             thread.join().expect("a member ends well");
         }
         assert_eq!(*self.progress.read.lock().expect("unharmed"), *ends, "group {}: read", self.name);
@@ -395,32 +395,32 @@ impl Group {
 }
 
 /// A consumer that queries a group's offsets without joining it.
-pub fn asker(place: &Place, name: &str) -> BaseConsumer {
+pub fn offset_client(target: &Target, name: &str) -> BaseConsumer {
     let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", &place.bootstrap).set("group.id", name).set("socket.timeout.ms", "5000");
+    config.set("bootstrap.servers", &target.bootstrap).set("group.id", name).set("socket.timeout.ms", "5000");
     config.create().expect("a consumer")
 }
 
 /// A group's offsets, if its coordinator is reachable.
-pub fn committed(asker: &BaseConsumer, place: &Place) -> Option<BTreeMap<i32, i64>> {
-    let mut wanted = TopicPartitionList::new();
-    for partition in 0..place.partitions {
-        wanted.add_partition(&place.topic, partition);
+pub fn committed(offset_client: &BaseConsumer, target: &Target) -> Option<BTreeMap<i32, i64>> {
+    let mut requested = TopicPartitionList::new();
+    for partition in 0..target.partitions {
+        requested.add_partition(&target.topic, partition);
     }
-    let answer = asker.committed_offsets(wanted, Duration::from_secs(5)).ok()?;
+    let response = offset_client.committed_offsets(requested, Duration::from_secs(5)).ok()?;
     let offset = |of: &rdkafka::topic_partition_list::TopicPartitionListElem<'_>| match of.offset() {
         Offset::Offset(offset) if of.error().is_ok() => Some((of.partition(), offset)),
         Offset::Invalid if of.error().is_ok() => panic!("a committed offset of {} is lost", of.partition()),
         _ => None,
     };
-    answer.elements().iter().map(offset).collect()
+    response.elements().iter().map(offset).collect()
 }
 
 /// Runs one member for its lifetime.
-fn live(place: &Place, name: &str, protocol: &str, life: Duration, over: &AtomicBool, progress: &Progress) {
+fn run_member(target: &Target, name: &str, protocol: &str, lifetime: Duration, over: &AtomicBool, progress: &Progress) {
     let mut config = ClientConfig::new();
     config
-        .set("bootstrap.servers", &place.bootstrap)
+        .set("bootstrap.servers", &target.bootstrap)
         .set("group.id", name)
         .set("group.protocol", protocol)
         .set("enable.auto.commit", "false")
@@ -434,8 +434,8 @@ fn live(place: &Place, name: &str, protocol: &str, life: Duration, over: &Atomic
         config.set("session.timeout.ms", "6000").set("partition.assignment.strategy", "cooperative-sticky");
     }
     let consumer: BaseConsumer = config.create().expect("a consumer");
-    consumer.subscribe(&[&place.topic]).expect("subscribed");
-    let end = Instant::now() + life;
+    consumer.subscribe(&[&target.topic]).expect("subscribed");
+    let end = Instant::now() + lifetime;
     let mut committed = Instant::now();
     while Instant::now() < end && !over.load(Ordering::Acquire) {
         if committed.elapsed() > COMMIT_EVERY {
@@ -464,7 +464,7 @@ fn live(place: &Place, name: &str, protocol: &str, life: Duration, over: &Atomic
 }
 
 #[test]
-fn reading_back_tells_lost_from_repeated_and_reordered() {
+fn reading_back_distinguishes_lost_repeated_and_reordered() {
     let compare =
         |read: &[u64]| compare(&Vec::from_iter(read.iter().copied().zip(0..)), (0..4).collect(), &[3].into());
     assert!(compare(&[0, 1, 2]).is_empty() && compare(&[0, 1, 2, 3]).is_empty());

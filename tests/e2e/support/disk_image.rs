@@ -39,7 +39,7 @@ impl Image {
     }
 
     /// A copy of the disk at this instant, mounted elsewhere: the state after a power cut.
-    pub fn cut(&self) -> Option<Self> {
+    pub fn snapshot(&self) -> Option<Self> {
         let dir = TempDir::with_prefix("loggos-image-").expect("a temporary directory");
         let file = dir.path().join("disk.img");
         run(Command::new("cp").arg("--sparse=always").arg(&self.file).arg(&file));
@@ -105,7 +105,7 @@ fn run(command: &mut Command) {
     assert!(status.success(), "{command:?} failed");
 }
 
-/// How many of these records of the topic `cut` aren't there.
+/// How many of these records of the topic `snapshot` aren't there.
 pub fn missing(bootstrap: &str, acknowledged: &BTreeMap<i32, Vec<u64>>) -> usize {
     let mut missing = 0;
     for (&partition, numbers) in acknowledged {

@@ -57,13 +57,13 @@ pub fn epochs_agree(servers: &[Server], topic: &str, partitions: usize) -> usize
 fn common(replicas: &[Replica]) -> Option<Vec<(i32, i64)>> {
     let start = replicas.iter().map(|replica| replica.start).max()?;
     let end = replicas.iter().map(|replica| replica.end).min()?;
-    let mut told = replicas.iter().map(|replica| replica.between(start, end));
-    let first = told.next()?;
-    told.all(|others| others == first).then_some(first)
+    let mut histories = replicas.iter().map(|replica| replica.between(start, end));
+    let first = histories.next()?;
+    histories.all(|others| others == first).then_some(first)
 }
 
 #[test]
-fn replicas_that_tell_other_epochs_are_found() {
+fn replicas_with_other_epochs_are_found() {
     let replica = |start, end, epochs: &[(i32, i64)]| Replica {
         topic: "t".to_owned(),
         partition: 0,

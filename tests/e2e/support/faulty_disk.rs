@@ -1,5 +1,6 @@
-//! Disk faults for one server: a wrapper, built from `faulty_disk.c`, fails or delays its writes and syncs. It needs no
-//! privileges, and works with any build of the binary. `disk_image` has really full and frozen file systems.
+//! Disk faults for one server: a wrapper, built from `faulty_disk.c`, fails or delays its writes and syncs.
+//! It needs no privileges, and works with any build of the binary. `disk_image` has really full and frozen
+//! file systems.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,13 +40,15 @@ impl FaultyDisk {
         [program(), &self.control()].map(|path| path.display().to_string()).into()
     }
 
-    /// A server on this disk and on free ports, not started yet. `wrapper` may add a command such as `prlimit`.
+    /// A server on this disk and on free ports, not started yet. `wrapper` may add a command such as
+    /// `prlimit`.
     pub fn server(&self, data_dir: &Path, wrapper: &[&str], extra: &[&str]) -> Server {
         let wrapper = self.wrapper().into_iter().chain(wrapper.iter().map(|&word| word.to_owned())).collect();
         Server::at(data_dir, Addresses::free(), wrapper, extra)
     }
 
-    /// From now on the files with `part` in their path have the fault, such as `/`, `/broker/` or `/broker/journal/`.
+    /// From now on the files with `part` in their path have the fault, such as `/`, `/broker/` or
+    /// `/broker/journal/`.
     pub fn inject(&self, fault: Fault, part: &str) {
         let (eio, enospc) = (Errno::IO.raw_os_error(), Errno::NOSPC.raw_os_error());
         let (write, reserve, sync, delay) = match fault {

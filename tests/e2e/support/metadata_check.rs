@@ -21,7 +21,7 @@ use loggos_protocol::kafka::messages::{
 /// Between two requests to one broker.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The request timeout.
-const PATIENCE: Duration = Duration::from_millis(1_000);
+const TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The leader that any broker has reported for each partition and epoch.
 #[derive(Default)]
@@ -32,17 +32,17 @@ struct Said {
 /// Polls each broker until it is ended.
 pub struct MetadataCheck {
     over: Arc<AtomicBool>,
-    answers: Arc<AtomicUsize>,
+    responses: Arc<AtomicUsize>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl MetadataCheck {
     /// Starts to poll these brokers for this topic.
     pub fn watch(brokers: &[SocketAddr], topic: &str) -> Self {
-        let (over, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (over, responses) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let said = Arc::new(Mutex::new(Said::default()));
         let threads = brokers.iter().map(|&address| {
-            let (over, answers, said) = (Arc::clone(&over), Arc::clone(&answers), Arc::clone(&said));
+            let (over, responses, said) = (Arc::clone(&over), Arc::clone(&responses), Arc::clone(&said));
             let topic = topic.to_owned();
             std::thread::spawn(move || {
                 let (mut client, mut epochs) = (None, BTreeMap::new());
@@ -50,12 +50,12 @@ impl MetadataCheck {
                     std::thread::sleep(PAUSE);
                     let mut connected = match client.take() {
                         Some(client) => client,
-                        None => match Client::try_connect(address, PATIENCE) {
+                        None => match Client::try_connect(address, TIMEOUT) {
                             Ok(client) => client,
                             Err(_) => continue,
                         },
                     };
-                    let Ok(answer) = metadata(&mut connected, &topic) else { continue };
+                    let Ok(response) = metadata(&mut connected, &topic) else { continue };
                     let Ok(cluster) =
                         connected.try_call(1, &DescribeClusterRequest::default().with_endpoint_type(1))
                     else {
@@ -63,13 +63,13 @@ impl MetadataCheck {
                     };
                     // Brokers may all have lost their sessions at once, with the coordinator's majority.
                     assert!(cluster.error_code == 0 && cluster.cluster_id.as_str() != "", "{cluster:?}");
-                    check(&answer, &mut epochs, &mut said.lock().expect("nobody has found a lie"));
-                    answers.fetch_add(1, Ordering::Relaxed);
+                    check(&response, &mut epochs, &mut said.lock().expect("nobody has found a lie"));
+                    responses.fetch_add(1, Ordering::Relaxed);
                     client = Some(connected);
                 }
             })
         });
-        Self { threads: threads.collect(), over, answers }
+        Self { threads: threads.collect(), over, responses }
     }
 
     /// Stops, and panics if an invariant was broken. Returns the number of responses.
@@ -78,20 +78,20 @@ impl MetadataCheck {
         for thread in self.threads {
             thread.join().expect("nobody said what can't be");
         }
-        self.answers.load(Ordering::Relaxed)
+        self.responses.load(Ordering::Relaxed)
     }
 }
 
 /// A broker's metadata of a topic.
 pub fn metadata(client: &mut Client, topic: &str) -> std::io::Result<MetadataResponse> {
-    let wanted = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
-    client.try_call(12, &MetadataRequest::default().with_topics(Some(vec![wanted])))
+    let requested = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
+    client.try_call(12, &MetadataRequest::default().with_topics(Some(vec![requested])))
 }
 
 /// Checks a response's invariants; `epochs` are those that this broker has reported before.
-fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut Said) {
-    let alive: BTreeSet<i32> = answer.brokers.iter().map(|broker| broker.node_id.0).collect();
-    for topic in answer.topics.iter().filter(|topic| topic.error_code == 0) {
+fn check(response: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut Said) {
+    let alive: BTreeSet<i32> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
+    for topic in response.topics.iter().filter(|topic| topic.error_code == 0) {
         for partition in &topic.partitions {
             let ids = |list: &[loggos_protocol::kafka::messages::BrokerId]| {
                 list.iter().map(|broker| broker.0).collect::<BTreeSet<i32>>()
@@ -126,9 +126,9 @@ fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut 
 
 /// The size of the smallest ISR, from a server that may be down; `None` while a partition has no leader.
 pub fn in_sync_at(server: &Server, topic: &str) -> Option<usize> {
-    let mut client = Client::try_connect(server.addresses().kafka, PATIENCE).ok()?;
-    let answer = metadata(&mut client, topic).ok()?;
-    let partitions = &answer.topics.first()?.partitions;
+    let mut client = Client::try_connect(server.addresses().kafka, TIMEOUT).ok()?;
+    let response = metadata(&mut client, topic).ok()?;
+    let partitions = &response.topics.first()?.partitions;
     let led = partitions.iter().all(|partition| partition.leader_id.0 >= 0);
     partitions.iter().map(|partition| partition.isr_nodes.len()).min().filter(|_| led)
 }
@@ -139,8 +139,8 @@ pub fn log_dirs_agree(servers: &[Server], topic: &str, partitions: usize) {
         let mut sizes: BTreeMap<i32, Vec<i64>> = BTreeMap::new();
         for server in servers {
             let request = DescribeLogDirsRequest::default().with_topics(None);
-            let answer = Client::connect(server).call(4, &request);
-            let result = &answer.results[0];
+            let response = Client::connect(server).call(4, &request);
+            let result = &response.results[0];
             assert_eq!(result.error_code, 0, "{result:?}");
             for topic in result.topics.iter().filter(|known| known.name.as_str() == topic) {
                 for partition in &topic.partitions {

@@ -1,4 +1,5 @@
-//! Clients, workloads, faults and checks that the tests share; `loggos-harness` starts the servers. The only tests here are of the checks themselves.
+//! Clients, workloads, faults and checks that the tests share; `loggos-harness` starts the servers. The only
+//! tests here are of the checks themselves.
 
 pub mod agent;
 pub mod chaos_workload;

@@ -109,7 +109,7 @@ impl Network {
     }
 
     /// Isolates a host. The servers on it still reach one another.
-    pub fn cut_off(&self, at: usize, cut: Cut) {
+    pub fn isolate(&self, at: usize, cut: Cut) {
         match cut {
             Cut::Full => {
                 self.add(at, "INPUT ! -i lo");
@@ -132,13 +132,13 @@ impl Network {
     }
 
     /// Removes a host's filters.
-    pub fn mend_host(&self, at: usize) {
+    pub fn heal_host(&self, at: usize) {
         assert!(self.filter(at, "-F INPUT") && self.filter(at, "-F OUTPUT"), "a packet filter");
     }
 
     /// Removes all filters.
-    pub fn mend(&self) {
-        (0..self.hosts.len()).for_each(|at| self.mend_host(at));
+    pub fn heal(&self) {
+        (0..self.hosts.len()).for_each(|at| self.heal_host(at));
     }
 }
 

@@ -109,7 +109,7 @@ impl ProduceLoad {
     /// Stops the load, and returns what was acknowledged.
     pub fn end(self) -> BTreeMap<i32, Vec<u64>> {
         self.stop.store(true, Ordering::Release);
-        self.thread.join().expect("the storm's thread ends");
+        self.thread.join().expect("the load's thread ends");
         Arc::try_unwrap(self.acknowledged).map_or_else(
             |shared| shared.lock().expect("no panic holds it").clone(),
             |mutex| mutex.into_inner().expect("no panic holds it"),

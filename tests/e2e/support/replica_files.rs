@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 pub fn joined(segments: Vec<(std::path::PathBuf, Vec<u8>)>) -> BTreeMap<String, Vec<u8>> {
     let mut partitions: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for (path, bytes) in segments {
-        let folder = path.parent().and_then(|folder| folder.file_name()).expect("a partition's folder");
-        partitions.entry(folder.to_string_lossy().into_owned()).or_default().extend(bytes);
+        let dir = path.parent().and_then(|dir| dir.file_name()).expect("a partition's directory");
+        partitions.entry(dir.to_string_lossy().into_owned()).or_default().extend(bytes);
     }
     partitions
 }

@@ -12,15 +12,15 @@ pub fn create_on(server: &Server, topic: &str, brokers: &[i32], min_in_sync: &st
     let config = create_topics_request::CreatableTopicConfig::default()
         .with_name(loggos_harness::wire::text("min.insync.replicas"))
         .with_value(Some(loggos_harness::wire::text(min_in_sync)));
-    let wanted = create_topics_request::CreatableTopic::default()
+    let requested = create_topics_request::CreatableTopic::default()
         .with_name(name(topic))
         .with_num_partitions(-1)
         .with_replication_factor(-1)
         .with_assignments(vec![replicas])
         .with_configs(vec![config]);
-    let request = CreateTopicsRequest::default().with_timeout_ms(30_000).with_topics(vec![wanted]);
-    let answer = Client::connect(server).call(7, &request);
-    assert_eq!(answer.topics[0].error_code, 0, "{answer:?}");
+    let request = CreateTopicsRequest::default().with_timeout_ms(30_000).with_topics(vec![requested]);
+    let response = Client::connect(server).call(7, &request);
+    assert_eq!(response.topics[0].error_code, 0, "{response:?}");
 }
 
 /// A request to write one record.
@@ -36,8 +36,8 @@ pub fn write(topic: &str, acks: i16) -> ProduceRequest {
 }
 
 /// The error code of the response.
-pub fn code(answer: &ProduceResponse) -> ErrorCode {
-    ErrorCode::new(answer.responses[0].partition_responses[0].error_code)
+pub fn code(response: &ProduceResponse) -> ErrorCode {
+    ErrorCode::new(response.responses[0].partition_responses[0].error_code)
 }
 
 /// Writes one record. It retries while the broker doesn't know yet of the topic or that it leads, or has just
@@ -52,11 +52,11 @@ pub fn written(client: &mut Client, topic: &str, acks: i16) {
 
 /// The high watermark, as ListOffsets reports it.
 pub fn end(server: &Server, topic: &str) -> i64 {
-    let asked = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
+    let requested = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
     let topic =
-        list_offsets_request::ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![asked]);
+        list_offsets_request::ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![requested]);
     let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-    let answer = Client::connect(server).call(7, &request);
-    let partition = &answer.topics[0].partitions[0];
+    let response = Client::connect(server).call(7, &request);
+    let partition = &response.topics[0].partitions[0];
     if partition.error_code == 0 { partition.offset } else { -1 }
 }

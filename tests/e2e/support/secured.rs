@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use loggos_harness::{Server, binary, eventually, loggos, loggos_ok};
 
-/// Waits until `loggos security` lists so many coordination servers and brokers as ready.
+/// Waits until `loggos security` lists this many coordinators and brokers as ready.
 pub fn wait_until_ready(data_dir: &Path, count: usize) {
     eventually("all servers are ready", || {
         std::thread::sleep(Duration::from_millis(200));

@@ -43,19 +43,19 @@ pub struct Written {
 
 impl Writer {
     /// Begins to write.
-    pub fn start(client: Client, folder: &'static str) -> Self {
+    pub fn start(client: Client, parent: &'static str) -> Self {
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let count = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let counted = count.clone();
         let task = tokio::spawn(async move {
-            while !matches!(client.create(folder, b"", &OPEN).await, Ok(_) | Err(Error::NodeExists)) {
+            while !matches!(client.create(parent, b"", &OPEN).await, Ok(_) | Err(Error::NodeExists)) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             let mut written = Written { acknowledged: Vec::new(), gap: Duration::ZERO };
             let (mut number, mut last) = (0u64, Instant::now());
             while !*stopped.borrow() {
                 number += 1;
-                let path = format!("{folder}/{number:08}");
+                let path = format!("{parent}/{number:08}");
                 match client.create(&path, path.as_bytes(), &OPEN).await {
                     Ok(_) | Err(Error::NodeExists) => {
                         written.gap = written.gap.max(last.elapsed());
@@ -75,9 +75,9 @@ impl Writer {
 
     /// Waits for `more` further acknowledgements.
     pub async fn wait_for(&self, more: usize) {
-        let wanted = self.count.load(std::sync::atomic::Ordering::Relaxed) + more;
+        let expected = self.count.load(std::sync::atomic::Ordering::Relaxed) + more;
         let deadline = Instant::now() + DEADLINE;
-        while self.count.load(std::sync::atomic::Ordering::Relaxed) < wanted {
+        while self.count.load(std::sync::atomic::Ordering::Relaxed) < expected {
             assert!(!self.task.is_finished(), "the writer has ended");
             assert!(Instant::now() < deadline, "writes don't go on within {DEADLINE:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -92,11 +92,11 @@ impl Writer {
 }
 
 /// Every acknowledged node is there, on each server.
-pub async fn check(cell: &Ensemble, folder: &str, written: &Written) {
-    for (at, node) in cell.running() {
+pub async fn check(ensemble: &Ensemble, parent: &str, written: &Written) {
+    for (at, node) in ensemble.running() {
         let client = connect(&node.client).await;
         client.sync("/").await.expect("a barrier");
-        let (names, _) = client.get_children(folder).await.expect("the folder");
+        let (names, _) = client.get_children(parent).await.expect("the directory");
         let names: std::collections::BTreeSet<String> = names.into_iter().collect();
         for path in &written.acknowledged {
             let name = path.rsplit('/').next().expect("a name");

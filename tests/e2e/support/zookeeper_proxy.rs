@@ -19,21 +19,21 @@ pub enum Fate {
     /// It gets UNIMPLEMENTED and a closed connection, as from a ZooKeeper that lacks the operation.
     Unknown,
     /// It is not forwarded, and gets this error code.
-    Refused(i32),
+    Rejected(i32),
     /// It is forwarded, and the connection breaks before its response.
-    Unanswered,
-    /// The body of its answer is changed.
+    ResponseLost,
+    /// The body of its response is changed.
     Changed(fn(&mut [u8])),
 }
 
 /// A request.
-pub struct Asked<'a> {
+pub struct Request<'a> {
     /// Its operation; 0 for the one that begins a connection.
     pub op: i32,
     body: &'a [u8],
 }
 
-impl Asked<'_> {
+impl Request<'_> {
     /// The path that it is about, of operations that begin with one.
     pub fn path(&self) -> &str {
         let length = self.body.first_chunk().map_or(0, |bytes| i32::from_be_bytes(*bytes));
@@ -42,7 +42,7 @@ impl Asked<'_> {
     }
 }
 
-type Rule = Arc<dyn Fn(&Asked<'_>) -> Fate + Send + Sync>;
+type Rule = Arc<dyn Fn(&Request<'_>) -> Fate + Send + Sync>;
 
 /// The proxy.
 pub struct Proxy {
@@ -59,7 +59,7 @@ impl Proxy {
     pub fn start(
         server: String,
         delay: Duration,
-        rule: impl Fn(&Asked<'_>) -> Fate + Send + Sync + 'static,
+        rule: impl Fn(&Request<'_>) -> Fate + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("an address").to_string();
@@ -124,15 +124,15 @@ fn serve(client: TcpStream, server: TcpStream, delay: Duration, rule: Rule) {
     let fates: Arc<Mutex<HashMap<i32, Fate>>> = Arc::default();
     let back = Arc::new(Mutex::new(copy(&client)));
     let (known, replies, end) = (Arc::clone(&fates), Arc::clone(&back), copy(&client));
-    let mut answers = copy(&server);
+    let mut responses = copy(&server);
     std::thread::spawn(move || {
         let mut first = true;
-        while let Some(mut frame) = frame(&mut answers) {
+        while let Some(mut frame) = frame(&mut responses) {
             if std::mem::take(&mut first) {
                 std::thread::sleep(delay);
             } else {
                 match known.lock().expect("no panic under the lock").remove(&int(&frame, 0)) {
-                    Some(Fate::Unanswered) => break,
+                    Some(Fate::ResponseLost) => break,
                     Some(Fate::Changed(change)) if frame.len() > HEADER => change(&mut frame[HEADER..]),
                     _ => {}
                 }
@@ -141,7 +141,7 @@ fn serve(client: TcpStream, server: TcpStream, delay: Duration, rule: Rule) {
                 break;
             }
         }
-        let _ = (end.shutdown(Shutdown::Both), answers.shutdown(Shutdown::Both));
+        let _ = (end.shutdown(Shutdown::Both), responses.shutdown(Shutdown::Both));
     });
     std::thread::spawn(move || {
         let (mut client, server) = (client, Mutex::new(server));
@@ -149,10 +149,10 @@ fn serve(client: TcpStream, server: TcpStream, delay: Duration, rule: Rule) {
         while let Some(frame) = frame(&mut client) {
             let (xid, op) =
                 if std::mem::take(&mut first) { (0, 0) } else { (int(&frame, 0), int(&frame, 4)) };
-            let fate = rule(&Asked { op, body: frame.get(8..).unwrap_or_default() });
+            let fate = rule(&Request { op, body: frame.get(8..).unwrap_or_default() });
             let code = match fate {
                 Fate::Unknown => Some(-6),
-                Fate::Refused(code) => Some(code),
+                Fate::Rejected(code) => Some(code),
                 _ => None,
             };
             if let Some(code) = code {

@@ -7,16 +7,16 @@ use std::process::{Command, Stdio};
 use loggos_harness::{Server, binary, loggos, loggos_ok};
 use tempfile::TempDir;
 
-fn refusal(arguments: &[&str]) -> String {
+fn rejection(arguments: &[&str]) -> String {
     let output = loggos(arguments);
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
-    let said = String::from_utf8(output.stderr).expect("text");
-    assert!(!said.contains("panicked"), "{said}");
-    said
+    let printed = String::from_utf8(output.stderr).expect("text");
+    assert!(!printed.contains("panicked"), "{printed}");
+    printed
 }
 
 #[test]
-fn refusals_are_one_sentence_that_names_the_option_and_exit_with_2() {
+fn usage_errors_are_one_message_that_names_the_option_and_exit_with_2() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let taken = taken.local_addr().expect("an address").to_string();
     let dir = TempDir::new().expect("a directory");
@@ -29,7 +29,7 @@ fn refusals_are_one_sentence_that_names_the_option_and_exit_with_2() {
         "--http-listen",
         "127.0.0.1:0",
     ];
-    let serve = |more: &[&str]| refusal(&[&["serve", "--data-dir", &data], &free[..], more].concat());
+    let serve = |more: &[&str]| rejection(&[&["serve", "--data-dir", &data], &free[..], more].concat());
     assert!(serve(&["--listen", &taken]).contains("--listen"), "a port in use");
     assert!(serve(&["--listen", "nonsense"]).contains("--listen"));
     assert!(serve(&["--listen", "127.0.0.1:0", "--set", "no-equals-sign"]).contains("--set"));
@@ -40,28 +40,28 @@ fn refusals_are_one_sentence_that_names_the_option_and_exit_with_2() {
         ["PLAINTEXT://h:9092", "h:0", "0.0.0.0:9092", "[::]:9092", " h:9092", "h:70000", "h:9092/k", "h"]
     {
         for option in ["--advertise", "--replication-advertise"] {
-            let said = serve(&["--listen", "127.0.0.1:0", option, nowhere]);
-            assert!(said.contains(option) && said.contains(nowhere), "{said}");
+            let printed = serve(&["--listen", "127.0.0.1:0", option, nowhere]);
+            assert!(printed.contains(option) && printed.contains(nowhere), "{printed}");
         }
     }
     for nowhere in ["PLAINTEXT://0.0.0.0:9092", "PLAINTEXT://h:0", "h:9092", "SSL://h:9092", "PLAINTEXT://"] {
         let spelled = format!("advertised.listeners={nowhere}");
-        let said = serve(&["--listen", "127.0.0.1:0", "--set", &spelled]);
-        assert!(said.contains(nowhere.trim_start_matches("PLAINTEXT://")), "{said}");
+        let printed = serve(&["--listen", "127.0.0.1:0", "--set", &spelled]);
+        assert!(printed.contains(nowhere.trim_start_matches("PLAINTEXT://")), "{printed}");
     }
     let two = "advertised.listeners=IN://b:29092,OUT://localhost:9092";
     assert!(serve(&["--listen", "127.0.0.1:0", "--set", two]).contains("--replication-advertise"));
-    assert!(refusal(&["serve", "--config", "/nonexistent.toml"]).contains("--config"));
-    assert!(refusal(&["serve", "--data-dir", "/proc/nowhere"]).contains("--data-dir"));
-    assert!(refusal(&["sevre"]).contains("sevre"));
+    assert!(rejection(&["serve", "--config", "/nonexistent.toml"]).contains("--config"));
+    assert!(rejection(&["serve", "--data-dir", "/proc/nowhere"]).contains("--data-dir"));
+    assert!(rejection(&["sevre"]).contains("sevre"));
 }
 
 #[test]
 fn a_data_directory_serves_one_process_at_a_time() {
     let server = Server::start(&[]);
     let dir = server.data_dir().display().to_string();
-    let said = refusal(&["serve", "--data-dir", &dir, "--listen", "127.0.0.1:0"]);
-    assert!(said.contains("in use by another process"), "{said}");
+    let printed = rejection(&["serve", "--data-dir", &dir, "--listen", "127.0.0.1:0"]);
+    assert!(printed.contains("in use by another process"), "{printed}");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn the_configuration_that_is_printed_is_read_back() {
     assert!(overridden.contains("127.0.0.1:1\""), "a flag wins over the file: {overridden}");
     std::fs::write(dir.path().join("bad.toml"), "lissten = \"x\"\n").expect("a file");
     let bad = dir.path().join("bad.toml").display().to_string();
-    assert!(refusal(&["serve", "--config", &bad]).contains("lissten"));
+    assert!(rejection(&["serve", "--config", &bad]).contains("lissten"));
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn doctor_names_risky_topics_and_a_stopped_server() {
 }
 
 #[test]
-fn health_and_systemd_hear_what_a_server_is_waiting_for() {
+fn health_and_systemd_report_what_a_server_is_waiting_for() {
     let scratch = Scratch::new();
     let systemd = UnixDatagram::bind(scratch.path("notify")).expect("a socket");
     systemd.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("a timeout");

@@ -1,5 +1,5 @@
-//! Apache Kafka's own tools, unmodified, on three of our brokers: topics, configs, reassignments, elections, log
-//! directories, as its administrators use them. `make interop` fetches them and runs this.
+//! Apache Kafka's own tools, unmodified, on three of our brokers: topics, configs, reassignments, elections,
+//! log directories, as its administrators use them. `make interop` fetches them and runs this.
 
 use std::fs::File;
 use std::path::Path;
@@ -43,7 +43,8 @@ impl Tools {
         out.into_owned()
     }
 
-    /// Reads every replica of a topic beside the others, until they are found to be equal; the tool itself never ends.
+    /// Reads every replica of a topic beside the others, until they are found to be equal; the tool itself
+    /// never ends.
     fn compare_replicas(&self, topic: &str, report: &Path) {
         let mut tool = self
             .java
@@ -54,11 +55,11 @@ impl Tools {
             .stdout(File::create(report).expect("a file"))
             .spawn()
             .expect("java starts");
-        let said = || std::fs::read_to_string(report).expect("a report");
-        eventually("Kafka's tool finds the replicas equal", || said().contains("max lag is 0 for"));
+        let printed = || std::fs::read_to_string(report).expect("a report");
+        eventually("Kafka's tool finds the replicas equal", || printed().contains("max lag is 0 for"));
         tool.kill().expect("it runs");
         tool.wait().expect("it ends");
-        assert!(!said().contains("doesn't match"), "{}", said());
+        assert!(!printed().contains("doesn't match"), "{}", printed());
     }
 }
 
@@ -89,8 +90,8 @@ fn apache_kafka_tools_administer_our_brokers() {
         "{described}"
     );
     let plan = Plan::on(&cluster, "tools", 3);
-    let storm = ProduceLoad::start(plan.clone());
-    storm.wait_for(RECORDS_BETWEEN);
+    let load = ProduceLoad::start(plan.clone());
+    load.wait_for(RECORDS_BETWEEN);
 
     let entity = ["--entity-type", "topics", "--entity-name", "tools"];
     tools.run(
@@ -112,8 +113,8 @@ fn apache_kafka_tools_administer_our_brokers() {
     );
     assert!(proposed.contains("Proposed partition reassignment configuration"), "{proposed}");
     let lists = |on: [usize; 2]| format!("[{},{}]", ids[on[0]], ids[on[1]]);
-    let wanted = [lists([1, 2]), lists([2, 1]), lists([1, 2])];
-    let partitions: Vec<String> = wanted
+    let expected = [lists([1, 2]), lists([2, 1]), lists([1, 2])];
+    let partitions: Vec<String> = expected
         .iter()
         .enumerate()
         .map(|(number, replicas)| {
@@ -133,7 +134,7 @@ fn apache_kafka_tools_administer_our_brokers() {
     let listed = tools.run(REASSIGN, &["--list"]);
     assert!(listed.contains("No partition reassignments found"), "{listed}");
     for (number, row) in cluster.rows("tools").iter().enumerate() {
-        assert_eq!(format!("[{}]", row[3]), wanted[number], "partition {number} is where it was sent");
+        assert_eq!(format!("[{}]", row[3]), expected[number], "partition {number} is where it was sent");
     }
     let configs = tools.run(CONFIGS, &[entity.as_slice(), &["--describe"]].concat());
     assert!(!configs.contains("throttled"), "--verify takes the throttle back: {configs}");
@@ -152,8 +153,8 @@ fn apache_kafka_tools_administer_our_brokers() {
     let quorum = tools.run("org.apache.kafka.tools.MetadataQuorumCommand", &["describe", "--status"]);
     assert!(quorum.contains("LeaderId") && quorum.contains("COORDINATOR://127.0.0.1"), "{quorum}");
     tools.run(TOPICS, &["--alter", "--topic", "tools", "--partitions", "5"]);
-    storm.wait_for(RECORDS_BETWEEN);
-    check(&plan, &storm.end());
+    load.wait_for(RECORDS_BETWEEN);
+    check(&plan, &load.end());
     tools.compare_replicas("tools", &dir.path().join("compared"));
     tools.run(TOPICS, &["--delete", "--topic", "tools"]);
     assert!(!tools.run(TOPICS, &["--list"]).lines().any(|line| line == "tools"));

@@ -73,7 +73,7 @@ fn promtool_accepts_the_metrics_and_the_alerts() {
 }
 
 #[test]
-fn librdkafka_pushes_what_a_subscription_asks_for() {
+fn librdkafka_pushes_what_a_subscription_requests() {
     let server = Server::start(&[]);
     let mut client = Client::connect(&server);
     let metric = "org.apache.kafka.producer.connection.creation.total";
@@ -98,7 +98,7 @@ fn librdkafka_pushes_what_a_subscription_asks_for() {
 }
 
 #[test]
-fn invalid_pushes_get_kafkas_codes_and_unsafe_clients_are_not_asked() {
+fn invalid_pushes_get_kafkas_codes_and_unsafe_clients_get_no_telemetry_apis() {
     let server = Server::start(&["--set", "telemetry.max.bytes=100"]);
     let mut client = Client::connect(&server);
     let expands = zstd::bulk::compress(&[0; 1000], 1).expect("it compresses");

@@ -40,7 +40,7 @@ fn health_readiness_and_metrics_are_served() {
 }
 
 #[test]
-fn pages_of_foreign_sites_can_not_command_a_cell() {
+fn pages_of_foreign_sites_can_not_command_an_ensemble() {
     let server = Server::start(&["--http-host", "ops.example"]);
     let address = server.addresses().http;
     let own = address.to_string();
@@ -50,7 +50,7 @@ fn pages_of_foreign_sites_can_not_command_a_cell() {
     assert_eq!(status("GET", "/commands/status", &[("Host", "rebound.example")]), 421);
     assert_eq!(transfer(&[("Host", &own), ("Origin", "http://localhost:18099")]), 403);
     assert_eq!(transfer(&[("Host", &own), ("Origin", "null")]), 403);
-    // These requests pass the origin check, regardless of how a cell of one answers them.
+    // These requests pass the origin check, regardless of how an ensemble of one responds.
     for headers in [
         &[("Host", own.as_str())][..],
         &[("Host", "localhost:1"), ("Origin", "http://localhost:1")],
@@ -67,22 +67,22 @@ fn pages_of_foreign_sites_can_not_command_a_cell() {
 }
 
 #[test]
-fn a_log_in_a_file_has_no_colours_and_is_json_if_wanted() {
+fn a_log_in_a_file_has_no_colours_and_is_json_on_request() {
     for (extra, is_json) in
         [(&[][..], false), (&["--log", "json"][..], true), (&["--log-format", "json"][..], true)]
     {
         let mut server = Server::start(extra);
         server.stop();
         server.logs(&["stopped cleanly"]);
-        let said = server.log();
-        assert!(!said.contains('\u{1b}') && said.contains("stopped cleanly"), "{said}");
-        let all = said.lines().all(|line| serde_json::from_str::<serde_json::Value>(line).is_ok());
-        assert_eq!(all, is_json, "{said}");
+        let output = server.log();
+        assert!(!output.contains('\u{1b}') && output.contains("stopped cleanly"), "{output}");
+        let all = output.lines().all(|line| serde_json::from_str::<serde_json::Value>(line).is_ok());
+        assert_eq!(all, is_json, "{output}");
     }
 }
 
 #[test]
-fn a_server_that_waits_for_others_answers_health_takes_no_clients_and_heeds_signals() {
+fn a_server_that_waits_for_others_serves_health_accepts_no_clients_and_handles_signals() {
     if !is_root() || !have("unshare") {
         return;
     }
@@ -119,7 +119,7 @@ fn a_server_that_waits_for_others_answers_health_takes_no_clients_and_heeds_sign
     let server = server.trim().parse().ok().and_then(rustix::process::Pid::from_raw).expect("one child");
     rustix::process::kill_process(server, rustix::process::Signal::TERM).expect("our own server");
     let deadline = std::time::Instant::now() + DEADLINE;
-    while child.try_wait().expect("a child to ask").is_none() {
+    while child.try_wait().expect("our own child").is_none() {
         assert!(std::time::Instant::now() < deadline, "it doesn't heed SIGTERM");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
@@ -160,8 +160,8 @@ fn a_lost_broker_hides_only_what_it_alone_had() {
     assert_eq!(rows.iter().filter(|row| row.ends_with('?')).count(), 2, "{described}");
     let read = loggos(&["consume", "pay", "--from", "beginning", "--stop-at-end", "--bootstrap", &here]);
     assert_eq!(read.status.code(), Some(1), "some records are missing, and it says so");
-    let said = String::from_utf8_lossy(&read.stderr).into_owned();
-    assert!(said.contains("has no leader"), "{said}");
+    let output = String::from_utf8_lossy(&read.stderr).into_owned();
+    assert!(output.contains("has no leader"), "{output}");
     assert_eq!(
         read.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).count(),
         4,

@@ -21,7 +21,7 @@ fn it_names_the_bound_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_missing_directory_is_refused_by_name() {
+fn a_missing_directory_is_rejected_by_name() {
     let output = loggos(&["perf", "--dir", "no/such/place"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("--dir no/such/place"));

@@ -13,7 +13,7 @@ const FENCED: ErrorCode = ErrorCode::PRODUCER_FENCED;
 const WRONG_STATE: ErrorCode = ErrorCode::INVALID_TXN_STATE;
 
 #[test]
-fn init_producer_id_checks_its_arguments_and_repeats_its_answer() {
+fn init_producer_id_checks_its_arguments_and_repeats_its_response() {
     let server = server(&[]);
     let mut raw = RawProducer::start(&server, "a/ü %");
     let first = raw.producer;
@@ -90,9 +90,9 @@ fn partitions_are_added_all_or_none_and_verified_one_by_one() {
 }
 
 #[test]
-fn end_txn_answers_by_state_protocol_and_epoch() {
+fn end_txn_responds_by_state_protocol_and_epoch() {
     let server = server(&[]);
-    // The last outcome and the request; then the answers in version 1, in version 2, and in version 2 with
+    // The last outcome and the request; then the responses in version 1, in version 2, and in version 2 with
     // the epoch before.
     let table = [
         (Some(COMMIT), COMMIT, [OK, WRONG_STATE, OK]),
@@ -102,7 +102,7 @@ fn end_txn_answers_by_state_protocol_and_epoch() {
         (None, ABORT, [WRONG_STATE, OK, FENCED]),
         (None, COMMIT, [WRONG_STATE, WRONG_STATE, FENCED]),
     ];
-    for (last, asked, codes) in table {
+    for (last, requested, codes) in table {
         for ((version, is_retry), code) in [(4, false), (5, false), (5, true)].into_iter().zip(codes) {
             let mut raw = RawProducer::start(&server, "a");
             let before = raw.producer;
@@ -113,9 +113,9 @@ fn end_txn_answers_by_state_protocol_and_epoch() {
             let sent = if is_retry { before } else { raw.producer };
             raw.producer = sent;
             assert_eq!(
-                raw.end(version, asked),
+                raw.end(version, requested),
                 code,
-                "{last:?}, {asked}, version {version}, retry {is_retry}"
+                "{last:?}, {requested}, version {version}, retry {is_retry}"
             );
             assert_eq!(raw.producer.epoch.raw() - sent.epoch.raw(), i16::from(version == 5 && code == OK));
         }

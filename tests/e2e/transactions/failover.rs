@@ -127,11 +127,11 @@ fn a_restored_server_repeats_no_producer_id() {
         .status();
     assert!(copied.unwrap().success());
     server.restart();
-    let forgotten = RawProducer::start(&server, "a").producer.id;
+    let removed_id = RawProducer::start(&server, "a").producer.id;
     server.stop();
     server.move_to(backup.path());
     server.restart();
-    assert!(RawProducer::start(&server, "b").producer.id > forgotten);
+    assert!(RawProducer::start(&server, "b").producer.id > removed_id);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_decision_waits_for_an_offline_partition_through_a_restart() {
 }
 
 #[test]
-fn a_pending_offset_of_a_forgotten_transaction_is_discarded() {
+fn a_pending_offset_of_an_unknown_transaction_is_discarded() {
     let server = super::raw::server(&[]);
     assert_eq!(RawProducer::start(&server, "a").commit_offset(5, "g", 7), OK);
     edit_record(&server, "a", |record| record.replace("ongoing", "empty"));

@@ -8,24 +8,24 @@ use loggos_harness::{Java, root};
 use super::raw::{RawProducer, TOPIC, aborted_below, server};
 use super::tools::plant_hanging;
 
-/// A JVM with the jars that `tests/setup` has put into this folder.
-fn java(folder: &str) -> Option<Command> {
-    Some(Java::fetched(folder)?.heap("200m").lean().log_level("off").command())
+/// A JVM with the jars that `tests/setup` has put into this directory.
+fn java(dir: &str) -> Option<Command> {
+    Some(Java::fetched(dir)?.heap("200m").lean().log_level("off").command())
 }
 
-/// Starts `Transactions.java` on the client in this folder.
-pub fn start(folder: &str, arguments: &[&str]) -> Option<Child> {
-    let mut command = java(folder)?;
+/// Starts `Transactions.java` on the client in this directory.
+pub fn start(dir: &str, arguments: &[&str]) -> Option<Child> {
+    let mut command = java(dir)?;
     command.arg(root().join("tests/interop/transactions/Transactions.java")).args(arguments);
     Some(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("Java starts"))
 }
 
-fn check(folder: &str, protocol: u8) {
+fn check(dir: &str, protocol: u8) {
     let mut server = server(&["--set", "group.initial.rebalance.delay.ms=0"]);
-    let Some(mut child) = start(folder, &[&server.bootstrap(), "check", TOPIC]) else { return };
+    let Some(mut child) = start(dir, &[&server.bootstrap(), "check", TOPIC]) else { return };
     let lines = BufReader::new(child.stdout.as_mut().expect("a pipe")).lines();
-    let said: Vec<String> = lines.map_while(Result::ok).take_while(|line| line != "restart").collect();
-    assert!(said.contains(&format!("protocol {protocol}")), "{said:?}");
+    let printed: Vec<String> = lines.map_while(Result::ok).take_while(|line| line != "restart").collect();
+    assert!(printed.contains(&format!("protocol {protocol}")), "{printed:?}");
     server.kill();
     server.restart();
     writeln!(child.stdin.as_mut().expect("a pipe")).expect("the program waits");
@@ -63,10 +63,10 @@ fn apache_kafka_transactions_tool_works_with_all_subcommands() {
         let Some(mut tool) = java("kafka-tools") else { return };
         tool.args(["org.apache.kafka.tools.TransactionsCommand", "--bootstrap-server", &server.bootstrap()]);
         let output = tool.args(line.split(' ')).output().expect("Java starts");
-        let said = String::from_utf8_lossy(&output.stdout);
-        let has_words = |row: &str| words.iter().all(|word| row.split_whitespace().any(|cell| cell == *word));
-        assert!(output.status.success() && said.lines().count() == lines, "{line}: {output:?}");
-        assert!(words.is_empty() || said.lines().any(has_words), "{line}: {said}");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let has_words = |row: &str| words.iter().all(|word| row.split_whitespace().any(|ensemble| ensemble == *word));
+        assert!(output.status.success() && printed.lines().count() == lines, "{line}: {output:?}");
+        assert!(words.is_empty() || printed.lines().any(has_words), "{line}: {printed}");
     }
     assert_eq!(aborted_below(&server, 4).len(), 2);
 }

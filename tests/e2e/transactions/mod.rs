@@ -1,4 +1,4 @@
-//! The transaction coordinator: its answers, offsets in transactions, failover, and the tools.
+//! The transaction coordinator: its responses, offsets in transactions, failover, and the tools.
 
 mod error_codes;
 mod failover;

@@ -51,12 +51,12 @@ impl RawProducer {
 
     pub fn init(&mut self, expected: Producer) -> ErrorCode {
         let request = init_request(&self.id, self.timeout_ms, expected);
-        settled(|| {
-            let answer = self.client.call(5, &request);
-            if answer.error_code == 0 {
-                self.producer = Producer::new(answer.producer_id.0, answer.producer_epoch);
+        retried(|| {
+            let response = self.client.call(5, &request);
+            if response.error_code == 0 {
+                self.producer = Producer::new(response.producer_id.0, response.producer_epoch);
             }
-            answer.error_code
+            response.error_code
         })
     }
 
@@ -88,17 +88,17 @@ impl RawProducer {
     }
 
     pub fn add_each(&mut self, version: i16, partitions: &[i32], verify_only: bool) -> Vec<ErrorCode> {
-        let answer = self.client.call(version, &self.add_request(version, partitions, verify_only));
-        let topics = answer
+        let response = self.client.call(version, &self.add_request(version, partitions, verify_only));
+        let topics = response
             .results_by_transaction
             .first()
-            .map_or(&answer.results_by_topic_v3_and_below, |one| &one.topic_results);
+            .map_or(&response.results_by_topic_v3_and_below, |one| &one.topic_results);
         topics[0].results_by_partition.iter().map(|result| result.partition_error_code.into()).collect()
     }
 
     /// Adds partition 0.
     pub fn add(&mut self, version: i16) -> ErrorCode {
-        settled(|| self.add_each(version, &[0], false)[0].raw())
+        retried(|| self.add_each(version, &[0], false)[0].raw())
     }
 
     pub fn add_group(&mut self, version: i16, group: &str) -> ErrorCode {
@@ -107,7 +107,7 @@ impl RawProducer {
             .with_producer_id(self.producer.id.raw().into())
             .with_producer_epoch(self.producer.epoch.raw())
             .with_group_id(text(group).into());
-        settled(|| self.client.call(version, &request).error_code)
+        retried(|| self.client.call(version, &request).error_code)
     }
 
     /// Writes an epoch's first record to partition 0, which that adds to the transaction.
@@ -130,7 +130,7 @@ impl RawProducer {
         let mut request = requests::write(TOPIC, -1).with_transactional_id(Some(text(&self.id).into()));
         request.topic_data[0].partition_data[0].records = Some(builder.build().to_bytes());
         let mut client = Client::connect(leader);
-        settled(|| requests::code(&client.call(12, &request)).raw())
+        retried(|| requests::code(&client.call(12, &request)).raw())
     }
 
     pub fn end_request(&self, committed: bool) -> EndTxnRequest {
@@ -143,12 +143,12 @@ impl RawProducer {
 
     pub fn end(&mut self, version: i16, committed: bool) -> ErrorCode {
         let request = self.end_request(committed);
-        settled(|| {
-            let answer = self.client.call(version, &request);
-            if answer.producer_id.0 >= 0 {
-                self.producer = Producer::new(answer.producer_id.0, answer.producer_epoch);
+        retried(|| {
+            let response = self.client.call(version, &request);
+            if response.producer_id.0 >= 0 {
+                self.producer = Producer::new(response.producer_id.0, response.producer_epoch);
             }
-            answer.error_code
+            response.error_code
         })
     }
 
@@ -169,7 +169,7 @@ impl RawProducer {
     }
 
     pub fn send_offsets(&mut self, version: i16, request: &TxnOffsetCommitRequest) -> ErrorCode {
-        settled(|| self.client.call(version, request).topics[0].partitions[0].error_code)
+        retried(|| self.client.call(version, request).topics[0].partitions[0].error_code)
     }
 
     pub fn commit_offset(&mut self, version: i16, group: &str, offset: i64) -> ErrorCode {
@@ -199,7 +199,7 @@ pub fn abandon<T: KafkaRequest>(server: &Server, version: i16, request: &T) -> T
 }
 
 /// Repeats a call as long as a client would.
-fn settled(mut call: impl FnMut() -> i16) -> ErrorCode {
+fn retried(mut call: impl FnMut() -> i16) -> ErrorCode {
     let mut code = OK;
     eventually("a final answer", || {
         code = call().into();

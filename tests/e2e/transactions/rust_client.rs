@@ -129,7 +129,7 @@ async fn commits_aborts_and_fences(scene: Scene) {
             .unwrap();
         if value == "aborted" { producer.abort().await } else { producer.commit().await }.unwrap();
     }
-    // The client refuses the first, and the broker the second.
+    // The client rejects the first, and the broker the second.
     let mut config = scene.config("p");
     config.producer.max_request_bytes = 3 << 20;
     let (mut zombie, mut producer) = (producer, TransactionalProducer::init(config).await.unwrap());

@@ -22,7 +22,7 @@ pub fn sweep(client: &mut Client, server: &Server) {
     raw.wait_for_state("CompleteCommit");
     client.sweep(
         |_| ListTransactionsRequest::default(),
-        |_, answer| assert!(!answer.transaction_states.is_empty()),
+        |_, response| assert!(!response.transaction_states.is_empty()),
     );
     client.called.append(&mut raw.client.called);
 }

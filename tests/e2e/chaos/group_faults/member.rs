@@ -20,7 +20,7 @@ use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
 use rdkafka::message::Message;
 
-use super::verdict::Told;
+use super::verdict::Report;
 use super::{PARTITIONS, TOPIC};
 
 /// Passes the member's kind, group, brokers and coordinator to its process.
@@ -66,7 +66,7 @@ impl Kind {
 pub struct Member {
     child: Process,
     input: Option<ChildStdin>,
-    told: Arc<Mutex<Vec<Told>>>,
+    reports: Arc<Mutex<Vec<Report>>>,
 }
 
 impl Member {
@@ -79,26 +79,26 @@ impl Member {
                 .stdout(Stdio::piped())
                 .stderr(child_log()),
         );
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let (mine, pipe) = (Arc::clone(&told), child.stdout.take().expect("a pipe"));
+        let reports = Arc::new(Mutex::new(Vec::new()));
+        let (mine, pipe) = (Arc::clone(&reports), child.stdout.take().expect("a pipe"));
         std::thread::spawn(move || {
             for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-                if let Some(told) = Told::parse(&line) {
-                    mine.lock().expect("unharmed").push(told);
+                if let Some(reports) = Report::parse(&line) {
+                    mine.lock().expect("unharmed").push(reports);
                 }
             }
         });
-        Self { input: child.stdin.take(), child, told }
+        Self { input: child.stdin.take(), child, reports }
     }
 
     /// Its reports so far, in order.
-    pub fn told(&self) -> Vec<Told> {
-        self.told.lock().expect("unharmed").clone()
+    pub fn reports(&self) -> Vec<Report> {
+        self.reports.lock().expect("unharmed").clone()
     }
 
     /// How many records it has reported.
     pub fn count(&self) -> usize {
-        self.told.lock().expect("unharmed").len()
+        self.reports.lock().expect("unharmed").len()
     }
 
     /// SIGKILL.
@@ -140,12 +140,12 @@ fn micros() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_micros()
 }
 
-fn tell(partition: i32, offset: i64, value: &[u8]) {
+fn report_record(partition: i32, offset: i64, value: &[u8]) {
     println!("record {partition} {offset} {} {}", String::from_utf8_lossy(value).trim_end(), micros());
 }
 
 /// Reports that a new tenure begins.
-fn tell_of_a_change() {
+fn report_change() {
     println!("change {}", micros());
 }
 
@@ -162,7 +162,7 @@ async fn until(over: &AtomicBool) {
 
 fn received(next: Option<Result<Received, ConsumerError>>) {
     match next.expect("it goes on") {
-        Ok(record) => tell(record.partition.partition.raw(), record.offset().raw(), record.payload()),
+        Ok(record) => report_record(record.partition.partition.raw(), record.offset().raw(), record.payload()),
         Err(error) => panic!("{error}"),
     }
 }
@@ -179,7 +179,7 @@ async fn everyday(bootstrap: &str, over: &AtomicBool) {
     loop {
         tokio::select! {
             biased;
-            Some(_) = changes.next() => tell_of_a_change(),
+            Some(_) = changes.next() => report_change(),
             () = until(over) => break,
             next = consumer.next() => received(next),
         }
@@ -207,7 +207,7 @@ async fn streams(bootstrap: &str, coordinator: &str, over: &AtomicBool) {
     loop {
         tokio::select! {
             biased;
-            Some(_) = changes.next() => tell_of_a_change(),
+            Some(_) = changes.next() => report_change(),
             () = until(over) => break,
             next = streams[0].next() => received(next),
         }
@@ -220,14 +220,14 @@ async fn streams(bootstrap: &str, coordinator: &str, over: &AtomicBool) {
 struct Changes;
 
 impl ClientContext for Changes {
-    fn log(&self, _: RDKafkaLogLevel, facility: &str, said: &str) {
-        eprintln!("{} {} {facility}: {said}", micros(), std::process::id());
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, output: &str) {
+        eprintln!("{} {} {facility}: {output}", micros(), std::process::id());
     }
 }
 
 impl ConsumerContext for Changes {
     fn pre_rebalance(&self, _: &BaseConsumer<Self>, _: &Rebalance<'_>) {
-        tell_of_a_change();
+        report_change();
     }
 }
 
@@ -260,7 +260,7 @@ fn librdkafka(kind: Kind, bootstrap: &str, over: &AtomicBool) {
         // These are connection errors, from which the client recovers by itself.
         let Some(Ok(message)) = consumer.poll(Duration::from_millis(50)) else { continue };
         assert!((0..PARTITIONS).contains(&message.partition()));
-        tell(message.partition(), message.offset(), message.payload().unwrap_or_default());
+        report_record(message.partition(), message.offset(), message.payload().unwrap_or_default());
         // It fails if the partition was just revoked; the next owner then reads the record again.
         let _ = consumer.store_offset_from_message(&message);
     }

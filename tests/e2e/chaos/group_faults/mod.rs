@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use self::member::{Kind, Member, SESSION};
-use self::verdict::{Told, judge};
+use self::verdict::{Report, judge};
 
 const TOPIC: &str = "storm";
 const PARTITIONS: i32 = 6;
@@ -34,7 +34,7 @@ const PACE: Duration = Duration::from_millis(4);
 /// Members of a group.
 const MEMBERS: std::ops::RangeInclusive<usize> = 1..=3;
 /// The time for a group to catch up at the end, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Records, numbered, and what was acknowledged of them.
 struct Traffic {
@@ -60,8 +60,8 @@ impl Traffic {
                     let (delivery, known) = (queued.expect("queued"), Arc::clone(&known));
                     waiting.spawn(async move {
                         let at = delivery.await.expect("acknowledged");
-                        let place = (at.partition.raw(), at.offset.raw());
-                        known.lock().expect("unharmed").insert(place, number);
+                        let position = (at.partition.raw(), at.offset.raw());
+                        known.lock().expect("unharmed").insert(position, number);
                     });
                     while waiting
                         .try_join_next()
@@ -100,8 +100,8 @@ struct Group {
 }
 
 impl Group {
-    fn told(&self) -> Vec<Vec<Told>> {
-        self.gone.iter().chain(&self.members).map(Member::told).collect()
+    fn reports(&self) -> Vec<Vec<Report>> {
+        self.gone.iter().chain(&self.members).map(Member::reports).collect()
     }
 
     fn count(&self) -> usize {
@@ -240,17 +240,17 @@ fn groups_of_every_kind_lose_nothing_while_servers_and_members_are_lost_in_turn(
     let ends = runtime.block_on(consumer.offsets(&TopicName::from(TOPIC), OffsetSpec::Latest)).expect("ends");
     let ends: BTreeMap<i32, i64> = ends.into_iter().map(|(at, end)| (at.raw(), end.raw())).collect();
     eprintln!("group chaos: {:?}, {} records acknowledged", chaos.events, acknowledged.len());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for group in &chaos.groups {
         let name = group.kind.name();
         let summary = loop {
-            match judge(&group.told(), &ends, &acknowledged) {
+            match judge(&group.reports(), &ends, &acknowledged) {
                 Ok(summary) => break summary,
                 // It may still be catching up, and a real violation stays visible.
                 Err(error) => assert!(Instant::now() < deadline, "'{name}': {error}"),
             }
             std::thread::sleep(Duration::from_millis(200));
         };
-        eprintln!("group chaos: '{name}' {summary:?} by {} members", group.told().len());
+        eprintln!("group chaos: '{name}' {summary:?} by {} members", group.reports().len());
     }
 }

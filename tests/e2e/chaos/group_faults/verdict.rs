@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 /// A member's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Report {
     /// It received a record, at this time in microseconds.
     Record { partition: i32, offset: i64, value: u64, at: u64 },
     /// Its partitions have changed.
     Change { at: u64 },
 }
 
-impl Told {
+impl Report {
     /// A member's line. One that was killed may have left half of one.
     pub fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split(' ').collect();
@@ -58,12 +58,12 @@ pub struct Summary {
 /// Checks the members' `reports`. `ends` has each partition's end offset, and `acknowledged` the value at
 /// each offset.
 pub fn judge(
-    told: &[Vec<Told>],
+    reports: &[Vec<Report>],
     ends: &BTreeMap<i32, i64>,
     acknowledged: &BTreeMap<(i32, i64), u64>,
 ) -> Result<Summary, String> {
     let mut summary = Summary::default();
-    let tenures = tenures(told)?;
+    let tenures = tenures(reports)?;
     for (partition, end) in ends {
         let none = Vec::new();
         let mut of_it: Vec<&Tenure> = tenures.get(partition).unwrap_or(&none).iter().collect();
@@ -89,33 +89,33 @@ pub fn judge(
         summary.again += usize::try_from(handed - next).expect("each was handed out once at least");
     }
     let mut values: BTreeMap<(i32, i64), u64> = BTreeMap::new();
-    for told in told.iter().flatten() {
-        let Told::Record { partition, offset, value, .. } = *told else { continue };
+    for reports in reports.iter().flatten() {
+        let Report::Record { partition, offset, value, .. } = *reports else { continue };
         let before = values.insert((partition, offset), value);
         if before.is_some_and(|before| before != value) {
             return Err(format!("{partition} {offset} was two different records: {before:?} {value}"));
         }
     }
-    match acknowledged.iter().find(|(place, value)| values.get(*place) != Some(*value)) {
-        Some((place, value)) => Err(format!("{place:?} is {:?}, not {value}", values.get(place))),
+    match acknowledged.iter().find(|(position, value)| values.get(*position) != Some(*value)) {
+        Some((position, value)) => Err(format!("{position:?} is {:?}, not {value}", values.get(position))),
         None => Ok(summary),
     }
 }
 
 /// The tenures by partition. Within one, offsets follow one another.
-fn tenures(told: &[Vec<Told>]) -> Result<BTreeMap<i32, Vec<Tenure>>, String> {
+fn tenures(reports: &[Vec<Report>]) -> Result<BTreeMap<i32, Vec<Tenure>>, String> {
     let mut all: BTreeMap<i32, Vec<Tenure>> = BTreeMap::new();
-    for (member, told) in told.iter().enumerate() {
+    for (member, reports) in reports.iter().enumerate() {
         let mut open: BTreeMap<i32, Tenure> = BTreeMap::new();
         let mut close = |open: &mut BTreeMap<i32, Tenure>| {
             for (partition, tenure) in std::mem::take(open) {
                 all.entry(partition).or_default().push(tenure);
             }
         };
-        for told in told {
-            match *told {
-                Told::Change { .. } => close(&mut open),
-                Told::Record { partition, offset, at, .. } => {
+        for reports in reports {
+            match *reports {
+                Report::Change { .. } => close(&mut open),
+                Report::Record { partition, offset, at, .. } => {
                     let new = Tenure { member, first: offset, next: offset, began: at, ended: at };
                     let tenure = open.entry(partition).or_insert(new);
                     if offset != tenure.next {
@@ -137,43 +137,43 @@ fn tenures(told: &[Vec<Told>]) -> Result<BTreeMap<i32, Vec<Tenure>>, String> {
 mod tests {
     use super::*;
 
-    fn record(offset: i64, at: u64) -> Told {
-        Told::Record { partition: 0, offset, value: offset as u64, at }
+    fn record(offset: i64, at: u64) -> Report {
+        Report::Record { partition: 0, offset, value: offset as u64, at }
     }
 
-    fn verdict(told: &[Vec<Told>], end: i64) -> Result<Summary, String> {
+    fn verdict(reports: &[Vec<Report>], end: i64) -> Result<Summary, String> {
         let acknowledged = (0..end).map(|offset| ((0, offset), offset as u64)).collect();
-        judge(told, &BTreeMap::from([(0, end)]), &acknowledged)
+        judge(reports, &BTreeMap::from([(0, end)]), &acknowledged)
     }
 
     #[test]
-    fn an_heir_may_read_again_what_was_not_committed() {
-        let told = [vec![record(0, 1), record(1, 2)], vec![record(1, 3), record(2, 4)]];
-        assert_eq!(verdict(&told, 3), Ok(Summary { records: 3, again: 1, tenures: 2 }));
-        let change = Told::Change { at: 5 };
+    fn the_next_owner_may_reread_uncommitted_records() {
+        let reports = [vec![record(0, 1), record(1, 2)], vec![record(1, 3), record(2, 4)]];
+        assert_eq!(verdict(&reports, 3), Ok(Summary { records: 3, again: 1, tenures: 2 }));
+        let change = Report::Change { at: 5 };
         let back = [vec![record(0, 1), record(1, 2), change, record(1, 6)], vec![record(1, 3)]];
         assert_eq!(verdict(&back, 2), Ok(Summary { records: 2, again: 2, tenures: 3 }));
     }
 
     #[test]
-    fn whatever_goes_wrong_is_found() {
-        let wrong = |told: &[Vec<Told>], end: i64, what: &str| {
-            let said = verdict(told, end).expect_err("wrong");
-            assert!(said.contains(what), "{said}");
+    fn every_violation_is_found() {
+        let wrong = |reports: &[Vec<Report>], end: i64, what: &str| {
+            let output = verdict(reports, end).expect_err("wrong");
+            assert!(output.contains(what), "{output}");
         };
         wrong(&[vec![record(0, 1)]], 2, "up to 1 of 2");
         wrong(&[vec![record(0, 1), record(2, 2)]], 3, "in place of 1");
         wrong(&[vec![record(0, 1)], vec![record(2, 2)]], 3, "nobody had read 1");
         wrong(&[vec![record(0, 1), record(1, 4)], vec![record(1, 3)]], 2, "two readers");
-        let other = Told::Record { partition: 0, offset: 0, value: 9, at: 3 };
+        let other = Report::Record { partition: 0, offset: 0, value: 9, at: 3 };
         wrong(&[vec![record(0, 1)], vec![other]], 1, "two different records");
         wrong(&[vec![other]], 1, "not 0");
     }
 
     #[test]
-    fn half_a_line_says_nothing() {
-        assert!(Told::parse("record 1 2 3 1764093600000000").is_some());
-        assert_eq!(Told::parse("record 1 2 3 176409360"), None);
-        assert_eq!(Told::parse("change 1764093600000000"), Some(Told::Change { at: 1_764_093_600_000_000 }));
+    fn a_truncated_line_is_ignored() {
+        assert!(Report::parse("record 1 2 3 1764093600000000").is_some());
+        assert_eq!(Report::parse("record 1 2 3 176409360"), None);
+        assert_eq!(Report::parse("change 1764093600000000"), Some(Report::Change { at: 1_764_093_600_000_000 }));
     }
 }

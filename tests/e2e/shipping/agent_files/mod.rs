@@ -1,5 +1,5 @@
-//! `loggos agent` and files, as users meet them. Each test changes files by shell commands and names the records that
-//! must have arrived. Tests that run at the same time share one broker.
+//! `loggos agent` and files, as users meet them. Each test changes files by shell commands and names the
+//! records that must have arrived. Tests that run at the same time share one broker.
 
 mod identity;
 mod reports;

@@ -21,11 +21,11 @@ impl Coordinator {
         let log = std::fs::File::create(dir.path().join("log")).expect("a file");
         let mut command = coordinator_command(&[], &dir.path().join("data"), &address, ANY_PORT, ANY_PORT);
         let coordinator = Self { _process: Process::start(command.args(extra).stderr(log)), address, dir };
-        eventually("it serves", || coordinator.said("the coordinator serves") == 1);
+        eventually("it serves", || coordinator.output("the coordinator serves") == 1);
         coordinator
     }
 
-    /// Sends something, and waits until the connection is closed; gives the client's address.
+    /// Sends something, and waits until the connection is closed; returns the client's address.
     fn closes(&self, bytes: &[u8]) -> String {
         let mut client = TcpStream::connect(&self.address).expect("it listens");
         let own = client.local_addr().expect("an address").to_string();
@@ -38,7 +38,7 @@ impl Coordinator {
     }
 
     /// How many lines of the log hold this.
-    fn said(&self, text: &str) -> usize {
+    fn output(&self, text: &str) -> usize {
         let log = std::fs::read_to_string(self.dir.path().join("log")).expect("a log");
         log.lines().filter(|line| line.contains(text)).count()
     }
@@ -53,7 +53,7 @@ fn connect(session: i64) -> Vec<u8> {
 }
 
 #[test]
-fn the_log_says_who_was_sent_away_and_why() {
+fn the_log_names_a_rejected_client_and_the_reason() {
     let coordinator = Coordinator::start(&["--connections-per-address", "3"]);
     let long = [connect(0), 1_500_000_u32.to_be_bytes().to_vec(), vec![0; 4096]].concat();
     for (sent, reason) in [
@@ -66,20 +66,20 @@ fn the_log_says_who_was_sent_away_and_why() {
         ([&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0][..]].concat(), "Kafka client"),
     ] {
         let client = coordinator.closes(&sent);
-        eventually(reason, || coordinator.said(reason) == 1);
-        assert_eq!(coordinator.said(&client), 1, "{reason}");
+        eventually(reason, || coordinator.output(reason) == 1);
+        assert_eq!(coordinator.output(&client), 1, "{reason}");
     }
     let held: Vec<TcpStream> =
         (0..3).map(|_| TcpStream::connect(&coordinator.address).expect("it listens")).collect();
     for _ in 0..20 {
         coordinator.closes(&[]);
     }
-    eventually("the limit is told", || coordinator.said("--connections-per-address") == 1);
+    eventually("the limit is told", || coordinator.output("--connections-per-address") == 1);
     drop(held);
 }
 
 #[test]
-fn whoever_comes_and_goes_leaves_no_trace_and_a_health_check_little() {
+fn port_probes_are_not_logged_and_health_checks_rarely() {
     let coordinator = Coordinator::start(&[]);
     for _ in 0..200 {
         drop(TcpStream::connect(&coordinator.address).expect("it listens"));
@@ -88,6 +88,6 @@ fn whoever_comes_and_goes_leaves_no_trace_and_a_health_check_little() {
     while Instant::now() < until {
         coordinator.closes(b"GET /healthz HTTP/1.0\r\n\r\n");
     }
-    eventually("the first is told", || coordinator.said("speaks HTTP") == 1);
-    assert_eq!(coordinator.said("a client's connection"), 1);
+    eventually("the first is told", || coordinator.output("speaks HTTP") == 1);
+    assert_eq!(coordinator.output("a client's connection"), 1);
 }
