@@ -92,7 +92,7 @@ interop: setup build
 
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
 # other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
-# for a new leader of the cell, groups for another broker, producers for a new leader of a partition; a hundred partitions
+# for a new leader of the ensemble, groups for another broker, producers for a new leader of a partition; a hundred partitions
 # that move under load.
 chaos: setup build
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \

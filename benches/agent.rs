@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::kernel;
-use loggos_benches::load::{self, TIMEOUT, Shape};
+use loggos_benches::load::{self, Shape, TIMEOUT};
 use loggos_benches::shipper::{Shipper, arrived};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_benches::text;

@@ -14,7 +14,7 @@ use clap::Parser;
 use futures::executor::block_on;
 use loggos_benches::broker::{Broker, Extra, Kind};
 use loggos_benches::kernel::cpu_time;
-use loggos_benches::load::{Latencies, TIMEOUT, Shape, create_topic, latencies};
+use loggos_benches::load::{Latencies, Shape, TIMEOUT, create_topic, latencies};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_harness::binary;
 use rand::rngs::SmallRng;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::kernel;
-use loggos_benches::load::{self, TIMEOUT, Shape};
+use loggos_benches::load::{self, Shape, TIMEOUT};
 use loggos_benches::table::{Figures, side_by_side};
 use loggos_client::{GroupConfig, GroupConsumer, OffsetReset, Subscription};
 use rdkafka::config::ClientConfig;

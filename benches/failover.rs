@@ -14,7 +14,7 @@ use clap::Parser;
 use futures::stream::{FuturesUnordered, StreamExt};
 use loggos_benches::broker::Kind;
 use loggos_benches::cluster::{Cluster, SERVERS};
-use loggos_benches::load::{self, Latencies, TIMEOUT, Shape, latencies};
+use loggos_benches::load::{self, Latencies, Shape, TIMEOUT, latencies};
 use loggos_benches::table::markdown;
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
 use loggos_protocol::ids::{PartitionId, TopicName};
@@ -226,7 +226,13 @@ impl Run<'_> {
 
 /// Prints the time of an event, in the format of the servers' logs, and when the longest gaps ended after it.
 #[expect(clippy::print_stderr, reason = "a bench tells its progress on stderr")]
-fn report_event(event: &str, victim: i32, (at, began): (SystemTime, Instant), known: &[Known], leaders: &[i32]) {
+fn report_event(
+    event: &str,
+    victim: i32,
+    (at, began): (SystemTime, Instant),
+    known: &[Known],
+    leaders: &[i32],
+) {
     let millis = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let (seconds, millis) = (millis / 1_000 % 86_400, millis % 1_000);
     let ended = |was_led: bool| {

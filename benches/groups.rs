@@ -385,7 +385,12 @@ async fn traffic(bootstrap: &str, stop: &AtomicBool) -> Result<(), Failure> {
     Ok(producer.close().await?)
 }
 
-fn inherit(successor: Successor, bootstrap: &str, coordinator: &str, runtime: &Runtime) -> Result<Duration, Failure> {
+fn inherit(
+    successor: Successor,
+    bootstrap: &str,
+    coordinator: &str,
+    runtime: &Runtime,
+) -> Result<Duration, Failure> {
     let group = format!("death-{}", rand::random::<u32>());
     let mut victim = Process::spawn(
         Command::new(std::env::current_exe()?)
@@ -495,11 +500,14 @@ impl Reader {
 /// The member that will be killed.
 async fn be(name: &str, bootstrap: &str, coordinator: &str, group: &str) {
     let (bootstrap, coordinator, group) = (bootstrap.to_owned(), coordinator.to_owned(), group.to_owned());
-    let successor = [Successor::Classic, Successor::Consumer, Successor::Streams].into_iter().find(|successor| successor.name() == name);
+    let successor = [Successor::Classic, Successor::Consumer, Successor::Streams]
+        .into_iter()
+        .find(|successor| successor.name() == name);
     let successor = successor.expect("a member");
     let reading = tokio::task::spawn_blocking(move || {
         let runtime = Runtime::new().expect("a runtime");
-        let mut reader = Reader::start(successor, &bootstrap, &coordinator, &group, &runtime).expect("it begins");
+        let mut reader =
+            Reader::start(successor, &bootstrap, &coordinator, &group, &runtime).expect("it begins");
         loop {
             reader.next(&runtime).expect("it goes on");
         }

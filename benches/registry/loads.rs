@@ -196,8 +196,7 @@ impl Driver {
         let (client, value) = (connect(address).await?, vec![b'x'; load.bytes]);
         let dir = format!("/load-{}", rand::random::<u64>());
         client.create(&dir, &[], &LASTING).await?;
-        let paths: Vec<_> =
-            (0..load.depth * load.work.parts()).map(|node| format!("{dir}/{node}")).collect();
+        let paths: Vec<_> = (0..load.depth * load.work.parts()).map(|node| format!("{dir}/{node}")).collect();
         futures::future::try_join_all(paths.iter().map(|path| client.create(path, &value, &LASTING))).await?;
         Ok(Self { client, dir, work: load.work, value, begun: AtomicU64::new(0) })
     }

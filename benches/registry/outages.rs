@@ -6,7 +6,7 @@ use loggos_benches::ensemble::Ensemble;
 use loggos_benches::table::Figures;
 
 use crate::loads::{self, Writer};
-use crate::{Failure, LASTING, TIMEOUT, SMALL, connect};
+use crate::{Failure, LASTING, SMALL, TIMEOUT, connect};
 
 /// Leadership is transferred ten times, while a client of each server writes.
 pub async fn transfer(ensemble: &Ensemble, figures: &mut Figures) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use zookeeper_client::{Client, Connector, OneshotWatcher};
 
 use crate::bare_server::BareServer;
 use crate::loads::{Span, Writer};
-use crate::{Failure, LASTING, PASSING, TIMEOUT, SMALL, connect, connector};
+use crate::{Failure, LASTING, PASSING, SMALL, TIMEOUT, connect, connector};
 
 /// Sessions that are opened at a time.
 const AT_A_TIME: usize = 50;

@@ -60,10 +60,17 @@ fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> O
 }
 
 fn is_led_without(server: usize) -> impl Fn(&TopicState) -> bool {
-    move |topic_state| !topic_state.led.contains_key(&(server as i32 + 1)) && !topic_state.led.contains_key(&0)
+    move |topic_state| {
+        !topic_state.led.contains_key(&(server as i32 + 1)) && !topic_state.led.contains_key(&0)
+    }
 }
 
-fn wait(cluster: &Cluster, observer: usize, topics: &[Shape], condition: impl Fn(&TopicState) -> bool) -> Outcome {
+fn wait(
+    cluster: &Cluster,
+    observer: usize,
+    topics: &[Shape],
+    condition: impl Fn(&TopicState) -> bool,
+) -> Outcome {
     for Shape { topic, .. } in topics {
         cluster.wait(observer, topic, topic, &condition)?;
     }

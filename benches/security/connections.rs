@@ -8,7 +8,7 @@ use loggos_benches::table::Figures;
 use loggos_client::{Connection, Message, Producer, ProducerConfig, Security};
 use tokio::time::{Instant, sleep_until};
 
-use crate::secured::{Outcome, TIMEOUT, Secured, USER};
+use crate::secured::{Outcome, Secured, TIMEOUT, USER};
 
 /// Connections that are opened at a time; fewer than the session tickets that a client keeps.
 const PARALLEL: usize = 4;

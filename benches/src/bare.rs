@@ -15,7 +15,7 @@ use loggos_protocol::kafka::messages::{ApiVersionsRequest, ProduceRequest};
 use loggos_protocol::kafka::{decode_response, encode_request};
 use loggos_storage::probe::incompressible;
 
-use crate::load::{self, Latencies, TIMEOUT, Shape};
+use crate::load::{self, Latencies, Shape, TIMEOUT};
 
 const PRODUCE_VERSION: i16 = 9;
 

@@ -185,7 +185,8 @@ impl Cluster {
             .set("bootstrap.servers", self.servers[server].address().to_string())
             .create()
             .map_err(|error| error.to_string())?;
-        let found = consumer.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(|error| error.to_string())?;
+        let found =
+            consumer.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(|error| error.to_string())?;
         let topic = found.topics().first().ok_or("no such topic")?;
         let mut topic_state = TopicState { in_sync: usize::MAX, ..TopicState::default() };
         topic_state.leaders = vec![0; topic.partitions().len()];
@@ -203,8 +204,8 @@ impl Cluster {
     /// The controller's id in the metadata of `server`. Only Loggos reports the real one.
     pub fn controller(&self, server: usize) -> io::Result<usize> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let response =
-            Client::try_connect(self.servers[server].address(), METADATA_TIMEOUT)?.try_call(METADATA_VERSION, &request)?;
+        let response = Client::try_connect(self.servers[server].address(), METADATA_TIMEOUT)?
+            .try_call(METADATA_VERSION, &request)?;
         usize::try_from(response.controller_id.0).map_err(io::Error::other)
     }
 
@@ -222,7 +223,9 @@ impl Cluster {
             let polled = Instant::now();
             match self.topic_state(server, topic) {
                 Ok(topic_state) if condition(&topic_state) => return Ok(began.elapsed()),
-                Ok(topic_state) => last = format!("led {:?}, in sync {}", topic_state.led, topic_state.in_sync),
+                Ok(topic_state) => {
+                    last = format!("led {:?}, in sync {}", topic_state.led, topic_state.in_sync)
+                }
                 Err(error) => last = error,
             }
             // The metadata of a large topic costs the servers CPU time.

@@ -145,7 +145,11 @@ impl Ensemble {
     pub fn transfer(&self) -> io::Result<()> {
         let request = "POST /commands/transfer HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
         let output = four_letter(self.addresses[0].http, request);
-        if output.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("no transfer: {output}"))) }
+        if output.contains(" 200 ") {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("no transfer: {output}")))
+        }
     }
 
     /// Sends SIGKILL and waits for the exit.

@@ -66,7 +66,8 @@ impl Producer {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(producer.id()))
             .with_transaction_timeout_ms(TIMEOUT_MS);
-        let response = producer.call_coordinator(connections, &request, |response| response.error_code).await?;
+        let response =
+            producer.call_coordinator(connections, &request, |response| response.error_code).await?;
         producer.identity = identity(response.producer_id.0, response.producer_epoch);
         Ok(producer)
     }

@@ -1,17 +1,17 @@
 //! Every release's data directories open whole and are written on, and its commands, flags, keys, routes and metrics are
-//! still served. Each folder here is one release; README.md says how to add one.
+//! still served. Each directory here is one release; README.md says how to add one.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use loggos_harness::{python, root};
 
-/// Runs a script of this folder for each release.
+/// Runs a script of this directory for each release.
 fn for_each_release(script: &str) {
     let Some(python) = python() else { return };
     let here = root().join("tests/released");
-    let folders = std::fs::read_dir(&here).expect("this folder").flatten().map(|entry| entry.path());
-    let releases: Vec<PathBuf> = folders.filter(|folder| folder.join("expected.json").exists()).collect();
+    let dirs = std::fs::read_dir(&here).expect("this directory").flatten().map(|entry| entry.path());
+    let releases: Vec<PathBuf> = dirs.filter(|dir| dir.join("expected.json").exists()).collect();
     assert!(!releases.is_empty());
     for release in releases {
         let mut command = Command::new(&python);

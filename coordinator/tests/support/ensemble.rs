@@ -1,4 +1,4 @@
-//! Three servers of one cell in this process.
+//! Three servers of one ensemble in this process.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub struct Ensemble {
 impl Ensemble {
     /// Forms an ensemble of three, with the default options as `change` modifies them.
     pub async fn form(change: impl Fn(&mut CoordinatorOptions)) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let addresses = [(); 9].map(|()| free_address());
         let servers: Vec<String> = addresses[..3].iter().map(ToString::to_string).collect();
         let options = (0..3).map(|at| {
@@ -62,7 +62,7 @@ impl Ensemble {
         self.try_start(at).await.expect("it starts again");
     }
 
-    /// The same for a start that may be refused.
+    /// The same for a start that may fail.
     pub async fn try_start(&mut self, at: usize) -> Result<(), CoordinatorError> {
         self.handles[at] = Some(Coordinator::start(self.options[at].clone()).await?);
         Ok(())

@@ -28,7 +28,7 @@ pub const EPHEMERAL: CreateOptions<'static> = CreateMode::Ephemeral.with_acls(Ac
 pub struct Server {
     own: Option<(CoordinatorHandle, TempDir)>,
     address: String,
-    folder: String,
+    subtree: String,
 }
 
 impl Server {
@@ -36,21 +36,21 @@ impl Server {
     pub async fn start() -> Self {
         static TESTS: AtomicU32 = AtomicU32::new(0);
         let test = TESTS.fetch_add(1, Ordering::Relaxed);
-        let folder = format!("/conformance-{}-{test}", std::process::id());
+        let subtree = format!("/conformance-{}-{test}", std::process::id());
         if let Ok(address) = std::env::var("LOGGOS_ZOOKEEPER") {
-            return Self { own: None, address, folder };
+            return Self { own: None, address, subtree };
         }
-        Self { folder, ..Self::start_of_our_own(|_| {}).await }
+        Self { subtree, ..Self::start_of_our_own(|_| {}).await }
     }
 
     /// Starts ours, with the default options as `change` modifies them.
     pub async fn start_of_our_own(change: impl FnOnce(&mut CoordinatorOptions)) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let mut options = options(&dir, free_address());
         change(&mut options);
         let handle = Coordinator::start(options).await.expect("a server starts");
         let address = handle.client_addr().to_string();
-        Self { own: Some((handle, dir)), address, folder: "/own".to_owned() }
+        Self { own: Some((handle, dir)), address, subtree: "/own".to_owned() }
     }
 
     /// Where clients connect.
@@ -60,7 +60,7 @@ impl Server {
 
     /// The test's own subtree; created by [`Server::client`].
     pub fn folder(&self) -> &str {
-        &self.folder
+        &self.subtree
     }
 
     /// Whether the server is in this process.
@@ -71,22 +71,22 @@ impl Server {
     /// A client whose root is the test's subtree.
     pub async fn client(&self) -> Client {
         let client = within(Client::connect(&self.address)).await.expect("a client connects");
-        match within(client.create(&self.folder, b"", &OPEN)).await {
+        match within(client.create(&self.subtree, b"", &OPEN)).await {
             Ok(_) | Err(zookeeper_client::Error::NodeExists) => {}
             Err(error) => panic!("{error}"),
         }
-        client.chroot(self.folder.clone()).expect("an absolute path")
+        client.chroot(self.subtree.clone()).expect("an absolute path")
     }
 
     /// Another server on a copy of what this one has on its disk now, as a crash of the machine would leave
     /// it.
     pub async fn crashed_copy(&self) -> Self {
         let (_, dir) = self.own.as_ref().expect("a server of this process");
-        let copy = tempfile::tempdir().expect("a folder");
-        copy_folder(dir.path(), copy.path());
+        let copy = tempfile::tempdir().expect("a directory");
+        copy_dir(dir.path(), copy.path());
         let handle = start(&copy, free_address()).await;
         let address = handle.client_addr().to_string();
-        Self { own: Some((handle, copy)), address, folder: self.folder.clone() }
+        Self { own: Some((handle, copy)), address, subtree: self.subtree.clone() }
     }
 
     /// Stops the server and starts it on what it has kept, at the same address.
@@ -99,12 +99,12 @@ impl Server {
     }
 }
 
-fn copy_folder(from: &Path, to: &Path) {
-    for entry in std::fs::read_dir(from).expect("a folder").map(|entry| entry.expect("an entry")) {
+fn copy_dir(from: &Path, to: &Path) {
+    for entry in std::fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            std::fs::create_dir(&target).expect("a new folder");
-            copy_folder(&entry.path(), &target);
+            std::fs::create_dir(&target).expect("a new directory");
+            copy_dir(&entry.path(), &target);
         } else {
             std::fs::copy(entry.path(), &target).expect("a copy");
         }

@@ -19,7 +19,7 @@ pub struct Raw {
 impl Raw {
     /// Connects without sending anything.
     pub async fn connect(address: &str) -> Self {
-        let stream = within(TcpStream::connect(address)).await.expect("somebody listens");
+        let stream = within(TcpStream::connect(address)).await.expect("the server listens");
         Self { stream, buffer: BytesMut::new() }
     }
 
@@ -27,7 +27,7 @@ impl Raw {
     pub async fn open(address: &str) -> (Self, ConnectResponse) {
         let mut raw = Self::connect(address).await;
         raw.send_connect(&connect_request()).await;
-        let response = ConnectResponse::decode(raw.frame().await.expect("an answer")).expect("a response");
+        let response = ConnectResponse::decode(raw.frame().await.expect("a response")).expect("a response");
         (raw, response)
     }
 

@@ -89,7 +89,8 @@ impl Secured {
 
     /// Whether it may describe the cluster's users.
     pub fn is_administrator(&self) -> bool {
-        self.call(&DescribeUserScramCredentialsRequest::default()).is_ok_and(|response| response.error_code == 0)
+        self.call(&DescribeUserScramCredentialsRequest::default())
+            .is_ok_and(|response| response.error_code == 0)
     }
 }
 

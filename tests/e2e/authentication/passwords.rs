@@ -108,7 +108,9 @@ fn kcat_moves_records_over_tls_and_each_mistake_is_explained() {
         ("security.protocol=SSL", "authorization failed", "has not logged in"),
         ("ssl.ca.location=broker", "certificate verify failed", "ca.pem"),
     ] {
-        eventually(printed, || kcat(&format!("SCRAM-SHA-256 -L -m 1 -d broker -X {mistake}")).contains(printed));
+        eventually(printed, || {
+            kcat(&format!("SCRAM-SHA-256 -L -m 1 -d broker -X {mistake}")).contains(printed)
+        });
         server.logs(&["refused a client", logged]);
     }
 }

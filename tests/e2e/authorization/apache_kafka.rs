@@ -35,7 +35,10 @@ async fn apache_kafka_tools_manage_acls_and_quotas() {
             .output()
             .expect("Java starts");
         let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-        assert!(printed.contains(expected) && output.status.success() == (user == "boss"), "{line}: {printed}");
+        assert!(
+            printed.contains(expected) && output.status.success() == (user == "boss"),
+            "{line}: {printed}"
+        );
     };
     let (acls, configs) = ("org.apache.kafka.tools.AclCommand", "kafka.admin.ConfigCommand");
     let producer = "--allow-principal User:shop --producer --topic orders --resource-pattern-type prefixed";

@@ -76,7 +76,10 @@ fn cases() -> (String, Vec<(String, bool)>) {
             let (question, response) = if is_any {
                 (format!("any {requested}"), authorizer.allows_any(action, resource.resource_type))
             } else {
-                (format!("one {requested} {}", resource.name), authorizer.decide(action, resource).is_allowed())
+                (
+                    format!("one {requested} {}", resource.name),
+                    authorizer.decide(action, resource).is_allowed(),
+                )
             };
             let _ = writeln!(script, "{question}");
             decisions.push((format!("{question} (set {set})"), response));
@@ -122,7 +125,9 @@ fn apache_kafka_authorizers_decide_as_recorded() {
             .filter_map(|line| line.parse().ok())
             .collect::<Vec<bool>>()
     };
-    let both = decide_with("kafka-tools", &[]).into_iter().zip(decide_with("kafka-on-zookeeper", &[coordinator.address()]));
+    let both = decide_with("kafka-tools", &[])
+        .into_iter()
+        .zip(decide_with("kafka-on-zookeeper", &[coordinator.address()]));
     let letters: Vec<char> = both
         .map(|(standard, acl)| [['n', 'A'], ['S', 'y']][usize::from(standard)][usize::from(acl)])
         .collect();

@@ -29,7 +29,10 @@ fn advertised(address: SocketAddr) -> Vec<String> {
     let found = client.try_call(2, &requested).expect("a response");
     let mut advertised: Vec<String> =
         metadata.brokers.iter().map(|broker| format!("{}:{}", broker.host.as_str(), broker.port)).collect();
-    assert!(advertised.contains(&format!("{}:{}", found.host.as_str(), found.port)), "one answer says the other");
+    assert!(
+        advertised.contains(&format!("{}:{}", found.host.as_str(), found.port)),
+        "one answer says the other"
+    );
     advertised.sort();
     advertised
 }

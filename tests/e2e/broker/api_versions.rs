@@ -244,7 +244,9 @@ fn configs(client: &mut Client) {
                 .with_configs(vec![config]);
             IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
         },
-        |version, response| assert_eq!(response.responses[0].error_code, 0, "IncrementalAlterConfigs {version}"),
+        |version, response| {
+            assert_eq!(response.responses[0].error_code, 0, "IncrementalAlterConfigs {version}")
+        },
     );
 }
 
@@ -371,7 +373,9 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_generation_id_or_member_epoch(-1)
                 .with_topics(vec![topic])
         },
-        |version, response| assert_eq!(response.topics[0].partitions[0].error_code, 0, "OffsetCommit {version}"),
+        |version, response| {
+            assert_eq!(response.topics[0].partitions[0].error_code, 0, "OffsetCommit {version}")
+        },
     );
     client.sweep::<OffsetFetchRequest>(
         |version| {
@@ -437,7 +441,11 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 .with_topic_partitions(Some(Vec::new()))
         },
         |version, response| {
-            assert_eq!(response.error_code, 0, "ConsumerGroupHeartbeat {version}: {:?}", response.error_message);
+            assert_eq!(
+                response.error_code, 0,
+                "ConsumerGroupHeartbeat {version}: {:?}",
+                response.error_message
+            );
             assert_eq!(response.member_epoch, i32::from(version) + 1, "ConsumerGroupHeartbeat {version}");
             let given = response.assignment.expect("an assignment").topic_partitions;
             // The first member revokes its partition once the second has joined.
@@ -555,7 +563,10 @@ fn markers(client: &mut Client) {
 }
 
 fn logins(client: &mut Client, server: &Server) {
-    client.sweep(|_| set_password("ann", "secret"), |_, response| assert_eq!(response.results[0].error_code, 0));
+    client.sweep(
+        |_| set_password("ann", "secret"),
+        |_, response| assert_eq!(response.results[0].error_code, 0),
+    );
     client.sweep(
         |_| DescribeUserScramCredentialsRequest::default(),
         |_, response| assert_eq!(response.results[0].user, text("ann")),

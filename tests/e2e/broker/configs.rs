@@ -394,7 +394,8 @@ impl Probe {
             let config = |(key, value): &(&str, &str)| {
                 CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
             };
-            let response = match self.create(plain(&topic).with_configs(configs.iter().map(config).collect())) {
+            let response = match self.create(plain(&topic).with_configs(configs.iter().map(config).collect()))
+            {
                 Ok(()) => self.own(&topic),
                 Err(rejection) => rejection,
             };

@@ -51,7 +51,8 @@ fn listeners_and_authorized_operations_are_described() {
         .with_resource_name(text("1"));
     let response = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![broker]));
     for key in ["listeners", "advertised.listeners"] {
-        let config = response.results[0].configs.iter().find(|config| config.name.as_str() == key).expect(key);
+        let config =
+            response.results[0].configs.iter().find(|config| config.name.as_str() == key).expect(key);
         assert_eq!(config.value, Some(text(&format!("PLAINTEXT://{}", server.bootstrap()))));
     }
     client.create("t", &[1], &[]);

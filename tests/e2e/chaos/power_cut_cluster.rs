@@ -15,7 +15,7 @@ use loggos_harness::{Server, eventually, is_root, loggos_ok};
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::chaos_workload::{Group, Target, Producers, offset_client, committed};
+use crate::support::chaos_workload::{Group, Producers, Target, committed, offset_client};
 use crate::support::disk_image::{Image, missing};
 use crate::support::epoch_check::epochs_agree;
 use crate::support::metadata_check::{MetadataCheck, in_sync_at};

@@ -10,7 +10,7 @@ use loggos_harness::{binary, eventually, released_binary};
 use super::compacted_transactions::CompactedTransactions;
 use super::random_faults::{PARTITIONS, World};
 use super::schedule::{has_disk_faults, planned_faults};
-use crate::support::chaos_workload::{Group, Target, Producers};
+use crate::support::chaos_workload::{Group, Producers, Target};
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
 use crate::support::replica_files::{joined, same};
 
@@ -34,7 +34,8 @@ fn survive(
     faults: impl FnOnce(&mut World, &dyn Fn() -> u64),
 ) {
     world.create(TOPIC);
-    let target = Target { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
+    let target =
+        Target { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
     let addresses: Vec<_> = world.servers.iter().map(|server| server.addresses().kafka).collect();
     let transactions = has_transactions.then(|| CompactedTransactions::start(&mut world));
     let truth = MetadataCheck::watch(&addresses, TOPIC);

@@ -229,7 +229,10 @@ fn kazoo_contends_for_the_same_locks() {
         permits.0.release().await.expect("given back");
         let reader = lock.acquire(Mode::Shared, b"ours", DEADLINE).await.expect("free");
         let printed = tokio::task::block_in_place(|| kazoo(&all));
-        assert!(printed.starts_with("busy WriteLock /shared/lock\ntaken ReadLock /shared/lock\n"), "{printed}");
+        assert!(
+            printed.starts_with("busy WriteLock /shared/lock\ntaken ReadLock /shared/lock\n"),
+            "{printed}"
+        );
         assert!(printed.contains("contenders ours kazoo\n"), "{printed}");
         assert!(printed.ends_with("taken Semaphore /shared/places\n"), "{printed}");
         reader.release().await;
@@ -301,7 +304,10 @@ fn the_tree_is_shown_as_files() {
     assert_eq!(registry(&["ls", "/"]), "zookeeper\n");
     let rejected = loggos(&["registry", "get", "/a/b", "--coordinator", &address]);
     assert_eq!(rejected.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&rejected.stderr).contains("/a/b: there is no such node"), "{rejected:?}");
+    assert!(
+        String::from_utf8_lossy(&rejected.stderr).contains("/a/b: there is no such node"),
+        "{rejected:?}"
+    );
     assert_eq!(registry(&["set", "/a/b", "one", "--create"]), "");
     assert_eq!(registry(&["get", "/a/b/"]), "one\n");
     assert_eq!(registry(&["set", "/a/b", "two", "--version", "1"]), "");

@@ -113,7 +113,8 @@ fn announced_config_changes_are_removed_when_they_are_old() {
         stat[16..24].copy_from_slice(&(made - 16 * 60 * 1000).to_be_bytes());
     };
     let aged = Proxy::start(coordinator.address(), Duration::ZERO, move |request| {
-        let old = request.op == 3 && ["0000000000", "0000000001"].iter().any(|end| request.path().ends_with(end));
+        let old =
+            request.op == 3 && ["0000000000", "0000000001"].iter().any(|end| request.path().ends_with(end));
         if old { Fate::Changed(age) } else { Fate::Pass }
     });
     runtime().block_on(async {

@@ -9,7 +9,7 @@ use loggos_harness::free_port;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::jvm::{Cluster, Program, java, eventually_slow};
+use super::jvm::{Cluster, Program, eventually_slow, java};
 use super::topic::cli;
 
 const SETTINGS: &str = "group.id=connect exactly.once.source.support=enabled \

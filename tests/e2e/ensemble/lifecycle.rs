@@ -67,7 +67,9 @@ async fn a_rolling_restart_expires_no_session_and_a_restart_of_all_loses_nothing
         writer.wait_for(50).await;
         ensemble.nodes[at].start();
         let ensemble = &ensemble;
-        eventually("it follows again", || ["leader", "follower"].contains(&ensemble.nodes[at].mode().as_str()));
+        eventually("it follows again", || {
+            ["leader", "follower"].contains(&ensemble.nodes[at].mode().as_str())
+        });
     }
     let (client, written) = writer.end().await;
     eprintln!("{} writes, the longest pause {:?}", written.acknowledged.len(), written.gap);

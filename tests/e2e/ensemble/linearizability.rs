@@ -52,7 +52,8 @@ async fn call(client: &Client, register: usize, value: Bytes, version: Option<i3
         let call = Call::Set { value, version: version.unwrap_or(-1) };
         (call, set.map(|stat| Observed::Version(stat.version)))
     };
-    let observed = response.unwrap_or_else(|error| definite_error(&error).map_or(Observed::Unknown, Observed::Failed));
+    let observed =
+        response.unwrap_or_else(|error| definite_error(&error).map_or(Observed::Unknown, Observed::Failed));
     (call, observed)
 }
 

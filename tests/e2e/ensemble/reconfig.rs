@@ -25,7 +25,8 @@ fn kazoo(ensemble: &Ensemble, what: &str) {
         .stdin(Stdio::null())
         .output()
         .expect("python runs");
-    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let (printed, errors) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(printed.trim_end(), "kazoo: ok", "{errors}");
 }
 
@@ -92,8 +93,9 @@ fn zkcli_removes_a_server_and_adds_it_again() {
         "version No is not valid",
         "server.3=",
     ] {
-        let at =
-            rest.find(expected).unwrap_or_else(|| panic!("no {expected:?} in what follows:\n{rest}\nof\n{printed}"));
+        let at = rest
+            .find(expected)
+            .unwrap_or_else(|| panic!("no {expected:?} in what follows:\n{rest}\nof\n{printed}"));
         rest = &rest[at + expected.len()..];
     }
     assert!(!rest.contains("server.4="), "{rest}");
@@ -111,10 +113,8 @@ async fn a_server_that_was_removed_while_down_is_notified() {
     let number_text = number.to_string();
     let leaving: &[&str] = &[&number_text];
     let none: &[&str] = &[];
-    let update = EnsembleUpdate::Incremental {
-        joinings: none.iter().copied(),
-        leavings: leaving[..].iter().copied(),
-    };
+    let update =
+        EnsembleUpdate::Incremental { joinings: none.iter().copied(), leavings: leaving[..].iter().copied() };
     let (data, stat) = operator.update_ensemble(update, None).await.expect("two voters are left");
     let text = String::from_utf8(data).expect("text");
     assert!(!text.contains(&format!("server.{number}=")), "{text}");

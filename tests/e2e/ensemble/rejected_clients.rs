@@ -21,7 +21,7 @@ impl Coordinator {
         let log = std::fs::File::create(dir.path().join("log")).expect("a file");
         let mut command = coordinator_command(&[], &dir.path().join("data"), &address, ANY_PORT, ANY_PORT);
         let coordinator = Self { _process: Process::start(command.args(extra).stderr(log)), address, dir };
-        eventually("it serves", || coordinator.output("the coordinator serves") == 1);
+        eventually("it serves", || coordinator.log_lines("the coordinator serves") == 1);
         coordinator
     }
 
@@ -38,7 +38,7 @@ impl Coordinator {
     }
 
     /// How many lines of the log hold this.
-    fn output(&self, text: &str) -> usize {
+    fn log_lines(&self, text: &str) -> usize {
         let log = std::fs::read_to_string(self.dir.path().join("log")).expect("a log");
         log.lines().filter(|line| line.contains(text)).count()
     }
@@ -66,15 +66,15 @@ fn the_log_names_a_rejected_client_and_the_reason() {
         ([&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0][..]].concat(), "Kafka client"),
     ] {
         let client = coordinator.closes(&sent);
-        eventually(reason, || coordinator.output(reason) == 1);
-        assert_eq!(coordinator.output(&client), 1, "{reason}");
+        eventually(reason, || coordinator.log_lines(reason) == 1);
+        assert_eq!(coordinator.log_lines(&client), 1, "{reason}");
     }
     let held: Vec<TcpStream> =
         (0..3).map(|_| TcpStream::connect(&coordinator.address).expect("it listens")).collect();
     for _ in 0..20 {
         coordinator.closes(&[]);
     }
-    eventually("the limit is told", || coordinator.output("--connections-per-address") == 1);
+    eventually("the limit is told", || coordinator.log_lines("--connections-per-address") == 1);
     drop(held);
 }
 
@@ -88,6 +88,6 @@ fn port_probes_are_not_logged_and_health_checks_rarely() {
     while Instant::now() < until {
         coordinator.closes(b"GET /healthz HTTP/1.0\r\n\r\n");
     }
-    eventually("the first is told", || coordinator.output("speaks HTTP") == 1);
-    assert_eq!(coordinator.output("a client's connection"), 1);
+    eventually("the first is told", || coordinator.log_lines("speaks HTTP") == 1);
+    assert_eq!(coordinator.log_lines("a client's connection"), 1);
 }

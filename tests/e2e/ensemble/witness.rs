@@ -47,7 +47,9 @@ async fn either_full_server_may_go_while_a_witness_is_there() {
     let mut ensemble = two_and_a_witness();
     let writer = Writer::start(connect(&ensemble.addresses()).await, "/small");
     writer.wait_for(100).await;
-    eventually("while both hold everything the witness keeps nothing", || votes_kept(&ensemble.nodes[2]) < 50);
+    eventually("while both hold everything the witness keeps nothing", || {
+        votes_kept(&ensemble.nodes[2]) < 50
+    });
     // First the leader, then the next leader: each is lost while the other is healthy.
     for _ in 0..2 {
         let lost = ensemble.wait_for_leader();
@@ -127,7 +129,8 @@ async fn one_grows_to_two_and_a_witness_which_may_lose_its_disk() {
         roles.len() == 3 && roles.iter().filter(|role| role.ends_with("voter")).count() == 2
     });
     writer.wait_for(50).await;
-    let old = roles(&ensemble.nodes[0]).into_iter().find(|role| role.ends_with("witness")).expect("a witness");
+    let old =
+        roles(&ensemble.nodes[0]).into_iter().find(|role| role.ends_with("witness")).expect("a witness");
     ensemble.nodes[2].kill();
     ensemble.nodes[2].lose_disk();
     ensemble.nodes[2].start();

@@ -138,7 +138,11 @@ fn survive_a_kill(mut server: Server) {
     drop(member);
     let successor = consumer(&bootstrap, "a group/with ümlauts");
     produce(&bootstrap, 3, 400..420);
-    assert_eq!(read(&[&successor], 20)[0], (400..420).collect::<BTreeSet<u32>>(), "an heir goes on where it was");
+    assert_eq!(
+        read(&[&successor], 20)[0],
+        (400..420).collect::<BTreeSet<u32>>(),
+        "an heir goes on where it was"
+    );
     let committed = successor.committed(DEADLINE).expect("told");
     let sum: i64 = committed.elements().iter().filter_map(|position| position.offset().to_raw()).sum();
     assert_eq!(sum, 400, "what was committed last");
@@ -170,7 +174,9 @@ fn committed(consumer: &BaseConsumer) -> Vec<i64> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         match consumer.committed(DEADLINE) {
-            Ok(offsets) => return offsets.elements().iter().filter_map(|position| position.offset().to_raw()).collect(),
+            Ok(offsets) => {
+                return offsets.elements().iter().filter_map(|position| position.offset().to_raw()).collect();
+            }
             // librdkafka looks up the group coordinator again, but leaves the retry to us.
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }

@@ -361,7 +361,8 @@ fn the_tools_rewind_and_delete_a_group_once_its_members_have_stopped() {
         for words in [&rewind[..], &delete] {
             let rejected = tool(words);
             assert!(
-                !rejected.status.success() && String::from_utf8_lossy(&rejected.stderr).contains("has members"),
+                !rejected.status.success()
+                    && String::from_utf8_lossy(&rejected.stderr).contains("has members"),
                 "{rejected:?}"
             );
         }

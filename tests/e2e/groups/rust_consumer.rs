@@ -117,11 +117,14 @@ fn share_seek_pause_and_leave(server: &Server) {
         assert!(committed.len() == 4 && committed.values().all(|offset| offset.raw() == 25), "{committed:?}");
         // The last commit carries the seek, so the next owner continues from there.
         second.close().await.expect("left");
-        let mut next: BTreeSet<(i32, i64)> = wait_for_assignment(&mut members).await.iter().map(position).collect();
+        let mut next: BTreeSet<(i32, i64)> =
+            wait_for_assignment(&mut members).await.iter().map(position).collect();
         produce(server, 1).await;
         let mut successor = members.pop().expect("one");
         while next.iter().filter(|(_, offset)| *offset == 25).count() < 4 {
-            next.insert(position(&timeout(DEADLINE, successor.recv()).await.expect("in time").expect("a record")));
+            next.insert(position(
+                &timeout(DEADLINE, successor.recv()).await.expect("in time").expect("a record"),
+            ));
         }
         let expected = |(partition, offset): &(i32, i64)| {
             *offset == 25 || (*partition == mine.partition.raw() && *offset >= 20)

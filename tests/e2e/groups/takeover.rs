@@ -87,7 +87,8 @@ impl Member {
             .with_protocol_type(text("consumer"))
             .with_protocols(vec![offered]);
         join.member_id = connection.call_at(&join, 9, DEADLINE).await.ok()?.member_id;
-        let joined = connection.call_at(&join, 9, DEADLINE).await.ok().filter(|output| output.error_code == 0)?;
+        let joined =
+            connection.call_at(&join, 9, DEADLINE).await.ok().filter(|output| output.error_code == 0)?;
         let given = sync_group_request::SyncGroupRequestAssignment::default()
             .with_member_id(joined.member_id.clone())
             .with_assignment(vec![0, 0, 0, 0, 0, 0, 0, 0, 0, 0].into());

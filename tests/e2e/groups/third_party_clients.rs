@@ -143,7 +143,8 @@ fn one_three_one(server: &Server, member: impl Fn(&str) -> Command) {
     };
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let seen: BTreeSet<u32> = reports(&members).into_iter().flatten().map(|(_, _, value)| value).collect();
+        let seen: BTreeSet<u32> =
+            reports(&members).into_iter().flatten().map(|(_, _, value)| value).collect();
         if seen.len() == count as usize {
             break;
         }

@@ -133,8 +133,9 @@ pub fn describe(client: &mut Client, partition: i32) -> describe_producers_respo
 /// ListOffsets with `read_committed`.
 pub fn committed_offset(server: &Server, timestamp: i64) -> i64 {
     let requested = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
-    let topic =
-        list_offsets_request::ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![requested]);
+    let topic = list_offsets_request::ListOffsetsTopic::default()
+        .with_name(name(TOPIC))
+        .with_partitions(vec![requested]);
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_isolation_level(1)

@@ -110,7 +110,8 @@ fn a_duplicate_of_a_live_broker_s_id_changes_nothing() {
         let printed = String::from_utf8_lossy(&rejected.stderr);
         assert_eq!(rejected.status.code(), Some(2), "{printed}");
         assert!(
-            printed.contains("another broker is registered as 2") && printed.contains(&two.second.bootstrap()),
+            printed.contains("another broker is registered as 2")
+                && printed.contains(&two.second.bootstrap()),
             "{printed}"
         );
     }

@@ -53,7 +53,9 @@ fn read_past_corruption(topic: &str, segment: impl Fn(usize) -> usize, byte: usi
     bytes[batches[batches.len() / 2] + byte] ^= 0x40;
     std::fs::write(&path, &bytes).expect("rot");
     cluster.brokers[0].restart();
-    eventually("it leads again", || cluster.rows(topic).iter().any(|row| row[0] == led && row[1] == CORRUPT_BROKER));
+    eventually("it leads again", || {
+        cluster.rows(topic).iter().any(|row| row[0] == led && row[1] == CORRUPT_BROKER)
+    });
 
     let partition = led.parse().expect("a number");
     let read = read_unchecked(&cluster.bootstrap(), topic, partition, acknowledged[&partition].len());

@@ -39,8 +39,9 @@ fn stale_fetch(known: &MetadataResponse, follower: i32, broker_epoch: i64) -> Fe
     let topic = fetch_request::FetchTopic::default()
         .with_topic_id(known.topics[0].topic_id)
         .with_partitions(vec![partition]);
-    let replica_state =
-        fetch_request::ReplicaState::default().with_replica_id(BrokerId(follower)).with_replica_epoch(broker_epoch);
+    let replica_state = fetch_request::ReplicaState::default()
+        .with_replica_id(BrokerId(follower))
+        .with_replica_epoch(broker_epoch);
     FetchRequest::default()
         .with_replica_state(replica_state)
         .with_session_epoch(-1)
@@ -67,11 +68,7 @@ fn a_stale_fetch_does_not_keep_a_follower_out_of_the_isr() {
     let follower = follower.parse().expect("a number");
     let requested = metadata_request::MetadataRequestTopic::default().with_name(Some(name(TOPIC)));
     let known = client.call(12, &MetadataRequest::default().with_topics(Some(vec![requested])));
-    assert_eq!(
-        client.call(17, &stale_fetch(&known, follower, -1)).error_code,
-        31,
-        "a client is no replica"
-    );
+    assert_eq!(client.call(17, &stale_fetch(&known, follower, -1)).error_code, 31, "a client is no replica");
     let question = stale_fetch(&known, follower, downgrade(&cluster, follower));
     // It may send its real fetch offset again before the test checks.
     eventually("the leader believes what it hears", || {

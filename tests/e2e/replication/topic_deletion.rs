@@ -59,9 +59,7 @@ fn a_restarted_broker_removes_topics_that_were_deleted_meanwhile() {
     ]);
     assert!(dirs(cluster.brokers[0].data_dir(), "gone") > 0, "it was away");
     cluster.brokers[0].restart();
-    eventually("who was away has nothing of it either", || {
-        dirs(cluster.brokers[0].data_dir(), "gone") == 0
-    });
+    eventually("who was away has nothing of it either", || dirs(cluster.brokers[0].data_dir(), "gone") == 0);
     loggos_ok(&[
         "topic",
         "reassign",

@@ -5,7 +5,7 @@ use loggos_harness::{free_port, loggos_ok};
 use serde_json::json;
 
 use super::fixture::Fixture;
-use crate::compaction::jvm::{Program, java, eventually_slow};
+use crate::compaction::jvm::{Program, eventually_slow, java};
 use crate::support::scratch::Scratch;
 
 /// Adds the words of `settings` to the file of the user `app`, and returns its path.
@@ -81,6 +81,8 @@ fn apache_kafka_connect_is_denied_nothing() {
         let url = format!("http://127.0.0.1:{port}/connectors/{name}/config");
         eventually_slow(name, || agent.put(&url).content_type("application/json").send(&config).is_ok());
     }
-    eventually_slow("the line arrives", || std::fs::read(site.dir.path("sink")).is_ok_and(|text| text == b"one\n"));
+    eventually_slow("the line arrives", || {
+        std::fs::read(site.dir.path("sink")).is_ok_and(|text| text == b"one\n")
+    });
     assert_nothing_was_denied(&site);
 }

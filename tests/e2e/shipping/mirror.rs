@@ -146,7 +146,10 @@ fn create_late_topic(from: &str) {
         let topic_partition =
             loggos_protocol::ids::TopicPartition::new("late", loggos_protocol::ids::PartitionId::new(0));
         let admin = loggos_client::Admin::new(cluster);
-        admin.delete_records(&topic_partition, loggos_protocol::ids::Offset::new(700)).await.expect("deleted");
+        admin
+            .delete_records(&topic_partition, loggos_protocol::ids::Offset::new(700))
+            .await
+            .expect("deleted");
     });
 }
 

@@ -417,7 +417,14 @@ pub fn committed(offset_client: &BaseConsumer, target: &Target) -> Option<BTreeM
 }
 
 /// Runs one member for its lifetime.
-fn run_member(target: &Target, name: &str, protocol: &str, lifetime: Duration, over: &AtomicBool, progress: &Progress) {
+fn run_member(
+    target: &Target,
+    name: &str,
+    protocol: &str,
+    lifetime: Duration,
+    over: &AtomicBool,
+    progress: &Progress,
+) {
     let mut config = ClientConfig::new();
     config
         .set("bootstrap.servers", &target.bootstrap)

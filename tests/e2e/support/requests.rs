@@ -53,8 +53,9 @@ pub fn written(client: &mut Client, topic: &str, acks: i16) {
 /// The high watermark, as ListOffsets reports it.
 pub fn end(server: &Server, topic: &str) -> i64 {
     let requested = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
-    let topic =
-        list_offsets_request::ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![requested]);
+    let topic = list_offsets_request::ListOffsetsTopic::default()
+        .with_name(name(topic))
+        .with_partitions(vec![requested]);
     let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
     let response = Client::connect(server).call(7, &request);
     let partition = &response.topics[0].partitions[0];

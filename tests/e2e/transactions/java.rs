@@ -64,7 +64,8 @@ fn apache_kafka_transactions_tool_works_with_all_subcommands() {
         tool.args(["org.apache.kafka.tools.TransactionsCommand", "--bootstrap-server", &server.bootstrap()]);
         let output = tool.args(line.split(' ')).output().expect("Java starts");
         let printed = String::from_utf8_lossy(&output.stdout);
-        let has_words = |row: &str| words.iter().all(|word| row.split_whitespace().any(|ensemble| ensemble == *word));
+        let has_words =
+            |row: &str| words.iter().all(|word| row.split_whitespace().any(|ensemble| ensemble == *word));
         assert!(output.status.success() && printed.lines().count() == lines, "{line}: {output:?}");
         assert!(words.is_empty() || printed.lines().any(has_words), "{line}: {printed}");
     }

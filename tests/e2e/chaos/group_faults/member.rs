@@ -162,7 +162,9 @@ async fn until(over: &AtomicBool) {
 
 fn received(next: Option<Result<Received, ConsumerError>>) {
     match next.expect("it goes on") {
-        Ok(record) => report_record(record.partition.partition.raw(), record.offset().raw(), record.payload()),
+        Ok(record) => {
+            report_record(record.partition.partition.raw(), record.offset().raw(), record.payload())
+        }
         Err(error) => panic!("{error}"),
     }
 }

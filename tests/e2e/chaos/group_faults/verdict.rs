@@ -174,6 +174,9 @@ mod tests {
     fn a_truncated_line_is_ignored() {
         assert!(Report::parse("record 1 2 3 1764093600000000").is_some());
         assert_eq!(Report::parse("record 1 2 3 176409360"), None);
-        assert_eq!(Report::parse("change 1764093600000000"), Some(Report::Change { at: 1_764_093_600_000_000 }));
+        assert_eq!(
+            Report::parse("change 1764093600000000"),
+            Some(Report::Change { at: 1_764_093_600_000_000 })
+        );
     }
 }
