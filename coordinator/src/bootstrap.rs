@@ -1,10 +1,9 @@
-//! How a server comes to belong to a cell: a cell of its own, one formed with others, or one that lets it in.
+//! Forming or joining an ensemble at the first start.
 //!
-//! A number in a cell stands for one memory. A directory that has one keeps it; an empty one never takes up a
-//! number that was given out before: each empty directory draws a token, and a number is given to a token. So
-//! a server whose disk was lost, and which finds its cell formed, is let in as a new one. With a list of
-//! servers the first in it forms the cell, once all the others have been heard and have said that they are
-//! empty, with one list; a server that hears of an existing cell never forms another. Called by `start`.
+//! A server id belongs to one data directory for good. Each empty directory draws a token, and ids are
+//! assigned to tokens, so a server that has lost its disk joins under a new id. With a list of servers, the
+//! first one forms the ensemble once all others have responded that they are empty and have the same list. A
+//! server that learns of an existing ensemble never forms another.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,23 +15,23 @@ use crate::error::{CoordinatorError, LedgerError};
 use crate::ledger::{Identity, IdentityFile};
 use crate::paxos::ballot::{EnsembleId, ServerId};
 use crate::paxos::membership::{Change, Config, Member, Role};
-use crate::peer::ask;
-use crate::peer::handshake::{Answer, Question, ServerInfo};
+use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::NEEDS_SECRET;
+use crate::peer::send_request;
 
-/// Pause between two rounds of questions.
-const ROUND: Duration = Duration::from_millis(100);
-/// The interval between warnings while the cell can't be formed or joined.
-const COMPLAIN: Duration = Duration::from_secs(5);
-/// A new cell whose servers all run has its secret by then.
-const SECRET_PATIENCE: Duration = Duration::from_secs(2);
+/// The interval at which the other servers are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between warnings while the ensemble can't be formed or joined.
+const WARNING_INTERVAL: Duration = Duration::from_secs(5);
+/// A new ensemble whose servers all run has its secret within this time.
+const SECRET_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where this server is reached, and what it shall be.
+/// This server's listen addresses and zone.
 #[derive(Clone, Debug)]
 pub(crate) struct Listening {
     pub peer: SocketAddr,
     pub bulk: SocketAddr,
-    /// Nowhere, if it is a witness.
+    /// `None` on a witness.
     pub client: Option<SocketAddr>,
     pub zone: String,
 }
@@ -51,19 +50,19 @@ impl Listening {
         self.client.is_none()
     }
 
-    /// This server as a member of a cell of its own.
-    pub fn alone(&self, token: u64) -> Member {
+    /// This server as the only member of a standalone ensemble.
+    pub fn standalone(&self, token: u64) -> Member {
         let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
         Member { id: ServerId::FIRST, ..self.member(advertised(&node, self.peer), token) }
     }
 
-    /// This server's description for its peers, before it serves. A client address without a host is
-    /// completed by whoever knows the host.
+    /// This server's description for its peers, before it serves. The peer completes a client address that
+    /// has no host.
     pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
         ServerInfo {
             boot: rand::random(),
             token: identity.token,
-            // A member that is still reading its ledger must not pass for a founder of a second cell.
+            // A member that is still reading its ledger must not look like the founder of a second ensemble.
             ensemble: identity.ensemble,
             servers: options.servers.clone(),
             bulk_port: self.bulk.port(),
@@ -75,12 +74,12 @@ impl Listening {
     }
 }
 
-/// Where a listener is reached by others who reach its machine as `host`.
+/// A listener's address for peers that know its machine as `host`.
 fn advertised(host: &str, listen: SocketAddr) -> String {
     if listen.ip().is_unspecified() { format!("{host}:{}", listen.port()) } else { listen.to_string() }
 }
 
-/// Returns when a new directory belongs to a server of a cell.
+/// Forms or joins an ensemble, and stores the new identity.
 pub(crate) async fn ensure_member(
     trust: &Trust,
     options: &CoordinatorOptions,
@@ -95,19 +94,19 @@ pub(crate) async fn ensure_member(
                 .to_owned(),
         });
     }
-    let mut applicant = Applicant { trust, listening, info, complained: None };
-    applicant.wait_for_secret().await;
+    let mut joiner = Joiner { trust, listening, info, warned_at: None };
+    joiner.wait_for_secret().await;
     let token = file.get().token;
     let identity = if let Some(target) = &options.join {
-        applicant.join(target, token).await
+        joiner.join(target, token).await
     } else if options.servers.is_empty() {
-        let config = Config::founding(vec![listening.alone(token)]);
+        let config = Config::founding(vec![listening.standalone(token)]);
         founder(file.get(), ServerId::FIRST, config)
     } else {
-        applicant.form(&options.servers, file.get()).await?
+        joiner.form(&options.servers, file.get()).await?
     };
     let incarnation = file.get().incarnation;
-    keep(file, Identity { incarnation, token, ..identity }).await
+    store(file, Identity { incarnation, token, ..identity }).await
 }
 
 fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
@@ -115,10 +114,10 @@ fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
     Identity { ensemble, server, founding: config.clone(), entry: config, ..now.clone() }
 }
 
-/// Makes the directory the server's, on a thread that may wait for the disk.
-async fn keep(mut file: IdentityFile, identity: Identity) -> Result<IdentityFile, CoordinatorError> {
-    let kept = tokio::task::spawn_blocking(move || file.keep(identity).map(|()| file));
-    match kept.await {
+/// Stores the identity, on a blocking thread.
+async fn store(mut file: IdentityFile, identity: Identity) -> Result<IdentityFile, CoordinatorError> {
+    let stored = tokio::task::spawn_blocking(move || file.store(identity).map(|()| file));
+    match stored.await {
         Ok(file) => Ok(file?),
         Err(error) => {
             Err(LedgerError::io("write", std::path::Path::new("identity"), &std::io::Error::other(error))
@@ -127,77 +126,77 @@ async fn keep(mut file: IdentityFile, identity: Identity) -> Result<IdentityFile
     }
 }
 
-/// A server that belongs to no cell yet.
-struct Applicant<'a> {
+/// A server that belongs to no ensemble yet.
+struct Joiner<'a> {
     trust: &'a Trust,
     listening: &'a Listening,
     info: &'a ServerInfo,
-    complained: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
-impl Applicant<'_> {
-    /// In mode `required` a server believes no peer before it has the secret.
+impl Joiner<'_> {
+    /// In mode `required` a server trusts no peer before it has the secret.
     async fn wait_for_secret(&mut self) {
         let since = Instant::now();
         while self.trust.mode() == Mode::Required && self.trust.credentials().is_none() {
-            if since.elapsed() > SECRET_PATIENCE {
-                self.complain(&format!(
-                    "a new cell makes its secret when all servers run with the same --servers; {NEEDS_SECRET}"
+            if since.elapsed() > SECRET_TIMEOUT {
+                self.warn(&format!(
+                    "a new ensemble makes its secret when all servers run with the same --servers; {NEEDS_SECRET}"
                 ));
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Until a cell with this server is formed, or found.
+    /// Polls the listed servers until an ensemble with this server is formed or found.
     async fn form(&mut self, servers: &[String], now: &Identity) -> Result<Identity, CoordinatorError> {
-        tracing::info!(?servers, "waiting for the servers of a new cell");
+        tracing::info!(?servers, "waiting for the servers of a new ensemble");
         loop {
-            let infos = self.ask_all(servers).await;
+            let infos = self.poll_all(servers).await;
             let own = infos.iter().position(|info| info.as_ref().is_some_and(|c| c.boot == self.info.boot));
             if own.is_none() && infos.iter().all(Option::is_some) {
                 return Err(CoordinatorError::NotListed { servers: servers.to_vec() });
             }
             if let Some((at, formed)) = formed(servers, &infos) {
                 if let Some(identity) = adopted(formed, now.token) {
-                    tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the cell");
+                    tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the ensemble");
                     return Ok(identity);
                 }
                 if let Some(own) = own {
                     let member = self.listening.member(servers[own].clone(), now.token);
-                    self.complain(
-                        "the cell exists and this data directory is empty, so it joins as a new server",
+                    self.warn(
+                        "the ensemble exists and this data directory is empty, so it joins as a new server",
                     );
-                    self.apply(at, member).await;
+                    self.request_join(at, member).await;
                 }
             } else if own == Some(0) {
                 match founding(servers, &infos) {
                     Ok(members) => {
                         let config = Config::founding(members);
                         let identity = founder(now, ServerId::FIRST, config);
-                        tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms a cell");
+                        tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms an ensemble");
                         return Ok(identity);
                     }
-                    Err(error) => self.complain(&error.to_string()),
+                    Err(error) => self.warn(&error.to_string()),
                 }
             } else {
-                self.complain("waiting for the first server of the list to form the cell");
+                self.warn("waiting for the first server of the list to form the ensemble");
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Until the cell of `target` has let this server in.
+    /// Retries until the ensemble of `target` has admitted this server.
     async fn join(&mut self, target: &str, token: u64) -> Identity {
-        tracing::info!(target, "asking to be let into a cell");
+        tracing::info!(target, "requesting to join an ensemble");
         loop {
-            match ask(self.trust, target, None, &Question::Info).await {
-                Ok((Answer::ServerInfo(info), _)) if info.ensemble == EnsembleId::NONE => {
-                    self.complain("the server named by --join belongs to no cell yet");
+            match send_request(self.trust, target, None, &PeerRequest::Info).await {
+                Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble == EnsembleId::NONE => {
+                    self.warn("the server named by --join belongs to no ensemble yet");
                 }
-                Ok((Answer::ServerInfo(info), local)) => {
+                Ok((PeerResponse::ServerInfo(info), local)) => {
                     if let Some(identity) = adopted(&info, token) {
-                        tracing::info!(cell = %identity.ensemble, server = %identity.server, "let in");
+                        tracing::info!(cell = %identity.ensemble, server = %identity.server, "joined the ensemble");
                         return identity;
                     }
                     let host = match local.ip() {
@@ -205,54 +204,54 @@ impl Applicant<'_> {
                         std::net::IpAddr::V4(ip) => ip.to_string(),
                     };
                     let member = self.listening.member(advertised(&host, self.listening.peer), token);
-                    self.apply(target, member).await;
+                    self.request_join(target, member).await;
                 }
-                Ok((Answer::Rejected(why), _)) => self.complain(&why),
-                Ok((_, _)) => self.complain("the server named by --join gave an unexpected answer"),
-                Err(error) => self.complain(&format!("the server named by --join is unreachable: {error}")),
+                Ok((PeerResponse::Rejected(why), _)) => self.warn(&why),
+                Ok((_, _)) => self.warn("the server named by --join gave an unexpected response"),
+                Err(error) => self.warn(&format!("the server named by --join is unreachable: {error}")),
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Asks once to be let in, where the leader is.
-    async fn apply(&mut self, target: &str, member: Member) {
-        let question = Question::Change(Change::Join { member });
+    /// Sends one join request, and follows redirects to the leader.
+    async fn request_join(&mut self, target: &str, member: Member) {
+        let request = PeerRequest::Change(Change::Join { member });
         let mut at = target.to_owned();
-        // The one who is asked first may know who leads, who may know better.
+        // The server that a redirect names may have lost the leadership since.
         for _ in 0..3 {
-            match ask(self.trust, &at, None, &question).await {
-                Ok((Answer::Redirect(leader), _)) if !leader.is_empty() => at = leader,
-                Ok((Answer::Rejected(why), _)) => {
-                    return self.complain(&format!("the join was refused: {why}"));
+            match send_request(self.trust, &at, None, &request).await {
+                Ok((PeerResponse::Redirect(leader), _)) if !leader.is_empty() => at = leader,
+                Ok((PeerResponse::Rejected(why), _)) => {
+                    return self.warn(&format!("the join was rejected: {why}"));
                 }
                 Ok((_, _)) => return,
-                Err(error) => return self.complain(&format!("{at} is unreachable: {error}")),
+                Err(error) => return self.warn(&format!("{at} is unreachable: {error}")),
             }
         }
     }
 
-    fn complain(&mut self, why: &str) {
-        if self.complained.is_none_or(|last| last.elapsed() > COMPLAIN) {
-            self.complained = Some(Instant::now());
-            tracing::warn!("this server is not in a cell yet and keeps trying: {why}");
+    fn warn(&mut self, why: &str) {
+        if self.warned_at.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!("this server is not in an ensemble yet and keeps trying: {why}");
         }
     }
 
-    async fn ask_all(&mut self, servers: &[String]) -> Vec<Option<ServerInfo>> {
-        let asking: Vec<_> = servers
+    async fn poll_all(&mut self, servers: &[String]) -> Vec<Option<ServerInfo>> {
+        let tasks: Vec<_> = servers
             .iter()
             .map(|server| {
                 let (trust, server) = (self.trust.clone(), server.clone());
-                tokio::spawn(async move { ask(&trust, &server, None, &Question::Info).await })
+                tokio::spawn(async move { send_request(&trust, &server, None, &PeerRequest::Info).await })
             })
             .collect();
         let mut infos = Vec::new();
-        for asked in asking {
-            infos.push(match asked.await {
-                Ok(Ok((Answer::ServerInfo(info), _))) => Some(*info),
-                Ok(Ok((Answer::Rejected(why), _))) => {
-                    self.complain(&why);
+        for task in tasks {
+            infos.push(match task.await {
+                Ok(Ok((PeerResponse::ServerInfo(info), _))) => Some(*info),
+                Ok(Ok((PeerResponse::Rejected(why), _))) => {
+                    self.warn(&why);
                     None
                 }
                 _ => None,
@@ -262,17 +261,17 @@ impl Applicant<'_> {
     }
 }
 
-/// A server that belongs to a cell, with its address. One that knows a leader comes first: another may be
-/// left over from before a recovery.
+/// A server that belongs to an ensemble, with its address. One that knows a leader is preferred: another may
+/// be left over from before a recovery.
 fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<(&'a str, &'a ServerInfo)> {
-    let answered =
+    let responses =
         servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?)));
-    answered
+    responses
         .filter(|(_, info)| info.ensemble != EnsembleId::NONE)
         .min_by_key(|(_, info)| info.leader.is_none())
 }
 
-/// This directory's identity in the cell of `info`, if that cell has assigned an id to its token.
+/// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to its token.
 fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
     Some(Identity {
@@ -291,13 +290,13 @@ enum FoundingError {
     Unavailable { server: String },
     #[error("{server} was started with another list: {}", list.join(","))]
     OtherList { server: String, list: Vec<String> },
-    #[error("{server} doesn't say clearly what it is")]
+    #[error("{server} reports a role that contradicts its client address")]
     AmbiguousRole { server: String },
     #[error("{witnesses} of {servers} servers are witnesses: most must be full servers")]
     TooManyWitnesses { witnesses: usize, servers: usize },
 }
 
-/// The members of a new cell, or what is missing for it.
+/// The members of a new ensemble.
 fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, FoundingError> {
     let mut members = Vec::new();
     for (at, (server, info)) in servers.iter().zip(infos).enumerate() {
@@ -345,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_is_formed_of_servers_that_agree_and_gives_numbers_to_tokens() {
+    fn servers_that_agree_form_an_ensemble_and_tokens_get_ids() {
         let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
         let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
         let members = founding(&servers, &infos).expect("all agree");
@@ -388,7 +387,7 @@ mod tests {
         let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
         let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
         let make_witness = |info: &mut Option<ServerInfo>| {
-            let info = info.as_mut().expect("a card");
+            let info = info.as_mut().expect("a description");
             (info.witness, info.client) = (true, String::new());
         };
         make_witness(&mut infos[0]);

@@ -1,4 +1,4 @@
-//! Log lines about clients that are disconnected, refused or over a quota: address, reason and remedy.
+//! Log lines about clients that are disconnected, rejected or over a quota: address, reason and remedy.
 //!
 //! Such a client sees only a closed connection, so the log must explain it. But the log must not fill up when
 //! a health check sends HTTP to this port every second, or a thousand clients return with expired sessions.
@@ -21,10 +21,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Addresses and kinds that are remembered.
 const KEYS_MAX: usize = 4096;
 
-/// The reason, and what helps.
+/// What is wrong with a client. Its text includes the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// A request is longer than any may be.
+    /// A request exceeds the frame limit.
     TooLong { bytes: usize, most: usize },
     /// It speaks HTTP.
     Http,
@@ -36,53 +36,53 @@ pub(crate) enum Reason {
     Plaintext,
     /// It hasn't logged in as a registry user.
     NoLogin,
-    /// It asks for a node outside its user's subtrees.
+    /// It requests a node outside its user's subtrees.
     Forbidden { user: String },
     /// The mode, the secret or its user has changed.
     Revoked,
     /// It connects to a peer port without the cluster secret.
     NoServer,
-    /// It connects to a peer port, and doesn't speak the protocol of this cell.
+    /// It connects to a peer port, and doesn't speak the protocol of this ensemble.
     NoPeer,
     /// Its first bytes aren't ZooKeeper's protocol.
     UnknownProtocol { begins: [u8; 4] },
-    /// Its first request doesn't begin a session.
+    /// Its first request is not a connect request.
     NoSession,
     /// A request has no header.
     Unreadable,
-    /// Too many clients are connected.
+    /// The connection limit is reached.
     Full { most: usize },
-    /// Too many of its address are.
+    /// The connection limit of its address is reached.
     FullOfAddress { most: usize },
-    /// Its session has expired, or never was here.
+    /// Its session has expired, or is unknown.
     SessionGone { session: i64 },
     /// It doesn't know its session's password.
     WrongPassword { session: i64 },
-    /// It has seen more than has arrived here.
+    /// It has seen a zxid that this server has not applied.
     Ahead { seen: i64, here: i64 },
-    /// It has seen a zxid that this cell never issued.
+    /// It has seen a zxid that this ensemble never issued.
     OtherEnsemble { seen: i64 },
-    /// It can't prove who it is.
+    /// Its authentication has failed.
     Credentials { scheme: String },
     /// Its password or certificate is not a registry user's.
     LoginFailed { mechanism: &'static str, user: String },
-    /// It asks for an operation that isn't served.
+    /// It requests an unsupported operation.
     Operation { code: i32 },
-    /// It doesn't read what it is sent.
+    /// It doesn't read its responses.
     Unread,
-    /// This server is no member of its cell any more.
+    /// This server was removed from its ensemble.
     Removed,
-    /// It wrote more than a quota allows, and was let: its connection goes on.
+    /// Its write exceeds a quota that is not enforced. The connection stays open.
     OverQuota { path: String },
-    /// It is sent more than clients in Java take by default.
-    LongAnswer { bytes: usize },
+    /// A response exceeds the default limit of Java clients.
+    LongResponse { bytes: usize },
 }
 
-/// The longest answer that clients in Java take unless they are told otherwise, in bytes.
-const ANSWER_USUAL: usize = 0xf_ffff;
+/// The default of `jute.maxbuffer` in Java clients, in bytes.
+const JAVA_RESPONSE_MAX: usize = 0xf_ffff;
 
 impl Reason {
-    /// Of a connection whose first bytes announce a frame that can't be.
+    /// The reason for a connection whose first bytes are no valid frame length.
     pub fn of_first_bytes(begins: [u8; 4]) -> Self {
         const METHODS: [&[u8; 4]; 9] =
             [b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
@@ -93,13 +93,13 @@ impl Reason {
         }
     }
 
-    /// Of an answer that its client may not take.
-    pub fn of_answer(bytes: usize) -> Option<Self> {
-        (bytes > ANSWER_USUAL).then_some(Self::LongAnswer { bytes })
+    /// The reason, if a response of this size may be too long for its client.
+    pub fn of_response(bytes: usize) -> Option<Self> {
+        (bytes > JAVA_RESPONSE_MAX).then_some(Self::LongResponse { bytes })
     }
 
     /// Whether it happens in a healthy cluster too.
-    const fn is_usual(&self) -> bool {
+    const fn is_expected(&self) -> bool {
         matches!(self, Self::SessionGone { .. } | Self::Ahead { .. } | Self::Revoked)
     }
 }
@@ -132,11 +132,11 @@ impl fmt::Display for Reason {
                 "it connected to a peer port without the cluster secret: a server needs this version and --secret FILE",
             ),
             Self::NoPeer => f.write_str(
-                "it connected to a peer port and is no server of this cell: clients use --listen or --coordinator-listen",
+                "it connected to a peer port and is no server of this ensemble: clients use --listen or --coordinator-listen",
             ),
             Self::UnknownProtocol { begins } => write!(
                 f,
-                "it began with '{}', which is nothing of ZooKeeper's protocol: is it meant for another port?",
+                "it began with '{}', which is not ZooKeeper's protocol: is it meant for another port?",
                 begins.escape_ascii()
             ),
             Self::NoSession => f.write_str(
@@ -144,17 +144,17 @@ impl fmt::Display for Reason {
             ),
             Self::Unreadable => f.write_str("it sent a request without a header: is something between it and us?"),
             Self::Full { most } => {
-                write!(f, "{most} clients are connected, which is the most: close those that nobody uses, or raise `ulimit -Hn`")
+                write!(f, "{most} clients are connected, which is the limit: close unused connections, or raise `ulimit -Hn`")
             }
             Self::FullOfAddress { most } => write!(
                 f,
-                "{most} of its address are connected, which is the most: close those that nobody uses, or raise \
+                "{most} of its address are connected, which is the limit: close unused connections, or raise \
                  --connections-per-address"
             ),
             Self::SessionGone { session } => write!(
                 f,
                 "its session {session:#x} has expired, or never was here: it has to begin a new one; if that happens often, \
-                 have it ask for a longer time-out"
+                 have it request a longer timeout"
             ),
             Self::WrongPassword { session } => write!(
                 f,
@@ -166,8 +166,8 @@ impl fmt::Display for Reason {
             ),
             Self::OtherEnsemble { seen } => write!(
                 f,
-                "it has seen zxid {seen:#x}, which this cell never issued, and is told that its session has expired: its \
-                 cell was wiped or restored, or its connection string mixes two cells"
+                "it has seen zxid {seen:#x}, which this ensemble never issued, so its session counts as expired: its \
+                 ensemble was wiped or restored, or its connection string mixes two ensembles"
             ),
             Self::LoginFailed { mechanism, user } => write!(
                 f,
@@ -176,32 +176,32 @@ impl fmt::Display for Reason {
             ),
             Self::Credentials { scheme } => write!(
                 f,
-                "it can't prove who it is by the scheme '{scheme}': use digest, or a registry user's DIGEST-MD5 password \
+                "it can't authenticate by the scheme '{scheme}': use digest, or a registry user's DIGEST-MD5 password \
                  or certificate",
                 scheme = scheme.chars().take(32).flat_map(char::escape_debug).collect::<String>()
             ),
             Self::Operation { code } => {
-                write!(f, "it asked for operation {code}, which isn't served: does it speak a newer protocol?")
+                write!(f, "it requested operation {code}, which isn't served: does it speak a newer protocol?")
             }
             Self::Unread => f.write_str(
                 "it doesn't read what it is sent: it hangs, or watches more than it can take; its session lives on",
             ),
             Self::Removed => {
-                f.write_str("this server was removed from its cell: name the others in the client's connection string")
+                f.write_str("this server was removed from its ensemble: name the others in the client's connection string")
             }
             Self::OverQuota { path } => {
-                write!(f, "{path} holds more than its quota allows: remove what nobody needs, or raise the quota")
+                write!(f, "{path} holds more than its quota allows: remove unused nodes, or raise the quota")
             }
-            Self::LongAnswer { bytes } => write!(
+            Self::LongResponse { bytes } => write!(
                 f,
-                "it asked for {bytes} bytes at once, and clients in Java take {ANSWER_USUAL} by default: raise jute.maxbuffer \
+                "it requested {bytes} bytes at once, and clients in Java take {JAVA_RESPONSE_MAX} by default: raise jute.maxbuffer \
                  there, or keep fewer children below one node"
             ),
         }
     }
 }
 
-/// Tells reasons. Clones are the same.
+/// The rate-limited log. Clones share one limit.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientLog(Arc<Mutex<LogLimiter<Key>>>);
 
@@ -219,21 +219,20 @@ impl ClientLog {
         Some(self.0.lock().admit((address, discriminant(why)), now)?.total)
     }
 
-    /// A client's connection ends for this.
+    /// Logs a reason, unless the rate limit suppresses it.
     pub fn report(&self, peer: SocketAddr, why: &Reason) {
-        let Some(untold) = self.admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
-        // Only where there is anything to say of it.
-        let untold = (untold > 0).then_some(untold);
+        let Some(suppressed) = self.admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
+        let suppressed = (suppressed > 0).then_some(suppressed);
         let what = match why {
             Reason::OverQuota { .. } => "a client exceeds a quota",
-            Reason::LongAnswer { .. } => "a client may close its connection",
-            Reason::NoLogin | Reason::Forbidden { .. } => "a client's request is refused",
+            Reason::LongResponse { .. } => "a client may close its connection",
+            Reason::NoLogin | Reason::Forbidden { .. } => "a client's request is denied",
             _ => "a client's connection is closed",
         };
-        if why.is_usual() {
-            tracing::info!(client = %peer, untold, "{what}: {why}");
+        if why.is_expected() {
+            tracing::info!(client = %peer, untold = suppressed, "{what}: {why}");
         } else {
-            tracing::warn!(client = %peer, untold, "{what}: {why}");
+            tracing::warn!(client = %peer, untold = suppressed, "{what}: {why}");
         }
     }
 }
@@ -249,37 +248,37 @@ mod tests {
     }
 
     #[test]
-    fn a_health_check_that_speaks_http_is_told_of_a_few_times_a_day() {
-        let (told, begin) = (ClientLog::default(), Instant::now());
+    fn an_http_health_check_is_logged_a_few_times_a_day() {
+        let (limit, begin) = (ClientLog::default(), Instant::now());
         let day = 24 * 3600;
         let lines = (0..day)
-            .filter_map(|second| told.admit(address(1), &Reason::Http, begin + Duration::from_secs(second)));
+            .filter_map(|second| limit.admit(address(1), &Reason::Http, begin + Duration::from_secs(second)));
         let lines: Vec<u64> = lines.collect();
         assert_eq!(lines.len(), 11);
         assert_eq!((lines[0], lines[1], lines[2]), (0, 59, 119));
-        // Another reason is another matter, and so is another client.
+        // Other reasons and other addresses are limited separately.
         let now = begin + Duration::from_secs(day);
-        assert!(told.admit(address(1), &Reason::TooLong { bytes: 2, most: 1 }, now).is_some());
-        assert!(told.admit(address(2), &Reason::Http, now).is_some());
+        assert!(limit.admit(address(1), &Reason::TooLong { bytes: 2, most: 1 }, now).is_some());
+        assert!(limit.admit(address(2), &Reason::Http, now).is_some());
     }
 
     #[test]
-    fn a_crowd_gets_a_few_lines() {
-        let (told, begin) = (ClientLog::default(), Instant::now());
+    fn many_clients_cause_few_lines() {
+        let (limit, begin) = (ClientLog::default(), Instant::now());
         let why = Reason::SessionGone { session: 1 };
-        let lines = (0..=255).filter(|last| told.admit(address(*last), &why, begin).is_some()).count();
+        let lines = (0..=255).filter(|last| limit.admit(address(*last), &why, begin).is_some()).count();
         assert_eq!(lines, LINES_MAX);
         assert_eq!(
-            told.admit(address(255), &why, begin + Duration::from_secs(60)),
+            limit.admit(address(255), &why, begin + Duration::from_secs(60)),
             Some(256 - LINES_MAX as u64)
         );
     }
 
     #[test]
-    fn first_bytes_tell_who_took_the_wrong_port() {
+    fn the_first_bytes_identify_a_wrong_protocol() {
         assert_eq!(Reason::of_first_bytes(*b"GET "), Reason::Http);
         assert_eq!(Reason::of_first_bytes([0x16, 3, 1, 2]), Reason::Tls);
-        let stranger = Reason::of_first_bytes(*b"SSH-").to_string();
-        assert!(stranger.contains("'SSH-'"), "{stranger}");
+        let unknown = Reason::of_first_bytes(*b"SSH-").to_string();
+        assert!(unknown.contains("'SSH-'"), "{unknown}");
     }
 }

@@ -1,4 +1,4 @@
-//! The coordinator's options, as the binary hands them over.
+//! The coordinator's options.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,13 +11,13 @@ use crate::paxos::membership::VOTERS_LIMIT;
 
 /// The longest name of a zone in bytes.
 const ZONE_LIMIT: usize = 255;
-/// The shortest session where the operator doesn't say.
+/// The default of `session_min`.
 const SESSION_MIN: Duration = Duration::from_millis(500);
 
 /// Options of one coordination server. Every field has a default.
 #[derive(Clone, Debug)]
 pub struct CoordinatorOptions {
-    /// Where the ledger and the snapshots are kept; made if absent.
+    /// The directory of the ledger and the snapshots. It is created if absent.
     pub data_dir: PathBuf,
     /// Where ZooKeeper clients connect; port 0 takes a free one.
     pub client_listen: SocketAddr,
@@ -26,38 +26,40 @@ pub struct CoordinatorOptions {
     /// Where the other servers connect to catch up; `None` takes the port 1000 above that of `peer_listen`,
     /// or a free one.
     pub bulk_listen: Option<SocketAddr>,
-    /// All servers of a new ensemble; empty for a server of its own.
+    /// All servers of a new ensemble; empty for a standalone server.
     pub servers: Vec<String>,
-    /// A server of the ensemble to be let into.
+    /// A server of the ensemble to join.
     pub join: Option<String>,
-    /// Whether this server votes and remembers, and nothing else: no tree, no clients. Decided at its first start.
+    /// Whether this server only votes, without a tree or clients. The first start decides it.
     pub witness: bool,
-    /// The zone of this machine, or nothing.
+    /// The zone of this machine, or empty.
     pub zone: String,
     /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long a lease runs.
+    /// The length of the leader's lease.
     pub lease: Duration,
-    /// To how many voters the cell grows by itself as servers join; further ones stand by.
+    /// The number of voters to which the ensemble grows as servers join. Further servers are spares.
     pub grow_to: usize,
-    /// A voter that is silent for so long gives its place to a server that stands by.
+    /// A spare replaces a voter that has been silent for this long.
     pub replace_after: Duration,
-    /// How often what is kept on the disk is read again.
+    /// The interval between scrubs of the ledger.
     pub scrub_every: Duration,
-    /// At every so many slots the servers compare their states; the same on all of them.
+    /// The servers compare their states at multiples of this slot. It must be equal on all of them.
     pub digest_slots: u64,
-    /// Whether clients that ask for it may read here while there is no leader.
+    /// Whether read-only clients are served while there is no leader.
     pub read_only: bool,
-    /// Whether clients may change the membership (ZooKeeper's `reconfigEnabled`). The cell doesn't grow by itself then.
+    /// Whether clients may change the membership (ZooKeeper's `reconfigEnabled`). The ensemble doesn't grow
+    /// by itself then.
     pub reconfig: bool,
-    /// The shortest session that a client can have. Left at its default it is for clients that say that they mean it
-    /// (`protocol::zookeeper::meant_session_ms`), as ours do; others get 4 s at least, as from a ZooKeeper.
+    /// The minimum session timeout. The default applies only to clients that mark their timeout as deliberate
+    /// (`protocol::zookeeper::meant_session_ms`), as ours do; others get at least 4 s, as from ZooKeeper.
     pub session_min: Duration,
-    /// The longest session that a client can have.
+    /// The maximum session timeout.
     pub session_max: Duration,
     /// The superuser's digest, `user:base64(sha1(user:password))`. That user bypasses all ACLs.
     pub super_digest: Option<String>,
-    /// Whether hard quotas refuse what exceeds them (ZooKeeper's `enforceQuota`); otherwise it is only told in the log.
+    /// Whether writes that exceed a hard quota are rejected (ZooKeeper's `enforceQuota`), and not only
+    /// logged.
     pub enforce_quota: bool,
     /// The longest frame of a client in bytes (ZooKeeper's `jute.maxbuffer`).
     pub frame_limit: usize,
@@ -65,7 +67,7 @@ pub struct CoordinatorOptions {
     pub connections_max: usize,
     /// How many of them from one address; 0 is no limit.
     pub connections_per_address: usize,
-    /// How often containers and nodes with a time to live are looked through for unused ones.
+    /// The interval between checks for unused containers and TTL nodes.
     pub unused_check: Duration,
 }
 
@@ -101,72 +103,81 @@ impl Default for CoordinatorOptions {
 }
 
 impl CoordinatorOptions {
-    /// Says no to what can't work, by the option's name.
+    /// Validates the options. An error names the flag.
     pub(crate) fn check(&self) -> Result<(), CoordinatorError> {
-        let refuse = |option, why: &str| Err(CoordinatorError::Option { option, why: why.to_owned() });
+        let invalid = |option, why: &str| Err(CoordinatorError::Option { option, why: why.to_owned() });
         if !self.servers.is_empty() && self.join.is_some() {
-            return refuse("--join", "--servers forms a cell, --join grows one: give one or the other");
+            return invalid("--join", "--servers forms an ensemble, --join grows one: give one or the other");
         }
         if !self.servers.is_empty() && self.servers.len().is_multiple_of(2) {
-            return refuse(
+            return invalid(
                 "--servers",
                 "an even number of servers survives no more failures: name 1, 3, 5 or 7",
             );
         }
         if self.servers.len() > VOTERS_LIMIT {
-            return refuse("--servers", "more than 7 servers only slow a cell down; the others may --join");
+            return invalid(
+                "--servers",
+                "more than 7 servers only slow an ensemble down; the others may --join",
+            );
         }
         for (at, server) in self.servers.iter().enumerate() {
             if host_and_port(server).is_none() {
-                return refuse(
+                return invalid(
                     "--servers",
                     &format!("'{server}' is not HOST:PORT, as in a:2888,b:2888,c:2888"),
                 );
             }
             if self.servers[..at].contains(server) {
-                return refuse("--servers", &format!("'{server}' is named twice"));
+                return invalid("--servers", &format!("'{server}' is named twice"));
             }
         }
         if self.join.as_deref().is_some_and(|server| host_and_port(server).is_none()) {
-            return refuse("--join", "a server of the cell by its peer address, HOST:PORT, as in a:2888");
+            return invalid(
+                "--join",
+                "a server of the ensemble by its peer address, HOST:PORT, as in a:2888",
+            );
         }
         if self.zone.len() > ZONE_LIMIT || self.zone.chars().any(char::is_control) {
-            return refuse("--zone", "a short name, as in --zone east");
+            return invalid("--zone", "a short name, as in --zone east");
         }
         if self.heartbeat.is_zero() || self.lease < self.heartbeat * 3 {
-            return refuse("--lease-ms", "a lease must outlast three heartbeats (--heartbeat-ms)");
+            return invalid("--lease-ms", "a lease must outlast three heartbeats (--heartbeat-ms)");
         }
         if self.grow_to > VOTERS_LIMIT || self.grow_to.is_multiple_of(2) {
-            return refuse("--grow-to", "a cell has 1, 3, 5 or 7 voters");
+            return invalid("--grow-to", "an ensemble has 1, 3, 5 or 7 voters");
         }
         if self.digest_slots == 0 {
-            return refuse("digest_slots", "states are compared at every n-th slot; 4096 is the default");
+            return invalid("digest_slots", "states are compared at every n-th slot; 4096 is the default");
         }
         if self.session_min.is_zero() {
-            return refuse("--session-min-ms", "a session needs more than 0 ms; 500 is the default");
+            return invalid("--session-min-ms", "a session needs more than 0 ms; 500 is the default");
         }
         if self.session_min > self.session_max {
-            return refuse("--session-min-ms", "the shortest session is longer than --session-max-ms");
+            return invalid("--session-min-ms", "the shortest session is longer than --session-max-ms");
         }
         if self.unused_check.is_zero() {
-            return refuse("--unused-check-ms", "there is a pause between two looks; 60000 is the default");
+            return invalid("--unused-check-ms", "the interval must be above 0; 60000 is the default");
         }
         if i32::try_from(self.session_max.as_millis()).is_err() {
-            return refuse("--session-max-ms", "ZooKeeper's clients can't hear of more than 2147483647 ms");
+            return invalid(
+                "--session-max-ms",
+                "ZooKeeper's clients can't represent more than 2147483647 ms",
+            );
         }
         Ok(())
     }
 
-    /// Whether other machines take part: then listeners that were left at their defaults must be reachable.
+    /// Whether other machines take part, so that listeners left at their defaults must be reachable.
     pub fn spans_machines(&self) -> bool {
-        let is_here = |server: &String| {
+        let is_local = |server: &String| {
             let host = host_and_port(server).map_or("", |(host, _)| host);
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         };
-        !self.servers.iter().chain(&self.join).all(is_here)
+        !self.servers.iter().chain(&self.join).all(is_local)
     }
 
-    /// Opens listeners that were left at their defaults to other machines, if any take part.
+    /// Binds listeners that were left at their defaults to all interfaces, if other machines take part.
     pub(crate) fn widen(&mut self) {
         if self.spans_machines() {
             let default = Self::default();
@@ -192,25 +203,25 @@ impl CoordinatorOptions {
             election_min: self.lease,
             election_max: self.lease * 5 / 3,
             replace_after: self.replace_after,
-            // Brokers rely on a `sync` for a while, even after this server has stepped down. The next leader must be
-            // able to bound the time of the last one (`driver/sessions`).
+            // Brokers rely on a `sync` for a while, even after this server has stepped down. The next leader
+            // must be able to bound the time of the last one (`driver/sessions`).
             lease_reads: false,
-            // Where operators say who votes, the cell doesn't grow by itself.
+            // With `reconfig` the operator decides who votes.
             grows_to: if self.reconfig { 0 } else { self.grow_to },
             ..default
         }
     }
 
-    /// The time-out that a client gets which asks for `asked_ms`. Less than what a ZooKeeper gives is for those who say that
-    /// they mean it, unless the operator has said what is least.
-    pub(crate) fn session_timeout(&self, asked_ms: i32) -> Duration {
-        let asked = Duration::from_millis(u64::try_from(asked_ms).unwrap_or(0));
-        let least = if self.session_min == SESSION_MIN && !is_meant_session_ms(asked_ms) {
+    /// The negotiated session timeout. Less than ZooKeeper's minimum is granted only to clients that mark
+    /// their timeout as deliberate, unless the operator has set the minimum.
+    pub(crate) fn session_timeout(&self, requested_ms: i32) -> Duration {
+        let requested = Duration::from_millis(u64::try_from(requested_ms).unwrap_or(0));
+        let least = if self.session_min == SESSION_MIN && !is_meant_session_ms(requested_ms) {
             Duration::from_millis(USUAL_SESSION_MIN_MS.unsigned_abs().into()).min(self.session_max)
         } else {
             self.session_min
         };
-        asked.clamp(least, self.session_max)
+        requested.clamp(least, self.session_max)
     }
 }
 
@@ -220,7 +231,7 @@ pub fn descriptor_limit() -> usize {
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// Host and port of `HOST:PORT`; brackets around an IPv6 address stay outside.
+/// Splits `HOST:PORT`, and strips the brackets of an IPv6 address.
 pub(crate) fn host_and_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -232,19 +243,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_sessions_are_for_who_means_them() {
-        let given = |session_min: u64, asked_ms| {
+    fn short_session_timeouts_must_be_deliberate() {
+        let given = |session_min: u64, requested_ms| {
             let session_min = Duration::from_millis(session_min);
             let options = CoordinatorOptions { session_min, ..CoordinatorOptions::default() };
-            options.session_timeout(asked_ms).as_millis()
+            options.session_timeout(requested_ms).as_millis()
         };
-        // go-zookeeper's example asks for a second.
+        // go-zookeeper's example requests one second.
         assert_eq!([given(500, 1000), given(500, 0), given(500, 9000)], [4000, 4000, 9000]);
         let meant = loggos_protocol::zookeeper::meant_session_ms;
         assert_eq!(
             [given(500, meant(600)), given(500, meant(100)), given(500, meant(9000))],
             [601, 500, 9000]
         );
-        assert_eq!([given(700, 1000), given(700, 100)], [1000, 700], "an operator's word holds for all");
+        assert_eq!([given(700, 1000), given(700, 100)], [1000, 700], "an operator's minimum holds for all");
     }
 }

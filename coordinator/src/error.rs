@@ -1,4 +1,4 @@
-//! Why a coordination server can't start or had to stop: one sentence each, naming the option and the fix.
+//! The errors of a coordination server. A message names the option and the remedy.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,18 +10,18 @@ use loggos_storage::journal::JournalError;
 /// Why a coordination server can't start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum CoordinatorError {
-    /// An option's value can't work.
+    /// An option's value is invalid.
     #[error("{option}: {why}")]
     Option {
-        /// As it is given on the command line.
+        /// The flag.
         option: &'static str,
         /// The problem and its remedy.
         why: String,
     },
-    /// Somebody listens there already.
+    /// The address is in use.
     #[error("{option}: {address} is in use; stop what listens there, or give another port")]
     AddressInUse {
-        /// As it is given on the command line.
+        /// The flag.
         option: &'static str,
         /// The address.
         address: SocketAddr,
@@ -29,7 +29,7 @@ pub enum CoordinatorError {
     /// The address can't be listened on.
     #[error("{option}: can't listen on {address}: {source}")]
     Listen {
-        /// As it is given on the command line.
+        /// The flag.
         option: &'static str,
         /// The address.
         address: SocketAddr,
@@ -57,13 +57,13 @@ pub enum DriverError {
     /// The ledger can't be written.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
-    /// The rules that make the servers agree were broken somewhere: going on could make it worse.
+    /// A safety rule of Paxos was violated, and continuing could overwrite chosen values.
     #[error("the servers disagree: {0}; stopping, so that nothing is overwritten")]
     Violation(#[from] crate::paxos::event::Violation),
-    /// The engine and its shell disagree.
+    /// The engine installs a snapshot that the driver has not received.
     #[error("the snapshot of slot {0} isn't there")]
     NoSnapshot(crate::paxos::ballot::Slot),
-    /// An error of ours; where it is was told on standard error.
+    /// The driver has panicked. The location is on standard error.
     #[error("the coordinator broke off: {0}")]
     Panicked(String),
 }
@@ -71,7 +71,7 @@ pub enum DriverError {
 /// Why the ledger can't be read or written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LedgerError {
-    /// The journal failed; a failed write is never tried again.
+    /// The journal has failed. A failed write is never retried.
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The disk failed.
@@ -79,7 +79,7 @@ pub enum LedgerError {
     Io {
         /// The operation that failed.
         what: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
         /// The operating system's error.
         why: String,
@@ -89,13 +89,13 @@ pub enum LedgerError {
     OutOfDescriptors {
         /// The operation that failed.
         what: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
     },
-    /// The directory's cell was replaced by a recovered one.
+    /// The directory's ensemble was replaced by a recovered one.
     #[error(
-        "{} belongs to a cell that `loggos coordinator recover` has replaced; move this directory away, and the server \
-         joins the new cell",
+        "{} belongs to an ensemble that `loggos coordinator recover` has replaced; move this directory away, and the server \
+         joins the new ensemble",
         path.display()
     )]
     Superseded {
@@ -104,7 +104,7 @@ pub enum LedgerError {
     },
     /// The server has voted, and its promise is gone.
     #[error(
-        "{} is missing or empty, so this server must not vote again; move its directory away, and it joins the cell \
+        "{} is missing or empty, so this server must not vote again; move its directory away, and it joins the ensemble \
          as a new server",
         path.display()
     )]
@@ -115,9 +115,9 @@ pub enum LedgerError {
     /// Acknowledged entries can't be read any more.
     #[error("{}: {why}; restore this directory from a copy", path.display())]
     Corrupt {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// A description of the damage.
+        /// A description of the corruption.
         why: String,
     },
 }
@@ -130,7 +130,7 @@ impl LedgerError {
         }
     }
 
-    /// Whether it says nothing about the disk, and passes when a descriptor is free.
+    /// Whether the error is transient, and says nothing about the disk.
     pub(crate) fn is_out_of_descriptors(&self) -> bool {
         match self {
             Self::Journal(error) => error.is_out_of_descriptors(),
@@ -149,13 +149,13 @@ pub enum OperatorError {
     #[error("{0}")]
     Rejected(String),
     /// The response is of the wrong kind for the request.
-    #[error("that is no answer")]
+    #[error("the response is unexpected")]
     UnexpectedResponse,
     /// No leader is elected.
     #[error("no leader is known; try again")]
     NoLeader,
     /// The request could not be forwarded to the leader.
-    #[error("the leader at {leader} can't be asked: {source}")]
+    #[error("the leader at {leader} is unreachable: {source}")]
     LeaderUnreachable {
         /// The leader's peer address.
         leader: String,

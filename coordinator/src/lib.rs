@@ -4,13 +4,13 @@
 //! |---|---|
 //! | `start`, `secure_start` | starting and stopping |
 //! | `operator` | operators' requests to a running server |
-//! | `bootstrap` | founding or joining a cell |
-//! | [`recovery`] | a new cell out of one survivor |
+//! | `bootstrap` | founding or joining an ensemble |
+//! | [`recovery`] | a new ensemble out of one survivor |
 //! | `server` | client sockets |
 //! | `driver` | the task that owns engine and tree: events, actions, replies |
 //! | `wire` | requests, replies and four-letter words, without sockets |
-//! | `peer` | connections between the servers of a cell |
-//! | `tls`, `client_log` | TLS on all ports; log lines about refused connections |
+//! | `peer` | connections between the servers of an ensemble |
+//! | `tls`, `client_log` | TLS on all ports; log lines about rejected connections |
 //! | `security_status` | the security state of every server, for tools |
 //! | [`paxos`] | agreement on one order of entries |
 //! | [`tree`] | the state machine: nodes, ACLs, sessions |
@@ -18,8 +18,6 @@
 //! | [`watches`] | the watches of each connection |
 //! | [`session_expiry`] | session deadlines |
 //! | [`config`], [`error`], `metrics` | options, errors, metrics |
-//!
-//! Called by the binary: [`Coordinator::start`], and [`CoordinatorHandle::shutdown`] at the end.
 
 mod bootstrap;
 mod client_log;
@@ -52,7 +50,7 @@ pub use start::{Coordinator, CoordinatorHandle};
 /// Runs the private decoders of the peer ports, for the target in `fuzz/`. Not part of the API.
 #[doc(hidden)]
 pub fn fuzz_peer_handshake(frame: bytes::Bytes) {
-    use peer::handshake::{Answer, Hello, Question, Welcome};
+    use peer::handshake::{Hello, PeerRequest, PeerResponse, Welcome};
     let _ = (Hello::decode(frame.clone()), Welcome::decode(frame.clone()));
-    let _ = (Question::decode(frame.clone()), Answer::decode(frame));
+    let _ = (PeerRequest::decode(frame.clone()), PeerResponse::decode(frame));
 }

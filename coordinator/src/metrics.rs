@@ -6,7 +6,7 @@ use loggos_metrics::{Counter, Histogram};
 
 loggos_metrics::declare! {
     REQUESTS: Counter(Count) = "loggos_coordinator_requests_total",
-        "Requests of ZooKeeper clients that were answered";
+        "Completed requests of ZooKeeper clients";
     REQUEST_SECONDS: Histogram(Seconds) = "loggos_coordinator_request_seconds",
         "From a request's arrival to its reply";
     GROUP_ENTRIES: Histogram(Count) = "loggos_coordinator_group_entries",
@@ -18,25 +18,25 @@ loggos_metrics::declare! {
         "Snapshots of the tree that were written";
     NOTIFICATIONS: Counter(Count) = "loggos_coordinator_notifications_total",
         "Notifications that were sent to watchers";
-    DAMAGE: Counter(Count) = "loggos_coordinator_damage_total",
-        "Times that something kept on the disk could not be read any more";
-    MENDED: Counter(Count) = "loggos_coordinator_mended_total",
-        "Times that damage on the disk was written anew";
+    CORRUPTION: Counter(Count) = "loggos_coordinator_damage_total",
+        "Times that corruption was found in the ledger";
+    REPAIRED: Counter(Count) = "loggos_coordinator_mended_total",
+        "Times that corruption in the ledger was repaired";
     STATES_DIFFER: Counter(Count) = "loggos_coordinator_states_differ_total",
         "Slots after which full servers' states differed without a majority";
     STALL_SECONDS: Histogram(Seconds) = "loggos_coordinator_stall_seconds",
-        "Times of 50 ms or more that the process stood still or waited for a processor";
+        "Stalls of 50 ms or more, in which the process was suspended or waited for a processor";
     CONNECTIONS: Gauge(Count) = "loggos_coordinator_connections", "Connected clients";
-    SESSIONS: Gauge(Count) = "loggos_coordinator_sessions", "Sessions that live";
+    SESSIONS: Gauge(Count) = "loggos_coordinator_sessions", "Live sessions";
     NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the tree";
     WATCHES: Gauge(Count) = "loggos_coordinator_watches", "Watches that are set";
-    LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the cell";
+    LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the ensemble";
     APPLIED_SLOT: Gauge(Number) = "loggos_coordinator_applied_slot",
         "The last slot of the log that is applied";
     ZXID: Gauge(Number) = "loggos_coordinator_zxid", "The newest zxid that is applied";
 }
 
-/// Values that go up and down.
+/// The current values of the gauges.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Gauges {
     pub connections: usize,
@@ -48,7 +48,7 @@ pub(crate) struct Gauges {
     pub zxid: i64,
 }
 
-/// The metrics of answered requests, for reads and for writes. Looking them up costs more than updating them.
+/// The metrics of requests, for reads and for writes. Looking them up costs more than updating them.
 pub(crate) struct Requests([(Counter, Histogram); 2]);
 
 impl Default for Requests {
@@ -61,7 +61,6 @@ impl Default for Requests {
 }
 
 impl Requests {
-    /// One request was answered.
     pub fn record(&self, write: bool, took: Duration) {
         let (count, seconds) = &self.0[usize::from(write)];
         count.increment(1);
@@ -83,56 +82,47 @@ impl Default for Groups {
 }
 
 impl Groups {
-    /// One group became durable.
     pub fn record(&self, entries: usize, took: Duration) {
         self.entries.record(u32::try_from(entries).unwrap_or(u32::MAX));
         self.seconds.record(took.as_secs_f64());
     }
 }
 
-/// Sessions expired.
 pub(crate) fn expired(count: usize) {
     EXPIRED.increment(count as u64);
 }
 
-/// A snapshot stands.
 pub(crate) fn snapshot() {
     SNAPSHOTS.increment(1);
 }
 
-/// Watchers were told.
 pub(crate) fn notifications(count: usize) {
     NOTIFICATIONS.increment(count as u64);
 }
 
-/// The values of now.
 pub(crate) fn gauges(now: Gauges) {
     CONNECTIONS.set(now.connections as f64);
     SESSIONS.set(now.sessions as f64);
     NODES.set(now.nodes as f64);
     WATCHES.set(now.watches as f64);
     LEADING.set(now.leading.into());
-    // Slots and zxids count from 0 in each cell: below 2^53 for as long as anyone will look.
+    // Slots and zxids count from 0 in each ensemble, so they stay below 2^53.
     APPLIED_SLOT.set(now.applied as f64);
     ZXID.set(now.zxid as f64);
 }
 
-/// Something kept on the disk can't be read any more.
-pub(crate) fn damage() {
-    DAMAGE.increment(1);
+pub(crate) fn corruption() {
+    CORRUPTION.increment(1);
 }
 
-/// Damage was written anew.
-pub(crate) fn mended() {
-    MENDED.increment(1);
+pub(crate) fn repaired() {
+    REPAIRED.increment(1);
 }
 
-/// Full servers' states differ after a slot, and no majority agrees.
 pub(crate) fn states_differ() {
     STATES_DIFFER.increment(1);
 }
 
-/// The process stood still.
 pub(crate) fn stalled(span: Duration) {
     STALL_SECONDS.handle().record(span.as_secs_f64());
 }

@@ -9,13 +9,13 @@ use crate::error::OperatorError;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::Change;
-use crate::peer::ask;
-use crate::peer::handshake::{Answer, Question};
-use crate::peer::listener::PendingQuestion;
+use crate::peer::handshake::{PeerRequest, PeerResponse};
+use crate::peer::listener::PendingRequest;
+use crate::peer::send_request;
 use crate::wire::four_letter::{self, Word};
 
 /// The most redirects that an operator's request follows.
-const FORWARDS_MAX: usize = 4;
+const REDIRECTS_MAX: usize = 4;
 
 /// The administrative interface of a running server.
 #[derive(Clone, Debug)]
@@ -26,11 +26,11 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// How the server and its cell are; `None` when it has stopped.
+    /// The status of the server and its ensemble; `None` if the server has stopped.
     pub async fn status(&self) -> Option<EnsembleStatus> {
-        let (answer, answered) = oneshot::channel();
-        self.inputs.send(Input::Status(answer)).await.ok()?;
-        answered.await.ok()
+        let (sender, receiver) = oneshot::channel();
+        self.inputs.send(Input::Status(sender)).await.ok()?;
+        receiver.await.ok()
     }
 
     /// The output of the four-letter word `mntr`.
@@ -41,62 +41,62 @@ impl Operator {
     /// The output of a four-letter word, even if the server can't serve clients; `None` for an unknown word
     /// or a stopped server.
     pub async fn word(&self, word: [u8; 4]) -> Option<String> {
-        self.ask(Word::of_bytes(&word)?).await
+        self.run_word(Word::of_bytes(&word)?).await
     }
 
-    /// Sets the mask that ZooKeeper traces by: kept, told, and without effect here.
+    /// Sets ZooKeeper's trace mask, which is stored and reported but has no effect.
     pub async fn set_trace_mask(&self, mask: i64) -> Option<String> {
-        self.ask(Word::Stmk(mask)).await
+        self.run_word(Word::Stmk(mask)).await
     }
 
-    async fn ask(&self, word: Word) -> Option<String> {
-        let (answer, answered) = oneshot::channel();
-        self.inputs.send(Input::Ask { word, answer }).await.ok()?;
-        answered.await.ok().map(|report| four_letter::tell(word, &report))
+    async fn run_word(&self, word: Word) -> Option<String> {
+        let (sender, receiver) = oneshot::channel();
+        self.inputs.send(Input::Word { word, response: sender }).await.ok()?;
+        receiver.await.ok().map(|report| four_letter::render(word, &report))
     }
 
-    /// Makes these the voters.
+    /// Makes these servers the voters.
     ///
     /// # Errors
-    /// A sentence that says why not.
+    /// If the leader can't be reached, or rejects the change.
     pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
-        self.through_leader(Question::Change(Change::Voters(ids))).await
+        self.through_leader(PeerRequest::Change(Change::Voters(ids))).await
     }
 
-    /// Takes these out of the cell.
+    /// Removes these servers from the ensemble.
     ///
     /// # Errors
-    /// A sentence that says why not.
+    /// As [`Operator::set_voters`].
     pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
-        self.through_leader(Question::Change(Change::Remove(ids))).await
+        self.through_leader(PeerRequest::Change(Change::Remove(ids))).await
     }
 
-    /// Has the leader give the lead to this server, or to the best one.
+    /// Transfers the leadership to the given server, or to the most up-to-date one.
     ///
     /// # Errors
-    /// A sentence that says why not.
+    /// As [`Operator::set_voters`].
     pub async fn transfer(&self, to: Option<u16>) -> Result<(), OperatorError> {
-        self.through_leader(Question::Transfer(to.map(ServerId::new))).await
+        self.through_leader(PeerRequest::Transfer(to.map(ServerId::new))).await
     }
 
-    /// Asks this server, and then the one that it names, until the leader has answered.
-    async fn through_leader(&self, question: Question) -> Result<(), OperatorError> {
-        let (answer, answered) = oneshot::channel();
-        let asked = PendingQuestion { question: question.clone(), answer };
-        self.inputs.send(Input::Question(asked)).await.map_err(|_| OperatorError::Stopping)?;
-        let mut response = answered.await.map_err(|_| OperatorError::Stopping)?;
-        for _ in 0..FORWARDS_MAX {
+    /// Sends the request to this server, and follows redirects to the leader.
+    async fn through_leader(&self, request: PeerRequest) -> Result<(), OperatorError> {
+        let (sender, receiver) = oneshot::channel();
+        let pending = PendingRequest { request: request.clone(), response: sender };
+        self.inputs.send(Input::Admin(pending)).await.map_err(|_| OperatorError::Stopping)?;
+        let mut response = receiver.await.map_err(|_| OperatorError::Stopping)?;
+        for _ in 0..REDIRECTS_MAX {
             match response {
-                Answer::Done | Answer::ServerInfo(_) => return Ok(()),
-                Answer::Rejected(message) => return Err(OperatorError::Rejected(message)),
-                Answer::Configured(_) | Answer::Failed(_) | Answer::Data(_) => {
+                PeerResponse::Done | PeerResponse::ServerInfo(_) => return Ok(()),
+                PeerResponse::Rejected(message) => return Err(OperatorError::Rejected(message)),
+                PeerResponse::Configured(_) | PeerResponse::Failed(_) | PeerResponse::Data(_) => {
                     return Err(OperatorError::UnexpectedResponse);
                 }
-                Answer::Redirect(leader) if leader.is_empty() => return Err(OperatorError::NoLeader),
-                Answer::Redirect(leader) => {
-                    let result = ask(&self.trust, &leader, Some(self.identity), &question).await;
+                PeerResponse::Redirect(leader) if leader.is_empty() => return Err(OperatorError::NoLeader),
+                PeerResponse::Redirect(leader) => {
+                    let result = send_request(&self.trust, &leader, Some(self.identity), &request).await;
                     response =
                         result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?.0;
                 }

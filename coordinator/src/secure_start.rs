@@ -13,9 +13,9 @@ use crate::peer::exchange::{SecretExchange, ServerList};
 use crate::peer::handshake::ServerInfo;
 use crate::peer::listener::NEEDS_SECRET;
 
-/// The pause between two checks whether the log is replayed,
+/// The interval between checks whether the log is replayed.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
-/// and how long a start waits for that. After it the server stays open, and its banner says so.
+/// How long a start waits for the replay. After that the server stays open, and its banner says so.
 const REPLAY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Checks the secret against the server's role, and applies `--secure` to a new data directory.
@@ -25,14 +25,14 @@ pub(crate) async fn prepare_exchange(
     identity: &Identity,
     is_witness: bool,
 ) -> Result<SecretExchange, CoordinatorError> {
-    let refuse = |why: &str| Err(CoordinatorError::Option { option: "--secret", why: why.to_owned() });
+    let invalid = |why: &str| Err(CoordinatorError::Option { option: "--secret", why: why.to_owned() });
     match trust.credentials() {
         Some(own) if own.secret().is_witness() && !is_witness => {
-            return refuse(
+            return invalid(
                 "this is a witness's secret; replace the file `secret` in the data directory by a full server's",
             );
         }
-        None if identity.is_member() && trust.mode() == Mode::Required => return refuse(NEEDS_SECRET),
+        None if identity.is_member() && trust.mode() == Mode::Required => return invalid(NEEDS_SECRET),
         _ => {}
     }
     let listed = options.servers.iter().chain(&options.join).filter(|_| !identity.is_member());
@@ -52,7 +52,7 @@ pub(crate) async fn prepare_exchange(
     Ok(exchange)
 }
 
-/// Forms or joins a cell, while the exchange obtains the secret.
+/// Forms or joins an ensemble, while the exchange obtains the secret.
 pub(crate) async fn become_member(
     exchange: &SecretExchange,
     options: &CoordinatorOptions,
@@ -67,7 +67,7 @@ pub(crate) async fn become_member(
         file = bootstrap::ensure_member(&exchange.trust, options, listening, info, file) => file?,
         never = exchange.run() => match never {},
     };
-    // The cell's policy replaces what this server's flags said. Later rounds report a failure.
+    // The ensemble's policy overrides this server's flags. Later rounds report a failure.
     let _ = exchange.round().await;
     Ok(file)
 }
@@ -79,7 +79,7 @@ pub(crate) async fn secure_if_alone(exchange: &SecretExchange) -> Result<(), Coo
     if is_pending && is_alone(exchange).await { secure_alone(exchange).await } else { Ok(()) }
 }
 
-/// Whether the cell has one server. The snapshot doesn't tell: others may have joined in the log that follows
+/// Whether the ensemble has one server. The snapshot doesn't show it: others may have joined in the log after
 /// it.
 async fn is_alone(exchange: &SecretExchange) -> bool {
     let deadline = Instant::now() + REPLAY_DEADLINE;
@@ -89,8 +89,7 @@ async fn is_alone(exchange: &SecretExchange) -> bool {
     exchange.listed() == 1
 }
 
-/// A single server has nobody to agree with: it has its secret, and obeys `--secure`, before its start
-/// returns.
+/// A standalone server needs no agreement: it has its secret, and obeys `--secure`, before its start returns.
 async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
     let trust = &exchange.trust;
     if trust.is_open_despite_flag()

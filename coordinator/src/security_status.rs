@@ -1,19 +1,19 @@
-//! Asks every server of a cell for its security state, on behalf of `loggos security` and `loggos secret`.
+//! Collects the security state of every server of an ensemble, for `loggos security` and `loggos secret`.
 
 use std::io::{self, ErrorKind};
 
 use loggos_trust::{ClusterSecret, Mode, PeerTls, Recipient, Trust};
 
 use crate::error::NotReady;
-use crate::peer::ask;
-use crate::peer::exchange::{Announcement, announcement_of, ask_data};
-use crate::peer::handshake::{Answer, Question};
+use crate::peer::exchange::{Announcement, announcement_of, request_data};
+use crate::peer::handshake::{PeerRequest, PeerResponse};
+use crate::peer::send_request;
 
 /// The security state of one coordination server.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct SecurityStatus {
-    /// Its id in the cell.
+    /// Its id in the ensemble.
     pub server: u16,
     /// Its peer address.
     pub address: String,
@@ -21,16 +21,17 @@ pub struct SecurityStatus {
     pub epoch: Result<u64, NotReady>,
     /// How it receives a replaced secret; `None` if it is unavailable, or too old for that.
     pub recipient: Option<Recipient>,
-    /// Whether the operator has supplied its secret, so that it has given it to nobody.
+    /// Whether the operator has supplied its secret, in which case it has never shared it.
     pub is_supplied: bool,
     /// The addresses of its ZooKeeper clients that lack TLS or a login.
     pub unauthenticated: Vec<String>,
 }
 
-/// Asks the server at the peer address `first` for the members of its cell, and then each of them.
+/// Requests the members from the server at the peer address `first`, and then the state of each.
 pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<Vec<SecurityStatus>> {
     let trust = Trust::fixed(Mode::Required, secret.clone());
-    let Answer::ServerInfo(info) = ask(&trust, first, None, &Question::Info).await?.0 else {
+    let PeerResponse::ServerInfo(info) = send_request(&trust, first, None, &PeerRequest::Info).await?.0
+    else {
         return Err(ErrorKind::InvalidData.into());
     };
     let mut all = Vec::new();
@@ -44,7 +45,7 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
         let mut unauthenticated = Vec::new();
         if epoch.is_ok() {
             unauthenticated =
-                serde_json::from_slice(&ask_data(&trust, address, &Question::Unauthenticated).await?)?;
+                serde_json::from_slice(&request_data(&trust, address, &PeerRequest::Unauthenticated).await?)?;
         }
         all.push(SecurityStatus {
             server: member.id.raw(),

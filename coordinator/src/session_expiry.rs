@@ -1,20 +1,19 @@
-//! Which sessions have been silent for too long. Pure.
+//! Session deadlines. Pure.
 //!
-//! Deadlines stand in buckets of one tick, so that a touch that stays in its bucket costs one look-up. Time is
-//! what the caller's monotonic clock says; when the caller itself was away for longer than [`STALL`], the gap is
-//! added to every deadline before anything expires: clients could not have been heard. Called by `driver` on
-//! every request and on every tick; after a restart it tracks every session anew.
+//! Deadlines are kept in buckets of one tick, as in ZooKeeper's `ExpiryQueue`, so a touch that stays in its
+//! bucket costs one lookup. Time is the caller's monotonic clock. If the caller itself was paused for longer
+//! than [`STALL`], the gap is added to every deadline, because clients could not be heard in that time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use loggos_protocol::ids::SessionId;
 
-/// The width of a bucket, and how often [`SessionExpiry::expired`] wants to be called. A session lives up to one
-/// tick longer than its time-out.
+/// The width of a bucket, and the interval at which [`SessionExpiry::expired`] must be called. A session
+/// lives up to one tick longer than its timeout.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// Silence of our own from which on it is a stall.
+/// A longer gap between two calls is a stall of this server.
 pub const STALL: Duration = Duration::from_millis(200);
 
 /// The sessions and ephemeral nodes of one batch of expiries. Clients' writes wait while a batch is applied.
@@ -28,9 +27,9 @@ const OVERDUE_MAX: Duration = Duration::from_secs(1);
 pub struct SessionExpiry {
     sessions: BTreeMap<SessionId, Tracked>,
     buckets: BTreeMap<u64, BTreeSet<SessionId>>,
-    /// When we were called last.
+    /// The time of the last call.
     seen: Option<Duration>,
-    /// The sum of all stalls: deadlines are in a time that stands still during them.
+    /// The sum of all stalls. Deadlines are in a time that excludes them.
     stalled: Duration,
 }
 
@@ -41,20 +40,20 @@ struct Tracked {
 }
 
 impl SessionExpiry {
-    /// Begins to watch over a session, heard of just now.
+    /// Tracks a session, with a full timeout from now.
     pub fn track(&mut self, session: SessionId, timeout: Duration, now: Duration) {
         self.track_until(session, timeout, timeout, now);
     }
 
-    /// Begins to watch over a session that has so much time `left`, unless it is heard of.
+    /// Tracks a session that expires after `left` unless it is touched.
     pub fn track_until(&mut self, session: SessionId, timeout: Duration, left: Duration, now: Duration) {
-        self.forget(session);
+        self.untrack(session);
         let bucket = self.bucket(left, now);
         self.sessions.insert(session, Tracked { timeout, bucket });
         self.buckets.entry(bucket).or_default().insert(session);
     }
 
-    /// The session was heard of; nothing if it isn't watched over.
+    /// Extends a session by its timeout, if it is tracked.
     pub fn touch(&mut self, session: SessionId, now: Duration) {
         let Some(tracked) = self.sessions.get(&session).copied() else { return };
         let bucket = self.bucket(tracked.timeout, now);
@@ -65,21 +64,21 @@ impl SessionExpiry {
         }
     }
 
-    /// Ends the watch over a session.
-    pub fn forget(&mut self, session: SessionId) {
+    /// Stops tracking a session.
+    pub fn untrack(&mut self, session: SessionId) {
         if let Some(tracked) = self.sessions.remove(&session) {
             self.leave_bucket(session, tracked.bucket);
         }
     }
 
-    /// The sessions whose deadline has passed; they are watched over no more.
+    /// Removes and returns the sessions whose deadline has passed.
     pub fn expired(&mut self, now: Duration) -> Vec<SessionId> {
         let now = self.own_time(now);
         std::iter::from_fn(|| self.pop_due(now)).collect()
     }
 
-    /// As [`expired`](Self::expired), but only one batch, oldest first. `nodes` counts a session's ephemeral nodes. The
-    /// remaining sessions stay tracked, and a touch still saves them.
+    /// As [`expired`](Self::expired), but only one batch, oldest first. `nodes` counts a session's ephemeral
+    /// nodes. The remaining sessions stay tracked, and a touch still saves them.
     pub fn expired_batch(&mut self, now: Duration, nodes: impl Fn(SessionId) -> usize) -> Vec<SessionId> {
         let (now, mut weight) = (self.own_time(now), 0);
         let next = || {
@@ -92,28 +91,28 @@ impl SessionExpiry {
     fn pop_due(&mut self, by: Duration) -> Option<SessionId> {
         let (_, sessions) = self.buckets.first_key_value().filter(|(bucket, _)| tick_end(**bucket) <= by)?;
         let session = *sessions.first()?;
-        self.forget(session);
+        self.untrack(session);
         Some(session)
     }
 
-    /// How long it is until each bucket's end, and whose that is.
+    /// The remaining time and the sessions of each bucket.
     pub fn deadlines(&self, now: Duration) -> Vec<(Duration, Vec<SessionId>)> {
         let now = now.saturating_sub(self.stalled);
         let left = |bucket: u64| tick_end(bucket).saturating_sub(now);
         self.buckets.iter().map(|(bucket, all)| (left(*bucket), all.iter().copied().collect())).collect()
     }
 
-    /// How many sessions are watched over.
+    /// The number of tracked sessions.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether none is.
+    /// Whether no session is tracked.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// `now` less all stalls, the one that ends now included.
+    /// `now` minus all stalls, including one that ends now.
     fn own_time(&mut self, now: Duration) -> Duration {
         let gap = self.seen.map_or(Duration::ZERO, |seen| now.saturating_sub(seen));
         if gap > STALL {
@@ -154,7 +153,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// Ticks to `to`, and says who expired when.
+    /// Ticks until `to`, and returns each expiry with its time.
     fn run(expiry: &mut SessionExpiry, from: u64, to: u64) -> Vec<(u64, SessionId)> {
         let mut found = Vec::new();
         for now in (from..=to).step_by(50) {
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_silent_before_has_less_time_left_until_it_is_heard() {
+    fn a_shortened_deadline_holds_until_the_next_touch() {
         let mut expiry = SessionExpiry::default();
         expiry.track_until(A, ms(500), ms(100), ms(0));
         expiry.track_until(B, ms(500), ms(0), ms(0));
@@ -187,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_of_our_own_counts_against_nobody() {
+    fn a_stall_of_the_server_expires_no_session() {
         let mut expiry = SessionExpiry::default();
         expiry.track(A, ms(500), ms(0));
         assert_eq!(run(&mut expiry, 0, 450), []);
-        // Ten seconds pass while we don't run; the 50 ms that the session had left are still its own.
+        // A stall of ten seconds leaves the session the 50 ms that it had.
         assert_eq!(run(&mut expiry, 10_450, 10_500), []);
         assert_eq!(run(&mut expiry, 10_550, 11_000), [(10_550, A)]);
     }

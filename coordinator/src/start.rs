@@ -1,5 +1,4 @@
-//! Starting and stopping a coordination server: the listeners, its cell, the ledger's memory, the driver, in
-//! this order. Called by the binary and by tests.
+//! Starts and stops a coordination server: listeners, ensemble membership, ledger and driver, in this order.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,10 +16,10 @@ use crate::bootstrap::Listening;
 use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
-    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Restored, Start,
+    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PEER_REQUESTS_MAX, PolicyFeed, Replica, Restored, Start,
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, Ledger, Memory, check_layout, check_not_superseded};
+use crate::ledger::{Identity, IdentityFile, Ledger, LedgerState, check_layout, check_not_superseded};
 use crate::operator::Operator;
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::engine::Engine;
@@ -42,8 +41,8 @@ use crate::wire::outbox::Unsent;
 #[derive(Debug)]
 pub struct Coordinator;
 
-/// A running coordination server. Dropped without [`CoordinatorHandle::shutdown`] it stops as well, and
-/// nobody waits for it.
+/// A running coordination server. Dropping it stops the server too, without waiting as
+/// [`CoordinatorHandle::shutdown`] does.
 #[derive(Debug)]
 pub struct CoordinatorHandle {
     client_addr: SocketAddr,
@@ -71,21 +70,21 @@ impl Drop for PeerListeners {
     }
 }
 
-/// A future that is compiled with this crate, whoever awaits it.
+/// A future that is compiled with this crate, and not with its caller's.
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 impl Coordinator {
-    /// Starts a server and returns when clients can connect. With `servers` or `join` and an empty directory,
-    /// that is when the cell is formed or has let this server in.
+    /// Starts a server, and returns when clients can connect. With `servers` or `join` and an empty
+    /// directory, that is once the ensemble is formed or has admitted this server.
     ///
     /// # Errors
-    /// One sentence that names the option: an address in use, a directory that can't be read.
+    /// An invalid option, an address in use, or an unreadable directory. The message names the option.
     pub fn start(options: CoordinatorOptions) -> Boxed<Result<CoordinatorHandle, CoordinatorError>> {
         Self::start_with(options, Trust::default())
     }
 
     /// As [`Coordinator::start`], with the server's security mode and secret, which it keeps in step with its
-    /// cell.
+    /// ensemble.
     ///
     /// # Errors
     /// As [`Coordinator::start`].
@@ -182,14 +181,14 @@ impl Coordinator {
         let most = ConnectionLimits { all: capacity, per_address: options.connections_per_address };
         let [(urgent, received_urgent), (ordinary, received)] = [INPUTS_MAX; 2].map(mpsc::channel);
         let lanes = Lanes { urgent: urgent.clone(), ordinary };
-        let (frames, heard) = mpsc::channel(PEER_EVENTS_MAX);
-        let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
+        let (frames, peer_events) = mpsc::channel(PEER_EVENTS_MAX);
+        let (requests, pending_requests) = mpsc::channel(PEER_REQUESTS_MAX);
         let (stop, stopped) = oneshot::channel();
         *peers.shared.state.write() = ListenerState::Member {
             identity: own,
             bulk_port: info.bulk_port,
             frames: frames.clone(),
-            questions,
+            requests,
         };
         let info =
             ServerInfo { ensemble: own.ensemble, server: own.server, founding: identity.founding, ..info };
@@ -200,8 +199,8 @@ impl Coordinator {
         let inbox = Inbox {
             urgent: received_urgent,
             inputs: received,
-            peers: heard,
-            questions: asked,
+            peers: peer_events,
+            requests: pending_requests,
             stop: stopped,
         };
         let driver = tokio::spawn(driver::run(start, inbox));
@@ -224,12 +223,12 @@ impl Coordinator {
 }
 
 impl CoordinatorHandle {
-    /// Where ZooKeeper's clients connect, if it takes any.
+    /// The address of the client port.
     pub const fn client_addr(&self) -> SocketAddr {
         self.client_addr
     }
 
-    /// Whether clients can connect: a witness takes none.
+    /// Whether clients can connect; false on a witness.
     pub const fn takes_clients(&self) -> bool {
         self.takes_clients
     }
@@ -249,8 +248,7 @@ impl CoordinatorHandle {
         self.operator.clone()
     }
 
-    /// Returns when the server has ended by itself, and why: its disk failed, the servers disagree, or it
-    /// panicked.
+    /// Waits until the server fails: a disk error, a safety violation or a panic.
     pub async fn failed(&mut self) -> DriverError {
         match (&mut self.driver).await {
             Ok(Err(error)) => error,
@@ -259,13 +257,13 @@ impl CoordinatorHandle {
         }
     }
 
-    /// Stops: what is under way is answered, another server leads if this one did. Sessions live on.
+    /// Completes the pending requests, transfers the leadership, and stops. Sessions survive.
     pub fn shutdown(self) -> Boxed<()> {
         Box::pin(self.end())
     }
 
     async fn end(mut self) {
-        // A driver that has failed needs no word; its error is in the log.
+        // Sending fails if the driver has failed, which it has logged.
         let _ = self.stop.take().map(|stop| stop.send(()));
         if let Ok(Err(error)) = (&mut self.driver).await {
             tracing::error!(%error, "the coordinator stopped on an error; fix its cause before a restart");
@@ -273,7 +271,7 @@ impl CoordinatorHandle {
         drop(self.stop_accepting.take());
         drop(self.peers);
         if let Some(accepting) = &mut self.accepting {
-            // It ends by itself: its own wait has a deadline.
+            // The task's own wait has a deadline.
             let _ = accepting.await;
         }
     }
@@ -287,22 +285,21 @@ fn bound(
     listener.local_addr().map_err(|source| CoordinatorError::Listen { option, address, source })
 }
 
-/// From the peer port to the bulk port when nothing is told: 2888 and 3888 are the pair that ZooKeeper's
-/// users know.
-const BULK_PORT_FROM_PEER_PORT: u16 = 1000;
+/// The default bulk port is this far above the peer port: 2888 and 3888 are ZooKeeper's usual pair.
+const BULK_PORT_OFFSET: u16 = 1000;
 
-/// The bulk channel's listener: where it was told, or a thousand above the peer port; any free port if that
-/// one is taken, as the others learn it from the handshake.
+/// Binds the configured bulk address, or else the default port. If that is taken any free port will do,
+/// because peers learn it from the handshake.
 fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorError> {
     if let Some(address) = options.bulk_listen {
         return listener::bind("--bulk-listen", address);
     }
-    let above = options.peer_listen.port().checked_add(BULK_PORT_FROM_PEER_PORT).unwrap_or(0);
+    let above = options.peer_listen.port().checked_add(BULK_PORT_OFFSET).unwrap_or(0);
     let at = |port| SocketAddr::new(options.peer_listen.ip(), port);
     listener::bind("--bulk-listen", at(above)).or_else(|_| listener::bind("--bulk-listen", at(0)))
 }
 
-/// Runs `work` on a thread that may wait for the disk.
+/// Runs `work` on a blocking thread.
 async fn on_disk<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, LedgerError> + Send + 'static,
@@ -313,10 +310,10 @@ async fn on_disk<T: Send + 'static>(
     }
 }
 
-/// Whether the server is a witness: a directory that belongs to a cell knows, a new one is told.
+/// Whether the server is a witness. A member's directory decides that, and the option only for a new one.
 ///
 /// # Errors
-/// It shall be one, and its directory says that it is a full server.
+/// If the option says witness, and the directory belongs to a full server.
 fn is_witness(options: &CoordinatorOptions, identity: &Identity) -> Result<bool, CoordinatorError> {
     let known = identity.entry.role(identity.server).map(|role| !role.holds_state());
     if options.witness && known == Some(false) {
@@ -341,15 +338,15 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
     .await
 }
 
-/// A promise is durable before any vote, and an acceptor that forgets it can undo a chosen value, unless it
-/// is alone.
-fn has_lost_promise(memory: &Memory, at_snapshot: &Config, server: ServerId) -> bool {
-    let latest = memory.records.iter().rev().find_map(|record| record.value().config());
-    let has_voted = memory.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
-        || memory.uncertain_above.is_some()
-        || (memory.snapshot.is_some() && at_snapshot.is_voter(server));
+/// A promise is durable before any vote. An acceptor that loses it can undo a chosen value, unless it is the
+/// only voter.
+fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId) -> bool {
+    let latest = state.records.iter().rev().find_map(|record| record.value().config());
+    let has_voted = state.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
+        || state.uncertain_above.is_some()
+        || (state.snapshot.is_some() && at_snapshot.is_voter(server));
     has_voted
-        && memory.promised == Ballot::NONE
+        && state.promised == Ballot::NONE
         && latest.map_or(at_snapshot, |config| config).voters().len() > 1
 }
 
@@ -361,28 +358,28 @@ fn restore(
     listening: &Listening,
 ) -> Result<(Ledger, Replica), LedgerError> {
     let (dir, settings) = (&options.data_dir, options.engine());
-    let (ledger, memory) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
-    let damaged = |why: &str| LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() };
-    let restored = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, settings.alpha)?;
+    let (ledger, state) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
+    let corrupt = |why: &str| LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() };
+    let restored = Restored::from_snapshot(state.snapshot.as_ref(), identity, dir, settings.alpha)?;
     let Restored { tree, applied, configs } = restored;
     let configs = with_current_addresses(configs, identity, listening, &options);
-    if memory.uncertain_above.is_some() && configs.latest().1.voters().len() == 1 {
-        // Nobody else has what is lost here.
-        return Err(damaged(
+    if state.uncertain_above.is_some() && configs.latest().1.voters().len() == 1 {
+        // No other server has the lost votes.
+        return Err(corrupt(
             "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)",
         ));
     }
-    if has_lost_promise(&memory, configs.latest().1, identity.server) {
+    if has_lost_promise(&state, configs.latest().1, identity.server) {
         return Err(LedgerError::PromiseLost { path: dir.join("promise") });
     }
     let recovered = Recovered {
-        promised: memory.promised,
-        records: memory.records,
-        chosen_upto: memory.chosen_upto,
-        snapshot: memory.snapshot.map(|snapshot| snapshot.mark),
+        promised: state.promised,
+        records: state.records,
+        chosen_upto: state.chosen_upto,
+        snapshot: state.snapshot.map(|snapshot| snapshot.meta),
         configs: configs.clone(),
         entry: Arc::new(identity.entry.clone()),
-        uncertain_above: memory.uncertain_above,
+        uncertain_above: state.uncertain_above,
     };
     let engine = Engine::new(identity.of_engine(), recovered, settings, Mutations::NONE, rand::random());
     Ok((
@@ -391,7 +388,7 @@ fn restore(
     ))
 }
 
-/// A server of its own may have moved to other ports since it was made: nobody else has to be told.
+/// A standalone server may have changed its ports since its first start, and has no peer to notify.
 fn with_current_addresses(
     configs: ConfigHistory,
     identity: &Identity,
@@ -404,7 +401,7 @@ fn with_current_addresses(
             // The last server of a list keeps the name by which its replacements will reach it.
             let now = match options.servers.contains(&only.peer) {
                 true => listening.member(only.peer.clone(), only.token),
-                false => listening.alone(only.token),
+                false => listening.standalone(only.token),
             };
             let member = crate::paxos::membership::Member { id: only.id, role: only.role, ..now };
             let config = Config { members: vec![member], next_id: config.next_id };
@@ -421,7 +418,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_driver_that_panics_is_a_failure() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let free = "127.0.0.1:0".parse().expect("an address");
         let options = CoordinatorOptions {
             data_dir: dir.path().to_owned(),
@@ -432,6 +429,6 @@ mod tests {
         let mut handle = Coordinator::start(options).await.expect("it starts");
         handle.driver = tokio::spawn(async { panic!("planted") });
         let failed = tokio::time::timeout(std::time::Duration::from_secs(20), handle.failed()).await;
-        assert!(failed.expect("it is told").to_string().contains("planted"));
+        assert!(failed.expect("it is reported").to_string().contains("planted"));
     }
 }

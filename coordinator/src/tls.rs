@@ -18,7 +18,8 @@ pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>
             let (what, remedy) = handshake_advice(&error);
             Reason::Handshake(format!("{what}: {remedy}"))
         })?;
-    // A client with Nagle's algorithm holds its first request back until the end of its handshake is acknowledged.
+    // A client with Nagle's algorithm holds its first request back until the end of its handshake is
+    // acknowledged.
     let _ = stream.tcp().set_quickack(true);
     Ok(stream)
 }
@@ -31,7 +32,7 @@ pub(crate) fn subject(stream: &Stream, credentials: Option<Arc<Credentials>>) ->
         .filter(|subject| *subject != Subject::Superseded)
 }
 
-/// Returns when `is_allowed` is false, which is asked now and after each change of the policy.
+/// Returns when `is_allowed` is false. It is checked now and after each change of the policy.
 pub(crate) async fn until_disallowed(trust: &Trust, is_allowed: impl Fn() -> bool) {
     let mut changes = trust.changes();
     while is_allowed() {

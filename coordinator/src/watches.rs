@@ -1,9 +1,8 @@
-//! The watches of all connections: one-shot watches on data and on children, persistent and recursive ones.
-//! Pure.
+//! The watches of all connections: one-shot data and child watches, persistent and recursive ones. Pure.
 //!
-//! Source: ZooKeeper 3.9's `WatchManager` with the modes independent of each other (ZOOKEEPER-4466). Called by
-//! `driver`, which applies a change, asks [`Watches::fire`] who is told, and queues the events before any reply
-//! that reflects the change. Watches die with their connection; nothing here is replicated or kept.
+//! This follows ZooKeeper 3.9's `WatchManager`, with the modes independent of each other (ZOOKEEPER-4466).
+//! The caller must queue the events of [`Watches::fire`] before any reply that reflects the change. Watches
+//! end with their connection, and are neither replicated nor stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,13 +36,13 @@ impl fmt::Display for ConnectionId {
 /// The kind of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
-    /// The node's creation, change or end; once.
+    /// Fires once, when the node is created, changed or deleted.
     Data,
-    /// A change of the node's list of children, or its end; once.
+    /// Fires once, when the node's children change or it is deleted.
     Child,
-    /// All of these, until removed.
+    /// Fires on all of these, until removed.
     Persistent,
-    /// Creations, changes and ends of the node and everything below it, until removed.
+    /// Fires when the node or a descendant is created, changed or deleted, until removed.
     Recursive,
 }
 
@@ -79,13 +78,13 @@ const CONNECTION_BYTES: usize = 256 << 20;
 /// The memory limit for all watches.
 const BYTES: usize = 1 << 30;
 
-/// There are too many watches: this one is not set.
+/// The memory limit for watches is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyWatches;
 
 /// The watches of one connection.
 #[derive(Clone, Debug, Default)]
-struct Own {
+struct ConnectionWatches {
     watches: BTreeSet<(WatchKind, Arc<str>)>,
     bytes: usize,
 }
@@ -97,7 +96,7 @@ pub struct Watches {
     child: Table,
     persistent: Table,
     recursive: Table,
-    by_connection: BTreeMap<ConnectionId, Own>,
+    by_connection: BTreeMap<ConnectionId, ConnectionWatches>,
     count: usize,
     bytes: usize,
 }
@@ -112,7 +111,7 @@ impl Watches {
         }
     }
 
-    /// Sets a watch; setting it twice is setting it once.
+    /// Sets a watch. It is idempotent.
     ///
     /// # Errors
     /// `TooManyWatches` when the connection's watches, or all of them, take too much memory.
@@ -130,8 +129,8 @@ impl Watches {
         let bytes = WATCH_BYTES + path.len();
         let own = self.by_connection.entry(connection).or_default();
         let watch = (kind, Arc::clone(&shared));
-        let flood = own.bytes + bytes > CONNECTION_BYTES || self.bytes + bytes > BYTES;
-        if flood && !own.watches.contains(&watch) {
+        let is_full = own.bytes + bytes > CONNECTION_BYTES || self.bytes + bytes > BYTES;
+        if is_full && !own.watches.contains(&watch) {
             if own.watches.is_empty() {
                 self.by_connection.remove(&connection);
             }
@@ -162,43 +161,44 @@ impl Watches {
         let path: Arc<str> = Arc::from(path);
         let mut found = false;
         for &kind in kinds {
-            if self.forget(connection, kind, &path) {
-                self.strike(connection, kind, &path);
+            if self.remove_from_connection(connection, kind, &path) {
+                self.remove_from_table(connection, kind, &path);
                 found = true;
             }
         }
         found
     }
 
-    /// Removes every watch of a connection that has gone.
+    /// Removes every watch of a closed connection.
     pub fn remove_connection(&mut self, connection: ConnectionId) {
         let own = self.by_connection.remove(&connection).unwrap_or_default();
         self.bytes -= own.bytes;
         self.count -= own.watches.len();
         for (kind, path) in own.watches {
-            self.strike(connection, kind, &path);
+            self.remove_from_table(connection, kind, &path);
         }
     }
 
-    /// Says who is told of `event` on `path`, and takes the one-shot watches that it uses up.
+    /// Returns the connections to notify of `event` on `path`, and removes the one-shot watches that it
+    /// triggers.
     pub fn fire(&mut self, event: EventType, path: &str) -> Recipients {
-        let mut told = Recipients::new();
+        let mut recipients = Recipients::new();
         match event {
             EventType::NodeCreated | EventType::NodeDataChanged => {
-                self.take(WatchKind::Data, path, &mut told);
-                self.add_recursive(path, &mut told);
+                self.take(WatchKind::Data, path, &mut recipients);
+                self.add_recursive(path, &mut recipients);
             }
             EventType::NodeDeleted => {
-                self.take(WatchKind::Data, path, &mut told);
-                self.take(WatchKind::Child, path, &mut told);
-                self.add_recursive(path, &mut told);
+                self.take(WatchKind::Data, path, &mut recipients);
+                self.take(WatchKind::Child, path, &mut recipients);
+                self.add_recursive(path, &mut recipients);
             }
-            EventType::NodeChildrenChanged => self.take(WatchKind::Child, path, &mut told),
+            EventType::NodeChildrenChanged => self.take(WatchKind::Child, path, &mut recipients),
         }
-        told.extend(self.persistent.get(path).into_iter().flatten().copied());
-        told.sort_unstable();
-        told.dedup();
-        told
+        recipients.extend(self.persistent.get(path).into_iter().flatten().copied());
+        recipients.sort_unstable();
+        recipients.dedup();
+        recipients
     }
 
     /// How many watches there are.
@@ -227,21 +227,21 @@ impl Watches {
         paths
     }
 
-    fn take(&mut self, kind: WatchKind, path: &str, told: &mut Recipients) {
+    fn take(&mut self, kind: WatchKind, path: &str, recipients: &mut Recipients) {
         let Some((path, watchers)) = self.table(kind).remove_entry(path) else { return };
         for connection in watchers {
-            self.forget(connection, kind, &path);
-            told.push(connection);
+            self.remove_from_connection(connection, kind, &path);
+            recipients.push(connection);
         }
     }
 
-    fn add_recursive(&self, path: &str, told: &mut Recipients) {
+    fn add_recursive(&self, path: &str, recipients: &mut Recipients) {
         if self.recursive.is_empty() {
             return;
         }
         let mut at = path;
         loop {
-            told.extend(self.recursive.get(at).into_iter().flatten().copied());
+            recipients.extend(self.recursive.get(at).into_iter().flatten().copied());
             at = match at.rfind('/') {
                 _ if at == "/" => return,
                 Some(0) => "/",
@@ -251,8 +251,7 @@ impl Watches {
         }
     }
 
-    /// Takes a watch off its connection's list.
-    fn forget(&mut self, connection: ConnectionId, kind: WatchKind, path: &Arc<str>) -> bool {
+    fn remove_from_connection(&mut self, connection: ConnectionId, kind: WatchKind, path: &Arc<str>) -> bool {
         let Some(own) = self.by_connection.get_mut(&connection) else { return false };
         let found = own.watches.remove(&(kind, Arc::clone(path)));
         if found {
@@ -266,8 +265,7 @@ impl Watches {
         found
     }
 
-    /// Takes a watch off its table.
-    fn strike(&mut self, connection: ConnectionId, kind: WatchKind, path: &str) {
+    fn remove_from_table(&mut self, connection: ConnectionId, kind: WatchKind, path: &str) {
         let table = self.table(kind);
         let Some(watchers) = table.get_mut(path) else { return };
         if let Ok(at) = watchers.binary_search(&connection) {
@@ -288,11 +286,11 @@ mod tests {
     const TWO: ConnectionId = ConnectionId::new(2);
 
     #[test]
-    fn one_shot_watches_fire_once_and_a_deletion_is_told_once_to_who_watches_both() {
+    fn one_shot_watches_fire_once_and_a_deletion_notifies_a_connection_once() {
         let mut watches = Watches::default();
-        watches.add(ONE, WatchKind::Data, "/a").expect("room");
-        watches.add(ONE, WatchKind::Child, "/a").expect("room");
-        watches.add(TWO, WatchKind::Child, "/a").expect("room");
+        watches.add(ONE, WatchKind::Data, "/a").expect("within the limit");
+        watches.add(ONE, WatchKind::Child, "/a").expect("within the limit");
+        watches.add(TWO, WatchKind::Child, "/a").expect("within the limit");
         assert_eq!(watches.fire(NodeDeleted, "/a").as_slice(), &[ONE, TWO]);
         assert!(watches.fire(NodeDeleted, "/a").is_empty());
         assert_eq!((watches.count(), watches.connection_count()), (0, 0));
@@ -301,24 +299,24 @@ mod tests {
     #[test]
     fn persistent_watches_stay_and_recursive_ones_see_below_but_no_lists_of_children() {
         let mut watches = Watches::default();
-        watches.add(ONE, WatchKind::Persistent, "/a").expect("room");
-        watches.add(TWO, WatchKind::Recursive, "/a").expect("room");
+        watches.add(ONE, WatchKind::Persistent, "/a").expect("within the limit");
+        watches.add(TWO, WatchKind::Recursive, "/a").expect("within the limit");
         for _ in 0..2 {
             assert_eq!(watches.fire(NodeDataChanged, "/a").as_slice(), &[ONE, TWO]);
             assert_eq!(watches.fire(NodeChildrenChanged, "/a").as_slice(), &[ONE]);
             assert_eq!(watches.fire(NodeCreated, "/a/b/c").as_slice(), &[TWO]);
             assert!(watches.fire(NodeCreated, "/ab").is_empty());
         }
-        watches.add(ONE, WatchKind::Recursive, "/").expect("room");
+        watches.add(ONE, WatchKind::Recursive, "/").expect("within the limit");
         assert_eq!(watches.fire(NodeCreated, "/ab").as_slice(), &[ONE]);
     }
 
     #[test]
-    fn a_connection_s_end_takes_its_watches_alone() {
+    fn closing_a_connection_removes_only_its_watches() {
         let mut watches = Watches::default();
         for kind in WatchKind::ALL {
-            watches.add(ONE, kind, "/a").expect("room");
-            watches.add(TWO, kind, "/a").expect("room");
+            watches.add(ONE, kind, "/a").expect("within the limit");
+            watches.add(TWO, kind, "/a").expect("within the limit");
         }
         watches.remove_connection(ONE);
         assert_eq!(watches.count(), 4);
@@ -330,9 +328,9 @@ mod tests {
         assert_eq!((watches.count(), watches.path_count()), (0, 0));
     }
 
-    /// The same, slowly: a list of watches, searched through.
+    /// Compares with a model that searches a flat list.
     #[test]
-    fn a_list_searched_through_says_the_same() {
+    fn watches_agree_with_a_flat_list() {
         use rand::rngs::SmallRng;
         use rand::{RngExt, SeedableRng};
         const PATHS: [&str; 5] = ["/", "/a", "/a/b", "/a/b/c", "/d"];
@@ -346,7 +344,7 @@ mod tests {
             let path = PATHS[rng.random_range(0..5)];
             match rng.random_range(0..8) {
                 0..4 => {
-                    watches.add(connection, kind, path).expect("room");
+                    watches.add(connection, kind, path).expect("within the limit");
                     list.insert((connection, kind, path));
                 }
                 4 => {
@@ -383,16 +381,16 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_watches_is_bounded_and_ebbs() {
+    fn the_memory_of_watches_is_bounded_and_released() {
         let mut watches = Watches::default();
         let path = |number: usize| format!("/{number}-{}", "x".repeat(1 << 20));
         let most = CONNECTION_BYTES / (WATCH_BYTES + path(100).len());
         for number in 0..most {
-            watches.add(ONE, WatchKind::Data, &path(number)).expect("room");
+            watches.add(ONE, WatchKind::Data, &path(number)).expect("within the limit");
         }
         assert_eq!(watches.add(ONE, WatchKind::Data, &path(most)), Err(TooManyWatches));
         assert_eq!(watches.add(ONE, WatchKind::Data, &path(0)), Ok(()), "it is set already");
-        assert_eq!(watches.add(TWO, WatchKind::Data, &path(most)), Ok(()), "others have room");
+        assert_eq!(watches.add(TWO, WatchKind::Data, &path(most)), Ok(()), "others are within their limit");
         assert!(watches.remove(ONE, &[WatchKind::Data], &path(7)));
         assert_eq!(watches.add(ONE, WatchKind::Data, &path(most)), Ok(()));
         assert_eq!(watches.fire(NodeDeleted, &path(most)).as_slice(), &[ONE, TWO]);

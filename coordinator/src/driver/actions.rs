@@ -26,11 +26,11 @@ impl Driver {
             Action::Apply { slot, value } => self.apply(slot, value),
             Action::Leader(view) => self.on_leader(view),
             Action::ReadReady(id) => self.clients.on_barrier_reached(replica, id),
-            Action::ReadRejected(id) => self.clients.on_barrier_refused(id),
+            Action::ReadRejected(id) => self.clients.on_barrier_rejected(id),
             Action::Touched { from: _, payload } => self.sessions.on_touched(replica, &payload),
             Action::TouchesRegistered { batch } => {
                 for ping in self.sessions.on_registered(batch) {
-                    self.clients.answer_ping(replica, ping.connection, ping.at);
+                    self.clients.respond_to_ping(replica, ping.connection, ping.at);
                 }
             }
             Action::Reconfigured { id, outcome } => self.membership.on_outcome(replica, id, outcome),
@@ -98,7 +98,7 @@ impl Driver {
                 self.clients.finish_reconfigs(replica);
                 self.check_removal();
             }
-            // A membership that a recovery brought back into the window of another has no effect.
+            // A membership that a new leader re-proposed inside the window of another has no effect.
             Value::Noop | Value::Config { .. } => {}
             Value::Batch(batch) => {
                 batch.entries.iter().for_each(|bytes| self.apply_entry(batch.time.raw(), bytes))

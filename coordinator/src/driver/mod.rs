@@ -9,11 +9,11 @@
 //! | `sessions` | owner of keep-alives and expiry |
 //! | `membership` | owner of membership changes, and of this server's removal |
 //! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
-//! | `policy_feed` | tells the secret exchange about members and the policy |
+//! | `policy_feed` | passes the members and the policy to the secret exchange |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
 //!
-//! Nothing is applied before a majority has it on disk, and reads see applied state only, so every answer
+//! Nothing is applied before a majority has it on disk, and reads see applied state only, so every response
 //! survives any crash. Fed by `server` and `peer` through bounded channels.
 //!
 //! Brokers' requests and all pings have a channel of their own, which is served first. Other clients' work
@@ -45,8 +45,8 @@ use crate::ledger::{IdentityFile, Ledger};
 use crate::metrics;
 use crate::paxos::event::{Actions, Event, Ticket};
 use crate::paxos::membership::Config;
-use crate::peer::handshake::{Answer, Question, ServerInfo};
-use crate::peer::listener::PendingQuestion;
+use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
+use crate::peer::listener::PendingRequest;
 use crate::peer::{Links, PeerEvent};
 use crate::session_expiry::TICK;
 use crate::watches::ConnectionId;
@@ -67,8 +67,8 @@ use storage::Storage;
 pub(crate) const INPUTS_MAX: usize = 4096;
 /// Capacity of the channel from peer connections.
 pub(crate) const PEER_EVENTS_MAX: usize = 1024;
-/// Capacity of the channel for peers' questions.
-pub(crate) const QUESTIONS_MAX: usize = 64;
+/// Capacity of the channel for peers' requests.
+pub(crate) const PEER_REQUESTS_MAX: usize = 64;
 /// Capacity of the channels for the results of background work.
 const RESULTS_MAX: usize = 64;
 /// Inputs handled in one turn, before replies go out.
@@ -83,7 +83,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const STALL_PROBE: Duration = Duration::from_millis(50);
 /// The period at which gauges are set and logins are checked.
 const GAUGES: Duration = Duration::from_secs(1);
-/// A stopping server has this long to answer pending writes and to transfer its leadership.
+/// A stopping server has this long to complete pending writes and to transfer its leadership.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A message from a client connection or an operator.
@@ -101,11 +101,11 @@ pub(crate) enum Input {
     /// The socket is closed.
     Closed { connection: ConnectionId },
     /// A four-letter word.
-    Ask { word: Word, answer: oneshot::Sender<Report> },
-    /// An operator asks for the status.
+    Word { word: Word, response: oneshot::Sender<Report> },
+    /// An operator's status request.
     Status(oneshot::Sender<EnsembleStatus>),
-    /// An operator asks for a membership change or a leadership transfer.
-    Question(PendingQuestion),
+    /// A request from an operator or a peer, such as a membership change or a leadership transfer.
+    Admin(PendingRequest),
 }
 
 /// The parts that a driver is built from.
@@ -126,7 +126,7 @@ pub(crate) struct Inbox {
     pub urgent: mpsc::Receiver<Input>,
     pub inputs: mpsc::Receiver<Input>,
     pub peers: mpsc::Receiver<PeerEvent>,
-    pub questions: mpsc::Receiver<PendingQuestion>,
+    pub requests: mpsc::Receiver<PendingRequest>,
     pub stop: oneshot::Receiver<()>,
 }
 
@@ -206,7 +206,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             }
             _ = tokio::time::sleep(deadline) => driver.feed(Event::Tick),
             _ = ticks.tick() => driver.tick(),
-            Some(question) = inbox.questions.recv() => driver.on_input(Input::Question(question)),
+            Some(request) = inbox.requests.recv() => driver.on_input(Input::Admin(request)),
             count = inbox.urgent.recv_many(&mut urgent, TURN_INPUTS) => match count {
                 0 => break,
                 _ if stopping.is_some() => urgent.clear(),
@@ -223,7 +223,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
         if stopping.is_some() {
             backlog.clear();
         }
-        let is_behind = driver.work_off(&mut backlog);
+        let is_behind = driver.serve_backlog(&mut backlog);
         driver.end_turn();
         if is_behind {
             // The tasks that read the sockets may share this thread.
@@ -237,7 +237,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
 }
 
 impl Driver {
-    /// Gives the engine an event, if there is one, and carries out all that follows from it.
+    /// Feeds an event to the engine, and performs all resulting actions.
     fn feed(&mut self, event: impl Into<Option<Event>>) {
         self.step(event.into());
         self.route_client_outputs();
@@ -266,7 +266,7 @@ impl Driver {
     }
 
     /// Serves ordinary clients for the rest of the turn's time. Returns whether the time ran out.
-    fn work_off(&mut self, backlog: &mut VecDeque<Input>) -> bool {
+    fn serve_backlog(&mut self, backlog: &mut VecDeque<Input>) -> bool {
         while self.clients.has_deferred() || (self.clients.has_capacity() && !backlog.is_empty()) {
             if !self.clients.has_time() {
                 return true;
@@ -290,13 +290,13 @@ impl Driver {
             }
             Input::Closed { connection } => self.clients.on_closed(connection),
             // The caller may have stopped waiting.
-            Input::Ask { word, answer } => drop(answer.send(self.report(word))),
-            Input::Status(answer) => drop(answer.send(self.status())),
-            Input::Question(PendingQuestion { question: Question::Unauthenticated, answer }) => {
-                drop(answer.send(Answer::json(&self.clients.unauthenticated(&self.replica))));
+            Input::Word { word, response } => drop(response.send(self.report(word))),
+            Input::Status(response) => drop(response.send(self.status())),
+            Input::Admin(PendingRequest { request: PeerRequest::Unauthenticated, response }) => {
+                drop(response.send(PeerResponse::json(&self.clients.unauthenticated(&self.replica))));
             }
-            Input::Question(question) => {
-                let event = self.membership.on_question(&self.replica, question);
+            Input::Admin(pending) => {
+                let event = self.membership.on_request(&self.replica, pending);
                 self.step(event);
             }
         }
@@ -316,8 +316,8 @@ impl Driver {
 
     fn on_peer_reply(&mut self, reply: PeerReply) {
         match reply {
-            PeerReply::Reconfig(connection, answer) => {
-                self.clients.on_reconfig_answer(&self.replica, connection, answer)
+            PeerReply::Reconfig(connection, response) => {
+                self.clients.on_reconfig_response(&self.replica, connection, response)
             }
             PeerReply::Info(info) => {
                 if self.membership.retire_if_removed(&self.replica, &info) {
@@ -364,7 +364,7 @@ impl Driver {
     fn expire_sessions(&mut self) {
         // While the sockets aren't read, a session's silence proves nothing.
         if self.clients.has_capacity() {
-            // Proposed at once: a later ping must be ordered behind these entries.
+            // Proposed at once: a later ping must be ordered after these entries.
             let expiries = self.sessions.expire(&self.replica);
             self.feed(expiries);
         }
@@ -404,7 +404,7 @@ impl Driver {
         self.failure.get_or_insert(error);
     }
 
-    /// A stopping server ends when it has stepped down and answered all writes, or at the deadline.
+    /// A stopping server ends when it has stepped down and completed all writes, or at the deadline.
     fn may_stop(&self, since: Instant) -> bool {
         let alone = self.replica.config().voters().len() <= 1;
         let idle = self.clients.is_idle() && (alone || !self.replica.view.leading);

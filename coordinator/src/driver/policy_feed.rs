@@ -9,7 +9,7 @@ use super::replica::Replica;
 use crate::paxos::membership::Config;
 use crate::peer::exchange::{SecretExchange, ServerList};
 
-/// Remembers what the exchange was last told.
+/// Holds what was last passed to the exchange.
 pub(crate) struct PolicyFeed {
     exchange: Arc<SecretExchange>,
     config: Arc<Config>,

@@ -14,7 +14,7 @@ use crate::paxos::membership::{Config, ConfigHistory, Member};
 use crate::paxos::moment::{Moment, Now};
 use crate::tree::{CONFIG, Tree};
 
-/// A server without a leader for this long assumes that it is cut off from its cell.
+/// A server without a leader for this long assumes that it is partitioned from its ensemble.
 const ISOLATED_AFTER: Duration = Duration::from_secs(3);
 /// A client's `reconfig` is abandoned after this long, with an unknown outcome.
 pub(super) const RECONFIG_DEADLINE: Duration = Duration::from_secs(40);
@@ -84,8 +84,8 @@ impl Replica {
         self.config().member(self.view.leader)
     }
 
-    /// Whether this server leads and hears a majority, so that a session's silence means something. At a distance the
-    /// lease ends before it is confirmed, hence the round trip.
+    /// Whether this server leads and hears a majority, without which a session's silence proves nothing. On a
+    /// slow link the lease ends before it is confirmed, hence the round trip.
     pub fn leads_majority(&self) -> bool {
         let until = self.engine.lease_until().map(|until| until.after(self.engine.round_trip()));
         self.view.leading && until.is_some_and(|until| until > clocks().at)

@@ -117,7 +117,7 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
         ("dataLogSize", votes.to_string()),
         ("tickTime", tick.as_millis().to_string()),
         ("maxClientCnxns", options.connections_per_address.to_string()),
-        // The time-out of a client that asks for 0.
+        // The timeout of a client that requests 0.
         ("minSessionTimeout", options.session_timeout(0).as_millis().to_string()),
         ("maxSessionTimeout", options.session_max.as_millis().to_string()),
         ("clientPortListenBacklog", BACKLOG.to_string()),
@@ -128,7 +128,7 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
     ];
     let own = replica.config().member(replica.identity.server);
     if let Some(own) = own.filter(|_| replica.config().members.len() > 1) {
-        // A lease is how long the others wait for a leader, and a leader for them.
+        // The lease is how long followers wait for a leader, and a leader for them.
         let limit = options.lease.as_millis().div_ceil(tick.as_millis()).to_string();
         let port = own.peer.rsplit_once(':').map_or("", |(_, port)| port);
         settings.extend([
@@ -143,7 +143,7 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
     settings
 }
 
-/// Open file descriptors of the process, and how many it may have.
+/// The process's open file descriptors, and their limit.
 fn descriptors() -> (u64, u64) {
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     let open = FsDisk.list(Path::new("/proc/self/fd")).map_or(0, |entries| entries.len() as u64);

@@ -1,4 +1,4 @@
-//! The state machines as a snapshot has them, for a start and for a recovery.
+//! Restores the state machines from a snapshot, for a start and for a recovery.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::paxos::membership::{ConfigHistory, Role};
 use crate::tree::Tree;
 
 impl Restored {
-    /// The state in the newest snapshot of `dir`, or else that of the cell's founding.
+    /// The state in the newest snapshot of `dir`, or else the ensemble's initial state.
     pub fn from_snapshot(
         snapshot: Option<&Snapshot>,
         identity: &ledger::Identity,
@@ -24,7 +24,7 @@ impl Restored {
         let Some(snapshot) = snapshot else {
             let mut tree = Tree::default();
             if identity.entry.role(identity.server).is_none_or(Role::holds_state) {
-                tree.found(config_text(&identity.founding, Zxid::new(0)));
+                tree.set_initial_config(config_text(&identity.founding, Zxid::new(0)));
             }
             let configs = ConfigHistory::founding(identity.entry.clone(), alpha);
             return Ok(Self { tree, applied: Slot::ZERO, configs });
@@ -33,6 +33,6 @@ impl Restored {
         let configs = decode_history(snapshot.head.clone(), alpha)
             .map_err(|_| corrupt("the head of a snapshot is of another version".to_owned()))?;
         let tree = Tree::restore(&snapshot.state).map_err(|error| corrupt(error.to_string()))?;
-        Ok(Self { tree, applied: snapshot.mark.slot, configs })
+        Ok(Self { tree, applied: snapshot.meta.slot, configs })
     }
 }

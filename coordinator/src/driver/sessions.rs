@@ -1,10 +1,11 @@
 //! Keep-alives ("touches"), and the expiry of sessions and nodes.
 //!
-//! Only the leader expires a session, and only while it hears a majority. Other servers collect the sessions that they hear
-//! from and report them in batches. A ping is answered when the leader has registered its batch, on the leader too,
-//! so an answered ping guarantees the session a full time-out.
+//! Only the leader expires a session, and only while it hears a majority. Other servers collect the sessions
+//! that they hear from and report them in batches. A ping gets its response when the leader has registered
+//! its batch, on the leader too, so a response guarantees the session a full timeout.
 //!
-//! Sessions that are due together expire in small batches, one after the other, so that writes get in between.
+//! Sessions that are due together expire in small batches, one after the other, so that writes get in
+//! between.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -43,7 +44,8 @@ pub(super) struct Ping {
 pub(super) struct Sessions {
     /// Deadlines; empty unless this server leads.
     expiry: SessionExpiry,
-    /// In mode `required`, the sessions that were last extended by a move, which needs no login. That counts only once.
+    /// In mode `required`, the sessions that were last extended by a move, which needs no login. That counts
+    /// only once.
     moved: BTreeSet<SessionId>,
     /// The last session of the latest batch of expiries.
     last_expiring: Option<SessionId>,
@@ -103,7 +105,7 @@ impl Sessions {
         Some(Event::Touches { batch: self.batch, payload: payload.freeze() })
     }
 
-    /// The leader has registered the batches up to `batch`. Returns the pings that may be answered.
+    /// The leader has registered the batches up to `batch`. Returns the pings that may get their response.
     pub fn on_registered(&mut self, batch: u64) -> impl Iterator<Item = Ping> {
         if batch >= self.batch && !self.changed {
             self.touched.clear();
@@ -134,7 +136,7 @@ impl Sessions {
             declaring.for_each(|session| self.track(replica, session));
         }
         for session in &applied.ended {
-            self.expiry.forget(*session);
+            self.expiry.untrack(*session);
             self.touched.remove(session);
             self.moved.remove(session);
         }
@@ -146,7 +148,7 @@ impl Sessions {
         }
     }
 
-    /// A leader is known again, after so long without one.
+    /// Records the length of a period without a leader that has just ended.
     pub fn set_outage(&mut self, outage: Duration) {
         self.outage = outage;
     }
@@ -155,19 +157,20 @@ impl Sessions {
         self.former_leader = server;
     }
 
-    /// A new leader gives every session a full time-out, because it couldn't hear them before. It adds the time
-    /// that their touches travel, and more after an outage, from which links and clients return one by one.
+    /// A new leader gives every session a full timeout, because it couldn't hear them before. It adds the
+    /// time that their touches travel, and more after an outage, from which links and clients return one by
+    /// one.
     ///
-    /// A client inside the process of a former leader that fell silent gets less. Its last `sync` needed a majority,
-    /// and the majority that elected this server hasn't answered that leader for a whole lease. The client relies on a
-    /// `sync` for three quarters of its time-out only (see `tree/setting`).
+    /// A client inside the process of a former leader that fell silent gets less. Its last `sync` needed a
+    /// majority, and the majority that elected this server hasn't responded to that leader for a whole lease.
+    /// The client relies on a `sync` for three quarters of its timeout only (see `tree/setting`).
     pub fn on_elected(&mut self, replica: &Replica) {
         self.expiry = SessionExpiry::default();
         let (now, former) = (replica.uptime(), self.former_leader);
-        // This server is among those that answer.
-        let answering = replica.engine.members_within(clocks().at, u64::MAX);
+        // This includes this server.
+        let responding = replica.engine.members_within(clocks().at, u64::MAX);
         let fell_silent =
-            replica.engine.leads_after_silence() && !former.is_none() && !answering.contains(&former);
+            replica.engine.leads_after_silence() && !former.is_none() && !responding.contains(&former);
         let outage = self.outage.saturating_sub(replica.options.engine().election_max).min(OUTAGE_GRACE_MAX);
         let grace = outage + replica.engine.round_trip() * 2;
         for (session, _) in replica.tree.sessions() {

@@ -1,4 +1,4 @@
-//! The status of a server and its cell, as operators see it.
+//! The status of a server and its ensemble, as operators see it.
 
 use serde::Serialize;
 
@@ -6,39 +6,39 @@ use super::Driver;
 use super::membership::role_name;
 use crate::paxos::membership::{Member, Role};
 
-/// One member of the cell.
+/// One member of the ensemble.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
-    /// Its number.
+    /// Its server id.
     pub server: u16,
-    /// `voter`, `learner`, `witness`, or `aspirant`: let in to become a witness, without a vote yet.
+    /// `voter`, `learner`, `witness`, or `aspirant`: a future witness that has no vote yet.
     pub role: &'static str,
     /// Whether it leads.
     pub leader: bool,
-    /// Where its peers reach it.
+    /// Its peer address.
     pub peer: String,
     /// The port of its bulk channel.
     pub bulk_port: u16,
-    /// Where clients reach it; empty for one that takes none.
+    /// Its client address; empty for a witness.
     pub client: String,
-    /// Its zone, or nothing.
+    /// Its zone, or empty.
     pub zone: String,
 }
 
-/// How a server and its cell are, as this server sees it.
+/// The status of a server and its ensemble, as that server sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct EnsembleStatus {
-    /// The cell.
+    /// The ensemble's id.
     #[serde(rename = "cell")]
     pub ensemble: String,
-    /// This server's number.
+    /// This server's id.
     pub server: u16,
     /// `leader`, `follower`, `observer`, `witness`, `standalone`, `read-only`, `looking` for a leader, or
     /// `removed`.
     pub mode: &'static str,
-    /// The leader's number; 0 if none is known.
+    /// The leader's id; 0 if none is known.
     pub leader: u16,
-    /// Where clients reach the leader.
+    /// The leader's client address.
     pub leader_client: String,
     /// Its ballot, as round and owner.
     pub ballot: String,
@@ -52,20 +52,20 @@ pub struct EnsembleStatus {
     pub log_floor: u64,
     /// The newest zxid here.
     pub zxid: i64,
-    /// Whether votes may have been lost on this disk, and the others have not made up for it yet.
+    /// Whether votes may have been lost on this disk, and are not yet restored from the other servers.
     pub uncertain: bool,
-    /// Votes for slots that are open here: what a witness keeps for a full voter that is away.
+    /// The votes held for open slots. A witness accumulates them while a full voter is away.
     pub votes_kept: usize,
     /// Connected clients.
     pub connections: usize,
-    /// Sessions of the whole cell.
+    /// Sessions of the whole ensemble.
     pub sessions: usize,
-    /// All members, ordered by number.
+    /// All members, ordered by id.
     pub members: Vec<MemberStatus>,
 }
 
 impl Driver {
-    /// ZooKeeper's word for what this server is.
+    /// The server's mode, in ZooKeeper's terms.
     pub(super) fn mode(&self) -> &'static str {
         let replica = &self.replica;
         match replica.config().role(replica.identity.server) {

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use super::replica::Replica;
 use crate::error::LedgerError;
 use crate::ledger::{
-    Identity, IdentityFile, Ledger, Place, Received, Snapshot, VotesScrubbed, mark_superseded,
+    Identity, IdentityFile, JournalPosition, Ledger, Received, Snapshot, VotesScrubbed, mark_superseded,
 };
 use crate::metrics;
 use crate::paxos::ballot::Slot;
@@ -52,7 +52,7 @@ pub(super) enum Completion {
 enum Scrub {
     Idle,
     /// The time and the start of the next read.
-    Waiting(Instant, Option<Place>),
+    Waiting(Instant, Option<JournalPosition>),
     Reading,
 }
 
@@ -71,8 +71,8 @@ pub(super) struct Storage {
     received: Option<(Slot, ConfigHistory, Tree)>,
     scrub: Scrub,
     scrub_started: Instant,
-    /// During a repair: the end of the votes at the time the damage was found.
-    damaged: Option<Place>,
+    /// During a repair: the end of the votes at the time the corruption was found.
+    repair_before: Option<JournalPosition>,
     digesting: bool,
     /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same
     /// slot.
@@ -95,7 +95,7 @@ impl Storage {
             received: None,
             scrub: Scrub::Idle,
             scrub_started: Instant::now(),
-            damaged: None,
+            repair_before: None,
             digesting: false,
             to_digest: None,
         }
@@ -138,7 +138,7 @@ impl Storage {
         spawn_blocking(move || {
             let mut file = file.lock();
             let identity = Identity { entry, ..file.get().clone() };
-            if let Err(error) = file.keep(identity) {
+            if let Err(error) = file.store(identity) {
                 tracing::error!(%error, "failed to store the membership; the leader sends it again after a restart");
             }
         });
@@ -177,8 +177,8 @@ Completion::Chunk(envelope)
 
     pub fn store_chunk(&self, slot: Slot, offset: u64, total: u64, bytes: Bytes) {
         self.spawn(move |ledger| match ledger.receive_chunk(slot, offset, total, &bytes) {
-            Ok(Received::Partly(offset)) => Completion::Event(Event::SnapshotChunkStored { slot, offset }),
-            Ok(Received::Whole(snapshot)) => Completion::Received(slot, snapshot),
+            Ok(Received::Partial(offset)) => Completion::Event(Event::SnapshotChunkStored { slot, offset }),
+            Ok(Received::Complete(snapshot)) => Completion::Received(slot, snapshot),
             Err(error) => Completion::Event(reject_snapshot(slot, &error)),
         });
     }
@@ -203,13 +203,13 @@ Completion::Chunk(envelope)
         }
     }
 
-    /// The engine has rewritten all that it needs: deletes the older data, and the damage with it.
+    /// The engine has rewritten all that it needs: deletes the older data, including the corrupt part.
     pub fn finish_repair(&mut self, upto: Slot) {
-        let Some(place) = self.damaged.take() else { return };
+        let Some(position) = self.repair_before.take() else { return };
         let ledger = Arc::clone(&self.ledger);
-        spawn_blocking(move || match ledger.delete_before(place, upto) {
+        spawn_blocking(move || match ledger.delete_before(position, upto) {
             Ok(()) => {
-                metrics::mended();
+                metrics::repaired();
                 tracing::warn!("the corrupt ledger was repaired from memory; check the disk");
             }
             Err(error) => {
@@ -272,7 +272,7 @@ Completion::Chunk(envelope)
         match (configs, Tree::restore(&snapshot.state)) {
             (Ok(configs), Ok(tree)) => {
                 self.received = Some((slot, configs, tree));
-                Event::SnapshotReceived { slot, bytes: snapshot.mark.bytes, head: snapshot.head }
+                Event::SnapshotReceived { slot, bytes: snapshot.meta.bytes, head: snapshot.head }
             }
             (Err(error), _) => reject_snapshot(slot, &error),
             (_, Err(error)) => reject_snapshot(slot, &error),
@@ -282,7 +282,7 @@ Completion::Chunk(envelope)
     fn on_votes_scrubbed(&mut self, read: Result<VotesScrubbed, LedgerError>) -> Option<Event> {
         self.scrub = Scrub::Idle;
         match read {
-            Ok(VotesScrubbed { damage: Some((path, position)), .. }) => {
+            Ok(VotesScrubbed { corruption: Some((path, position)), .. }) => {
                 tracing::error!(path = %path.display(), position, "a scrub found corrupt votes; repairing from memory");
             }
             Err(error) if error.is_out_of_descriptors() => {
@@ -302,11 +302,11 @@ Completion::Chunk(envelope)
     }
 
     fn start_repair(&mut self) -> Option<Event> {
-        metrics::damage();
-        if self.damaged.is_some() {
+        metrics::corruption();
+        if self.repair_before.is_some() {
             return None;
         }
-        self.damaged = Some(self.ledger.place());
+        self.repair_before = Some(self.ledger.durable_end());
         Some(Event::CorruptionFound)
     }
 

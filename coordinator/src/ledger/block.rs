@@ -1,8 +1,8 @@
-//! A few bytes that must never be lost or half new: two copies in one file, the older one overwritten first.
+//! A small value that is replaced atomically: two copies in one file. It holds the promise, or the identity.
 //!
-//! Each copy carries a number and a checksum. A write goes to copy A, is synced, goes to copy B, is synced,
-//! and only then counts; so at every moment one copy is whole, and the whole copy with the highest number
-//! holds. Used for the promise and the identity.
+//! Each copy has a sequence number and a checksum. A write goes to copy A, is synced, goes to copy B, is
+//! synced, and only then returns. So one copy is always intact, and the intact copy with the highest number
+//! is the value.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -19,8 +19,8 @@ const MAGIC: &[u8; 8] = b"lgblock1";
 /// Magic, number, length; the checksum follows the payload.
 const HEAD_LEN: usize = 8 + 8 + 4;
 
-/// How often a write that waits for space is tried again.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The interval between retries of a write on a full disk.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The file of two copies.
 #[derive(Debug)]
@@ -29,16 +29,15 @@ pub(super) struct Block {
     file: Arc<dyn DiskFile>,
     number: u64,
     copy_len: usize,
-    /// Set where a write waits for space on a full disk, until this says that it needn't any more.
+    /// If present, a write waits for space on a full disk until this flag is set.
     closed: Option<Arc<AtomicBool>>,
 }
 
 impl Block {
-    /// Opens the file and reads what it holds: `None` if it is new. `copy_len` bytes are set aside for each
-    /// copy.
+    /// Opens the file and reads its value; `None` if it is new. Each copy takes `copy_len` bytes.
     ///
     /// # Errors
-    /// `Corrupt` if there is a file and no whole copy in it.
+    /// `Corrupt` if the file exists and has no intact copy.
     pub fn open(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -62,8 +61,7 @@ impl Block {
                 block.number = number;
                 Ok((block, Some(payload)))
             }
-            // A file without any bytes of the first copy was being made: nothing that it was to hold counted
-            // yet.
+            // The first write was interrupted, so no value was ever acknowledged.
             None if !existed || length < copy_len as u64 => Ok((block, None)),
             None if block.is_blank(length)? => Ok((block, None)),
             None => Err(LedgerError::Corrupt {
@@ -73,12 +71,12 @@ impl Block {
         }
     }
 
-    /// Has later writes wait for space where the disk is full, until `closed` is set.
+    /// Makes later writes wait for space on a full disk, until `closed` is set.
     pub fn wait_for_space(&mut self, closed: Arc<AtomicBool>) {
         self.closed = Some(closed);
     }
 
-    /// Holds `payload` from now on, through any crash.
+    /// Replaces the value durably.
     pub fn write(&mut self, payload: &[u8]) -> Result<(), LedgerError> {
         self.number += 1;
         let mut bytes = Vec::with_capacity(self.copy_len);
@@ -96,28 +94,28 @@ impl Block {
     }
 
     fn put(&self, bytes: &[u8], copy: u64) -> Result<(), LedgerError> {
-        let mut told = false;
+        let mut warned = false;
         loop {
             let written = self.file.write_all_at(&[IoSlice::new(bytes)], copy * self.copy_len as u64);
             let Err(error) = written.and_then(|()| self.file.sync_data()) else { return Ok(()) };
-            // Some file systems want space to write over what is there. The other copy is whole meanwhile.
+            // Some file systems need space even to overwrite. The other copy is intact meanwhile.
             let waits = self.closed.as_ref().is_some_and(|closed| !closed.load(Ordering::Acquire));
             if !is_full(&error) || !waits {
                 return Err(LedgerError::io("write", &self.path, &error));
             }
-            if !told {
+            if !warned {
                 tracing::warn!(
                     path = %self.path.display(),
                     "no space left on device for a promise; retrying until space is freed"
                 );
-                told = true;
+                warned = true;
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
 
-    /// Writes both copies again if one can't be read: `payload` is what they hold. Whether that was needed.
-    pub fn mend(&mut self, payload: &[u8]) -> Result<bool, LedgerError> {
+    /// Rewrites both copies with their current `payload` if one is unreadable. Returns whether it did.
+    pub fn repair(&mut self, payload: &[u8]) -> Result<bool, LedgerError> {
         for copy in 0..2 {
             if self.read(copy)?.is_none() {
                 self.write(payload)?;
@@ -132,7 +130,7 @@ impl Block {
         match self.file.read_exact_at(&mut bytes, (copy * self.copy_len) as u64) {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
-            // The other copy is there for that.
+            // The caller falls back to the other copy.
             Err(error) if is_unreadable(&error) => {
                 tracing::error!(
                     %error, path = %self.path.display(), copy,
@@ -148,12 +146,11 @@ impl Block {
             return Ok(None);
         };
         let check = bytes.get(HEAD_LEN + len..).and_then(|rest| rest.first_chunk::<4>());
-        let whole = check.is_some_and(|crc| crc32fast::hash(covered) == u32::from_be_bytes(*crc));
-        Ok(whole.then(|| (number, covered[HEAD_LEN..].to_vec())))
+        let is_intact = check.is_some_and(|crc| crc32fast::hash(covered) == u32::from_be_bytes(*crc));
+        Ok(is_intact.then(|| (number, covered[HEAD_LEN..].to_vec())))
     }
 
-    /// Whether the second copy was never written: the first write ever was cut short, and so it never
-    /// counted.
+    /// Whether the second copy was never written, because the very first write was interrupted.
     fn is_blank(&self, length: u64) -> Result<bool, LedgerError> {
         let second = self.copy_len as u64;
         if length <= second {
@@ -181,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_at_any_step_leaves_the_last_that_counted_or_the_next() {
+    fn a_crash_at_any_step_leaves_the_last_acknowledged_value_or_the_next() {
         for seed in 0..40 {
             for crash_at in 1..40 {
                 let disk = SimDisk::new(seed, Faults { crash_at: Some(crash_at), ..Faults::default() });
@@ -205,32 +202,32 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_copy_is_mended_while_the_other_one_is_whole() {
+    fn a_corrupt_copy_is_repaired_while_the_other_is_intact() {
         let disk = SimDisk::new(2, Faults::default());
         let (mut block, _) = open(&disk).expect("new");
         block.write(b"payload").expect("a healthy disk");
-        assert!(!block.mend(b"payload").expect("a healthy disk"));
+        assert!(!block.repair(b"payload").expect("a healthy disk"));
         disk.rot(Path::new("/block"), 25);
-        assert!(block.mend(b"payload").expect("a healthy disk"));
+        assert!(block.repair(b"payload").expect("a healthy disk"));
         disk.rot(Path::new("/block"), LEN + 25);
         assert_eq!(open(&disk).expect("the first copy").1.as_deref(), Some(&b"payload"[..]));
     }
 
     #[test]
-    fn a_copy_that_can_not_be_read_is_mended_from_the_other_one() {
+    fn an_unreadable_copy_is_repaired_from_the_other() {
         for broken in [0, LEN] {
             let disk = SimDisk::new(3, Faults::default());
             open(&disk).expect("new").0.write(b"payload").expect("a healthy disk");
             disk.break_sector(Path::new("/block"), broken);
             let (mut block, found) = open(&disk).expect("one copy");
             assert_eq!(found.as_deref(), Some(&b"payload"[..]));
-            assert!(block.mend(b"payload").expect("writing makes it readable"));
-            assert!(!block.mend(b"payload").expect("a healthy disk"));
+            assert!(block.repair(b"payload").expect("writing makes it readable"));
+            assert!(!block.repair(b"payload").expect("a healthy disk"));
         }
     }
 
     #[test]
-    fn one_damaged_copy_costs_nothing_and_two_are_noticed() {
+    fn one_corrupt_copy_costs_nothing_and_two_are_noticed() {
         let disk = SimDisk::new(1, Faults::default());
         open(&disk).expect("new").0.write(b"payload").expect("a healthy disk");
         disk.rot(Path::new("/block"), 25);

@@ -1,8 +1,8 @@
-//! This server's identity: its cell, its id, its incarnation, and its first membership.
+//! This server's identity: its ensemble, its id, its incarnation, and its first membership.
 //!
-//! A number stands for one memory. The file is written when a cell is formed or a new server is let in,
-//! before the server says anything under that number, and again at each start, when the life is counted up. A
-//! directory without it belongs to nobody: it never takes up a number that was given out before.
+//! A server id belongs to one data directory. The file is written when the server forms or joins an ensemble,
+//! before it sends anything under that id, and at each start, with the next incarnation. A directory without
+//! it never takes an id that was assigned before.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,28 +17,28 @@ use crate::paxos::codec::{decode_config, encode_config};
 use crate::paxos::event;
 use crate::paxos::membership::Config;
 
-/// A membership of the most members fits.
+/// Enough for memberships of the maximum size.
 const COPY_LEN: usize = 64 << 10;
 
 /// The identity stored in a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The cell; none before the server belongs to one.
+    /// The ensemble; none until the server has joined one.
     pub ensemble: EnsembleId,
-    /// Its number there; none before.
+    /// The server's id; none until then.
     pub server: ServerId,
-    /// The lives so far.
+    /// The number of starts so far.
     pub incarnation: Incarnation,
-    /// Drawn when the directory was made: asking twice to be let in gives one number.
+    /// Drawn when the directory was created. It makes a join request idempotent.
     pub token: u64,
-    /// The membership with which the cell was formed: the tree's first content follows from it.
+    /// The ensemble's first membership, which determines the tree's initial content.
     pub founding: Config,
-    /// The membership when this server got its number; the same for a founder.
+    /// The membership in which this server got its id; `founding` for a founder.
     pub entry: Config,
 }
 
 impl Identity {
-    /// Whether the directory belongs to a server of a cell.
+    /// Whether the directory belongs to a server of an ensemble.
     pub const fn is_member(&self) -> bool {
         !self.server.is_none()
     }
@@ -79,37 +79,37 @@ impl Identity {
 #[derive(Debug)]
 pub struct IdentityFile {
     block: Block,
-    now: Identity,
+    current: Identity,
 }
 
 impl IdentityFile {
-    /// Opens it in `dir`, which is there, and counts this life. `token` is taken for a new directory.
+    /// Opens the file in the existing `dir`, and begins the next incarnation. A new directory gets `token`.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path, token: u64) -> Result<Self, LedgerError> {
         let path = dir.join("identity");
         let (block, found) = Block::open(disk, &path, COPY_LEN)?;
-        let mut now = match found {
+        let mut current = match found {
             Some(bytes) => Identity::decode(bytes.into()).ok_or_else(|| LedgerError::Corrupt {
                 path: path.clone(),
                 why: "it is of another version".to_owned(),
             })?,
             None => Identity { token, ..Identity::default() },
         };
-        now.incarnation = now.incarnation.next();
-        let mut file = Self { block, now: Identity::default() };
-        file.keep(now)?;
+        current.incarnation = current.incarnation.next();
+        let mut file = Self { block, current: Identity::default() };
+        file.store(current)?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
         Ok(file)
     }
 
     /// The stored identity.
     pub const fn get(&self) -> &Identity {
-        &self.now
+        &self.current
     }
 
-    /// Makes it say `identity`, durably.
-    pub fn keep(&mut self, identity: Identity) -> Result<(), LedgerError> {
+    /// Replaces the identity durably.
+    pub fn store(&mut self, identity: Identity) -> Result<(), LedgerError> {
         self.block.write(&identity.encode())?;
-        self.now = identity;
+        self.current = identity;
         Ok(())
     }
 }
@@ -120,13 +120,13 @@ mod tests {
     use loggos_storage::disk_sim::{Faults, SimDisk};
 
     #[test]
-    fn lives_are_counted_and_a_number_stays() {
+    fn incarnations_are_counted_and_the_id_stays() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1, Faults::default()));
         let mut file = IdentityFile::open(&disk, Path::new("/"), 7).expect("new");
         assert!(!file.get().is_member());
         let member =
             Identity { ensemble: EnsembleId::new(5), server: ServerId::new(3), ..file.get().clone() };
-        file.keep(member).expect("a healthy disk");
+        file.store(member).expect("a healthy disk");
         let file = IdentityFile::open(&disk, Path::new("/"), 8).expect("again");
         assert!(file.get().is_member());
         assert_eq!((file.get().token, file.get().incarnation), (7, Incarnation::new(2)));

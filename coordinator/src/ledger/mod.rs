@@ -2,13 +2,13 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `identity` | the cell and the server that own this directory |
+//! | `identity` | the ensemble and the server that own this directory |
 //! | `block` | the few bytes of promise and identity, in two copies |
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
 //! | `snapshot` | files of snapshots: written, sent to and received from peers |
 //!
 //! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
-//! become durable in the order in which they were handed over. Called by `driver`.
+//! become durable in the order in which they were handed over.
 
 mod block;
 mod identity;
@@ -40,15 +40,15 @@ use votes::Votes;
 
 /// Bytes of each copy of the promise.
 const PROMISE_COPY_LEN: usize = 4096;
-/// An empty file: the directory's cell was replaced by a recovered one.
+/// An empty file: the directory's ensemble was replaced by a recovered one.
 const SUPERSEDED: &str = "superseded";
 
-/// Told when a write and all before it are durable, or never will be. Must not wait for anything.
-pub type Told = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
+/// The callback for when a write and all before it are durable, or have failed. It must not block.
+pub type OnDurable = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
 
 /// The state recovered from a directory.
 #[derive(Debug)]
-pub struct Memory {
+pub struct LedgerState {
     /// The promise.
     pub promised: Ballot,
     /// Records above the snapshot, and some below it, in the order in which they were written.
@@ -61,22 +61,22 @@ pub struct Memory {
     pub uncertain_above: Option<Slot>,
 }
 
-/// A place in the row of votes, between two writes.
+/// A position in the journal of votes, between two writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place(Lsn);
+pub struct JournalPosition(Lsn);
 
 /// The result of scrubbing a part of the votes.
 #[derive(Debug)]
 pub struct VotesScrubbed {
-    /// Where to go on; nothing if all were read.
-    pub next: Option<Place>,
+    /// Where to continue; `None` at the end.
+    pub next: Option<JournalPosition>,
     /// How many bytes were read.
     pub bytes: u64,
-    /// The first damage: the file, and where in it.
-    pub damage: Option<(PathBuf, u64)>,
+    /// The file and position of the first corruption.
+    pub corruption: Option<(PathBuf, u64)>,
 }
 
-/// Says no to a directory of a version that knew no ensemble.
+/// Rejects a directory written by a version without ensembles.
 pub fn check_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
     match disk.exists(&dir.join("journal")) {
         Ok(false) => Ok(()),
@@ -88,7 +88,7 @@ pub fn check_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError>
     }
 }
 
-/// Refuses a directory whose cell is known to have been replaced.
+/// Rejects a directory whose ensemble is known to have been replaced.
 pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
     match disk.exists(&dir.join(SUPERSEDED)).map_err(|e| LedgerError::io("look into", dir, &e))? {
         true => Err(LedgerError::Superseded { path: dir.to_owned() }),
@@ -96,30 +96,30 @@ pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), Ledg
     }
 }
 
-/// Makes every later start on `dir` fail. Waits for the disk.
+/// Makes every later start on `dir` fail. Blocks on the disk.
 pub fn mark_superseded(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
     let path = dir.join(SUPERSEDED);
     let created = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
     created.and_then(|_| disk.sync_dir(dir)).map_err(|e| LedgerError::io("make", &path, &e))
 }
 
-/// How long the files are that `dir` holds: those of snapshots, and those of votes.
+/// The bytes of the snapshots and of the votes in `dir`.
 pub fn file_bytes(disk: &dyn Disk, dir: &Path) -> (u64, u64) {
-    let bytes = |folder: &str| {
-        let files = disk.list(&dir.join(folder)).unwrap_or_default();
+    let bytes = |subdir: &str| {
+        let files = disk.list(&dir.join(subdir)).unwrap_or_default();
         files.iter().map(|file| file.len).sum()
     };
     (bytes("snapshots"), bytes("votes"))
 }
 
-/// Where a server's memory is kept.
+/// A server's durable Paxos state.
 #[derive(Debug)]
 pub struct Ledger {
     votes: Votes,
     promise: Mutex<PromiseBlock>,
     snapshots: Mutex<SnapshotStore>,
-    line: Mutex<Line>,
-    /// A write that suspects no lost votes any more is durable, with all that it says in their place.
+    queue: Mutex<WriteQueue>,
+    /// Set once a write is durable that suspects no lost votes, and so holds their replacements.
     certain: Arc<AtomicBool>,
     closed: Arc<AtomicBool>,
     inline: bool,
@@ -133,31 +133,31 @@ struct PromiseBlock {
     uncertain_above: Option<Slot>,
 }
 
-/// Writes that wait behind a promise.
+/// Writes that are queued after a promise.
 #[derive(Default)]
-struct Line {
+struct WriteQueue {
     busy: bool,
-    waiting: VecDeque<(Write, Told)>,
-    /// The mark of suspected damage stands in the promise block.
+    waiting: VecDeque<(Write, OnDurable)>,
+    /// Whether the promise block has the uncertainty marker.
     marked: bool,
     failed: Option<LedgerError>,
 }
 
-impl std::fmt::Debug for Line {
+impl std::fmt::Debug for WriteQueue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Line").field("busy", &self.busy).field("waiting", &self.waiting.len()).finish()
+        f.debug_struct("WriteQueue").field("busy", &self.busy).field("waiting", &self.waiting.len()).finish()
     }
 }
 
 impl Ledger {
-    /// Opens what `dir` holds (made if absent). Records of slots up to `keep` below the snapshot come too.
-    /// `inline` writes in the caller's thread, for simulations.
+    /// Opens or creates the ledger in `dir`. The records of the last `keep` slots below the snapshot are
+    /// returned too. `inline` writes in the caller's thread, for simulations.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         keep: u64,
         inline: bool,
-    ) -> Result<(Self, Memory), LedgerError> {
+    ) -> Result<(Self, LedgerState), LedgerError> {
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let (block, found) = Block::open(&disk, &dir.join("promise"), PROMISE_COPY_LEN)?;
         let (promised, marked_above) = match found {
@@ -168,13 +168,13 @@ impl Ledger {
             })?,
         };
         let (store, snapshot, newer_lost) = SnapshotStore::open(Arc::clone(&disk), &dir.join("snapshots"))?;
-        let covered = snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.mark.slot);
+        let covered = snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.meta.slot);
         let (votes, found) = Votes::open(Arc::clone(&disk), dir, inline, covered.minus(keep))?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
-        if let Some((path, position)) = &found.damage {
+        if let Some((path, position)) = &found.corruption {
             tracing::error!(
                 path = %path.display(), position,
-                "acknowledged votes are corrupt; only the other servers of a cell can restore them"
+                "acknowledged votes are corrupt; only the other servers of an ensemble can restore them"
             );
         }
         let uncertain_above = [found.uncertain_above, marked_above].into_iter().flatten().min();
@@ -186,83 +186,85 @@ impl Ledger {
         if !inline {
             promise.block.wait_for_space(Arc::clone(&closed));
         }
-        let memory = Memory {
+        let memory = LedgerState {
             promised,
             records: found.records,
             chosen_upto: if newer_lost { Slot::ZERO } else { found.chosen_upto },
             snapshot,
             uncertain_above,
         };
-        let line = Mutex::new(Line { marked: uncertain_above.is_some(), ..Line::default() });
+        let queue = Mutex::new(WriteQueue { marked: uncertain_above.is_some(), ..WriteQueue::default() });
         let (promise, snapshots) = (Mutex::new(promise), Mutex::new(store));
         let certain = Arc::default();
-        Ok((Self { votes, promise, snapshots, line, certain, closed, inline }, memory))
+        Ok((Self { votes, promise, snapshots, queue, certain, closed, inline }, memory))
     }
 
-    /// Makes a write of the engine durable and tells. Never waits for the disk, unless the ledger is inline.
-    pub fn persist(self: &Arc<Self>, write: Write, told: Told) {
-        let mut line = self.line.lock();
-        let unmarks = line.marked && !self.suspects(&write);
-        if !line.busy && write.promise.is_none() && !unmarks && line.failed.is_none() {
-            // In the lock: what comes behind it must stand behind it in the journal.
-            return self.append(write, told);
+    /// Makes a write of the engine durable, and then runs the callback. Never blocks, unless the ledger is
+    /// inline.
+    pub fn persist(self: &Arc<Self>, write: Write, on_durable: OnDurable) {
+        let mut queue = self.queue.lock();
+        let unmarks = queue.marked && !self.suspects(&write);
+        if !queue.busy && write.promise.is_none() && !unmarks && queue.failed.is_none() {
+            // Under the lock, so that the journal has the writes in order.
+            return self.append(write, on_durable);
         }
-        line.waiting.push_back((write, told));
-        if line.busy {
+        queue.waiting.push_back((write, on_durable));
+        if queue.busy {
             return;
         }
-        line.busy = true;
-        drop(line);
+        queue.busy = true;
+        drop(queue);
         if self.inline {
-            return self.work_off();
+            return self.write_queued();
         }
         let ledger = Arc::clone(self);
-        let spawned = std::thread::Builder::new().name("promise".to_owned()).spawn(move || ledger.work_off());
+        let spawned =
+            std::thread::Builder::new().name("promise".to_owned()).spawn(move || ledger.write_queued());
         if let Err(error) = spawned {
             let error = LedgerError::io("start a thread for", Path::new("promise"), &error);
-            let mut line = self.line.lock();
-            line.failed = Some(error.clone());
-            for (_, told) in line.waiting.drain(..) {
-                told(Err(error.clone()));
+            let mut queue = self.queue.lock();
+            queue.failed = Some(error.clone());
+            for (_, on_durable) in queue.waiting.drain(..) {
+                on_durable(Err(error.clone()));
             }
         }
     }
 
-    /// Writes promises, and what waits behind them, until nothing waits.
-    fn work_off(&self) {
+    /// Writes the queued promises, and the writes queued after them.
+    fn write_queued(&self) {
         loop {
-            let mut line = self.line.lock();
-            let Some((write, told)) = line.waiting.pop_front() else {
-                line.busy = false;
+            let mut queue = self.queue.lock();
+            let Some((write, on_durable)) = queue.waiting.pop_front() else {
+                queue.busy = false;
                 return;
             };
-            if let Some(error) = line.failed.clone() {
-                drop(line);
-                told(Err(error));
+            if let Some(error) = queue.failed.clone() {
+                drop(queue);
+                on_durable(Err(error));
                 continue;
             }
-            drop(line);
-            match self.keep_promise(&write) {
+            drop(queue);
+            match self.write_promise(&write) {
                 Ok(marked) => {
-                    self.line.lock().marked = marked;
-                    self.append(write, told);
+                    self.queue.lock().marked = marked;
+                    self.append(write, on_durable);
                 }
                 Err(error) => {
-                    self.line.lock().failed = Some(error.clone());
-                    told(Err(error));
+                    self.queue.lock().failed = Some(error.clone());
+                    on_durable(Err(error));
                 }
             }
         }
     }
 
-    /// Whether the mark of suspected damage is to stay. The first write that needs it no more may hold what
-    /// stands in place of the lost votes, and the mark is written before it: only a later one takes it away.
+    /// Whether the uncertainty marker must stay. The first certain write may hold the replacements of the
+    /// lost votes, and the marker is written before its records, so only a later write clears it.
     fn suspects(&self, write: &Write) -> bool {
         write.uncertain || !self.certain.load(Ordering::Acquire)
     }
 
-    /// Returns whether damage is still suspected.
-    fn keep_promise(&self, write: &Write) -> Result<bool, LedgerError> {
+    /// Returns whether the uncertainty marker is still set.
+    fn write_promise(&self, write: &Write) -> Result<bool, LedgerError> {
         let mut promise = self.promise.lock();
         let above = promise.uncertain_above.filter(|_| self.suspects(write));
         let promised = write.promise.map_or(promise.promised, |ballot| ballot.max(promise.promised));
@@ -272,29 +274,29 @@ impl Ledger {
         Ok(above.is_some())
     }
 
-    fn append(&self, write: Write, told: Told) {
+    fn append(&self, write: Write, on_durable: OnDurable) {
         let ticket = write.ticket;
         let certain = (!write.uncertain).then(|| Arc::clone(&self.certain));
         let done = Box::new(move |result: Result<(), LedgerError>| {
             if let (Ok(()), Some(certain)) = (&result, certain) {
                 certain.store(true, Ordering::Release);
             }
-            told(result.map(|()| ticket));
+            on_durable(result.map(|()| ticket));
         });
         self.votes.append(write.chosen_upto, &write.records, done);
     }
 
-    /// Keeps a snapshot and reads it back. Waits for the disk: not for a runtime's thread.
+    /// Writes a snapshot and verifies it. Blocks on the disk.
     pub fn write_snapshot(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
         self.snapshots.lock().write(slot, head, state)
     }
 
-    /// A piece of a snapshot for a peer, with its whole length. Waits for the disk.
+    /// A chunk of a snapshot for a peer, with the snapshot's length. Blocks on the disk.
     pub fn snapshot_chunk(&self, slot: Slot, offset: u64) -> Result<Option<(u64, Bytes)>, LedgerError> {
         self.snapshots.lock().chunk(slot, offset)
     }
 
-    /// Takes in a piece of a peer's snapshot. Waits for the disk.
+    /// Stores a chunk of a peer's snapshot. Blocks on the disk.
     pub fn receive_chunk(
         &self,
         slot: Slot,
@@ -305,62 +307,62 @@ impl Ledger {
         self.snapshots.lock().receive(slot, offset, total, bytes)
     }
 
-    /// Lets go of votes up to `upto`, as far as the oldest snapshot kept covers them. Waits for the disk.
+    /// Deletes the votes up to `upto`, as far as the oldest snapshot covers them. Blocks on the disk.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
         let Some(oldest) = self.snapshots.lock().oldest() else { return Ok(()) };
         self.votes.release(upto.min(oldest))
     }
 
-    /// Lets go of votes up to `upto` where no snapshot is ever kept: a witness has the word of every full
-    /// voter that it knows them. That they are gone is written first, and stays: who has forgotten must not
-    /// seem to have accepted nothing. Waits for the disk.
+    /// Deletes a witness's votes up to `upto`, which every full voter knows to be chosen. The hint is written
+    /// first and stays, because a witness without them must not seem to have accepted nothing. Blocks on the
+    /// disk.
     pub fn release_as_witness(&self, upto: Slot) -> Result<(), LedgerError> {
         self.append_hint(upto)?;
         self.votes.release(upto.minus(1))
     }
 
-    /// Where what is durable ends now.
-    pub fn place(&self) -> Place {
-        Place(self.votes.durable_end())
+    /// The end of the durable votes.
+    pub fn durable_end(&self) -> JournalPosition {
+        JournalPosition(self.votes.durable_end())
     }
 
-    /// Reads the next part of the votes again: the first for `None`. Waits for the disk.
-    pub fn scrub_votes(&self, from: Option<Place>) -> Result<VotesScrubbed, LedgerError> {
-        let Scrubbed { next, bytes, corruption: damage } =
-            self.votes.scrub(from.map(|Place(place)| place))?;
-        Ok(VotesScrubbed { next: next.map(Place), bytes, damage })
+    /// Scrubs the next part of the votes, or the first for `None`. Blocks on the disk.
+    pub fn scrub_votes(&self, from: Option<JournalPosition>) -> Result<VotesScrubbed, LedgerError> {
+        let Scrubbed { next, bytes, corruption } =
+            self.votes.scrub(from.map(|JournalPosition(position)| position))?;
+        Ok(VotesScrubbed { next: next.map(JournalPosition), bytes, corruption })
     }
 
-    /// Lets go of all votes before `place` and of the snapshots before `upto`, which need them: a snapshot
-    /// and what was written since say everything. Waits for the disk.
-    pub fn delete_before(&self, place: Place, upto: Slot) -> Result<(), LedgerError> {
-        self.snapshots.lock().keep_from(upto)?;
-        self.votes.release_before(place.0)
+    /// Deletes the votes before `position`, and the snapshots before `upto`, which need them. A newer
+    /// snapshot and the later writes replace both. Blocks on the disk.
+    pub fn delete_before(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
+        self.snapshots.lock().delete_before(upto)?;
+        self.votes.release_before(position.0)
     }
 
-    /// Makes a snapshot beyond all votes the ledger's whole content, and ends the suspicion of lost votes.
-    /// Waits for the disk.
+    /// Replaces the ledger's content by a snapshot beyond all votes, and clears the uncertainty marker.
+    /// Blocks on the disk.
     pub fn reset(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
         self.write_snapshot(slot, head, state)?;
-        // Corrupt votes at the journal's end must lie before the place that is released.
+        // Corrupt votes at the journal's end must lie before the released position.
         self.append_hint(slot)?;
-        self.delete_before(self.place(), slot)?;
+        self.delete_before(self.durable_end(), slot)?;
         let mut promise = self.promise.lock();
         let promised = promise.promised;
         promise.write(promised, None)
     }
 
     fn append_hint(&self, chosen_upto: Slot) -> Result<(), LedgerError> {
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
-        self.votes.append(chosen_upto, &[], Box::new(move |result| drop(tell.send(result))));
-        told.recv().unwrap_or(Err(JournalError::Closed.into()))
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        self.votes.append(chosen_upto, &[], Box::new(move |result| drop(sender.send(result))));
+        receiver.recv().unwrap_or(Err(JournalError::Closed.into()))
     }
 
-    /// Reads the kept snapshots and the promise again, mends a copy of the promise, and says which snapshots
-    /// can't be read. Waits for the disk.
+    /// Scrubs the snapshots and the promise, repairs a copy of the promise, and returns the remaining errors.
+    /// Blocks on the disk.
     pub fn scrub(&self) -> Vec<LedgerError> {
-        let mended = self.promise.lock().mend();
-        let promise = match mended {
+        let repaired = self.promise.lock().repair();
+        let promise = match repaired {
             Ok(false) => None,
             Ok(true) => {
                 tracing::warn!(
@@ -371,7 +373,7 @@ impl Ledger {
             Err(error) => Some(error),
         };
         let kept = self.snapshots.lock().kept().to_vec();
-        // One that was replaced meanwhile isn't damaged.
+        // A snapshot that was deleted meanwhile isn't corrupt.
         let read = |slot| {
             let store = self.snapshots.lock();
             if store.kept().contains(&slot) { store.read(slot).err() } else { None }
@@ -383,7 +385,7 @@ impl Ledger {
             .collect()
     }
 
-    /// Ends: what was handed over is written, nothing more is taken. Waits for the disk.
+    /// Writes what is queued, and accepts no more. Blocks on the disk.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.votes.close();
@@ -399,12 +401,12 @@ fn encode_promise(promised: Ballot, uncertain_above: Option<Slot>) -> Vec<u8> {
 }
 
 impl PromiseBlock {
-    /// Before the first promise there is nothing to be mended.
-    fn mend(&mut self) -> Result<bool, LedgerError> {
+    /// Before the first promise there is nothing to repair.
+    fn repair(&mut self) -> Result<bool, LedgerError> {
         if self.promised.is_none() {
             return Ok(false);
         }
-        self.block.mend(&encode_promise(self.promised, self.uncertain_above))
+        self.block.repair(&encode_promise(self.promised, self.uncertain_above))
     }
 
     fn write(&mut self, promised: Ballot, uncertain_above: Option<Slot>) -> Result<(), LedgerError> {

@@ -1,10 +1,10 @@
-//! Files of snapshots: `snapshot-<slot in hex>`, written aside, synced, renamed, their folder synced, and
-//! read back before they count. The newest three are kept, so that one that can't be read any more costs a
-//! longer replay.
+//! Snapshot files, named `snapshot-<slot in hex>`. Each is written under a temporary name, synced, verified
+//! and renamed, and then its directory is synced. The newest three are kept, so that an unreadable one only
+//! costs a longer replay.
 //!
 //! Layout, big-endian: magic 8 bytes, slot u64, length of the head u32, length of the state u64, CRC-32 of
 //! all that and the head u32, head, state, then the CRC-32 of each MiB of the state, and the CRC-32 of those.
-//! The same bytes go to a server that lags behind the log, piece by piece.
+//! The same bytes are sent in chunks to a server that lags behind the log.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -26,16 +26,16 @@ const TEMPORARY: &str = ".tmp";
 const KEPT: usize = 3;
 /// Bytes of the state under one checksum.
 const PIECE: usize = 1 << 20;
-/// The longest head that is taken.
+/// The longest valid head.
 const HEAD_LIMIT: usize = 16 << 20;
-/// Bytes of one message to a server that lags.
+/// Bytes of one chunk for a peer.
 const CHUNK: usize = 256 << 10;
 
 /// A snapshot that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The slot that it stands for, and its length.
-    pub mark: SnapshotMeta,
+    /// Its slot and length.
+    pub meta: SnapshotMeta,
     /// The engine's part.
     pub head: Bytes,
     /// The tree.
@@ -45,26 +45,25 @@ pub struct Snapshot {
 /// The result of storing a received chunk.
 #[derive(Debug)]
 pub enum Received {
-    /// More is to come, from this offset on.
-    Partly(u64),
-    /// It is whole, verified, and stands under its real name.
-    Whole(Snapshot),
+    /// The next chunk starts at this offset.
+    Partial(u64),
+    /// The snapshot is complete, verified and renamed.
+    Complete(Snapshot),
 }
 
-/// The folder's snapshots.
+/// The snapshots of a directory.
 #[derive(Debug)]
 pub(super) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// The slots of those kept, oldest first.
     kept: Vec<Slot>,
-    /// One that is being received: its slot, its file, and how much of it is there.
+    /// The snapshot being received: its slot, its file and its length so far.
     incoming: Option<(Slot, Arc<dyn DiskFile>, u64)>,
 }
 
 impl SnapshotStore {
-    /// Looks what is in `dir` (made if absent). Returns the newest that can be read, and whether a newer one
-    /// can't.
+    /// Opens or creates `dir`. Returns the newest readable snapshot, and whether a newer one is unreadable.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Self, Option<Snapshot>, bool), LedgerError> {
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let names = disk.list(dir).map_err(|e| LedgerError::io("list", dir, &e))?;
@@ -102,34 +101,40 @@ impl SnapshotStore {
 
     /// Writes a snapshot, reads it back, and removes what is older than the newest three.
     pub fn write(&mut self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
-        let (path, aside) = (self.path(slot), self.aside(slot));
-        self.write_aside(&aside, slot, head, state).inspect_err(|_| self.remove_temporary(slot))?;
-        self.settle(slot, &aside, &path)
+        let (path, temporary) = (self.path(slot), self.temporary(slot));
+        self.write_temporary(&temporary, slot, head, state).inspect_err(|_| self.remove_temporary(slot))?;
+        self.commit(slot, &temporary, &path)
     }
 
-    fn write_aside(&self, aside: &Path, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
+    fn write_temporary(
+        &self,
+        temporary: &Path,
+        slot: Slot,
+        head: &[u8],
+        state: &[u8],
+    ) -> Result<(), LedgerError> {
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-        let file = self.disk.open(aside, mode).map_err(|e| LedgerError::io("make", aside, &e))?;
-        let (front, back) = (header(slot, head, state), checks(state));
+        let file = self.disk.open(temporary, mode).map_err(|e| LedgerError::io("make", temporary, &e))?;
+        let (front, back) = (header(slot, head, state), checksums(state));
         let parts = [IoSlice::new(&front), IoSlice::new(head), IoSlice::new(state), IoSlice::new(&back)];
         file.write_all_at(&parts, 0)
             .and_then(|()| file.sync_data())
-            .map_err(|e| LedgerError::io("write", aside, &e))?;
-        self.verify(&file, aside, slot).map(drop)
+            .map_err(|e| LedgerError::io("write", temporary, &e))?;
+        self.verify(&file, temporary, slot).map(drop)
     }
 
     /// Deletes an incomplete snapshot: the disk may be short of space. If it can't be removed, the next start
     /// does.
     fn remove_temporary(&self, slot: Slot) {
-        drop(self.disk.remove_file(&self.aside(slot)));
+        drop(self.disk.remove_file(&self.temporary(slot)));
     }
 
-    /// Gives a file that is whole its real name, and lets go of the oldest.
-    fn settle(&mut self, slot: Slot, aside: &Path, path: &Path) -> Result<SnapshotMeta, LedgerError> {
+    /// Renames a complete file, and deletes the oldest snapshots.
+    fn commit(&mut self, slot: Slot, temporary: &Path, path: &Path) -> Result<SnapshotMeta, LedgerError> {
         self.disk
-            .rename(aside, path)
+            .rename(temporary, path)
             .and_then(|()| self.disk.sync_dir(&self.dir))
-            .map_err(|e| LedgerError::io("rename", aside, &e))?;
+            .map_err(|e| LedgerError::io("rename", temporary, &e))?;
         self.kept.retain(|kept| *kept != slot);
         self.kept.push(slot);
         self.kept.sort_unstable();
@@ -152,8 +157,8 @@ impl SnapshotStore {
         &self.kept
     }
 
-    /// Removes those that stand for less than `slot`; one is left, if there were any.
-    pub fn keep_from(&mut self, slot: Slot) -> Result<(), LedgerError> {
+    /// Deletes the snapshots before `slot`. Fails if none would be left.
+    pub fn delete_before(&mut self, slot: Slot) -> Result<(), LedgerError> {
         if self.kept.last().is_some_and(|newest| *newest < slot) {
             let why = format!("no snapshot stands for slot {slot}");
             return Err(LedgerError::Corrupt { path: self.dir.clone(), why });
@@ -166,14 +171,14 @@ impl SnapshotStore {
         self.disk.sync_dir(&self.dir).map_err(|e| LedgerError::io("sync", &self.dir, &e))
     }
 
-    /// Reads one and checks it.
+    /// Reads and verifies a snapshot.
     pub fn read(&self, slot: Slot) -> Result<Snapshot, LedgerError> {
         let path = self.path(slot);
         let file = self.open_file(&path)?;
         self.verify(&file, &path, slot)
     }
 
-    /// A piece of a stored one as it goes to a peer, with its whole length; nothing if it is gone.
+    /// A chunk of a snapshot for a peer, with the snapshot's length; `None` if it was deleted.
     pub fn chunk(&self, slot: Slot, offset: u64) -> Result<Option<(u64, Bytes)>, LedgerError> {
         let path = self.path(slot);
         if !self.kept.contains(&slot) {
@@ -188,7 +193,7 @@ impl SnapshotStore {
         Ok(Some((total, bytes.into())))
     }
 
-    /// Takes in a piece from a peer. A piece that doesn't follow the ones before it changes nothing.
+    /// Stores a chunk from a peer. A chunk that is out of order is ignored.
     pub fn receive(
         &mut self,
         slot: Slot,
@@ -196,53 +201,53 @@ impl SnapshotStore {
         total: u64,
         bytes: &[u8],
     ) -> Result<Received, LedgerError> {
-        self.take_in(slot, offset, total, bytes).inspect_err(|_| self.give_up_incoming())
+        self.store_chunk(slot, offset, total, bytes).inspect_err(|_| self.abort_incoming())
     }
 
-    fn give_up_incoming(&mut self) {
+    fn abort_incoming(&mut self) {
         if let Some((slot, ..)) = self.incoming.take() {
             self.remove_temporary(slot);
         }
     }
 
-    fn take_in(
+    fn store_chunk(
         &mut self,
         slot: Slot,
         offset: u64,
         total: u64,
         bytes: &[u8],
     ) -> Result<Received, LedgerError> {
-        let aside = self.aside(slot);
-        let io = |e: std::io::Error| LedgerError::io("write", &aside, &e);
+        let temporary = self.temporary(slot);
+        let io = |e: std::io::Error| LedgerError::io("write", &temporary, &e);
         if offset == 0 {
-            self.give_up_incoming();
+            self.abort_incoming();
             let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-            self.incoming = Some((slot, self.disk.open(&aside, mode).map_err(io)?, 0));
+            self.incoming = Some((slot, self.disk.open(&temporary, mode).map_err(io)?, 0));
         }
         let Some((_, file, have)) = self.incoming.as_mut().filter(|incoming| incoming.0 == slot) else {
-            return Ok(Received::Partly(0));
+            return Ok(Received::Partial(0));
         };
         if offset == *have {
             file.write_all_at(&[IoSlice::new(bytes)], offset).map_err(io)?;
             *have += bytes.len() as u64;
         }
         if *have < total {
-            return Ok(Received::Partly(*have));
+            return Ok(Received::Partial(*have));
         }
         file.sync_data().map_err(io)?;
         let file = Arc::clone(file);
-        let found = self.verify(&file, &aside, slot)?;
+        let found = self.verify(&file, &temporary, slot)?;
         self.incoming = None;
         let path = self.path(slot);
-        self.settle(slot, &aside, &path)?;
-        Ok(Received::Whole(found))
+        self.commit(slot, &temporary, &path)?;
+        Ok(Received::Complete(found))
     }
 
     fn path(&self, slot: Slot) -> PathBuf {
         self.dir.join(format!("{PREFIX}{:016x}", slot.raw()))
     }
 
-    fn aside(&self, slot: Slot) -> PathBuf {
+    fn temporary(&self, slot: Slot) -> PathBuf {
         self.dir.join(format!("{PREFIX}{:016x}{TEMPORARY}", slot.raw()))
     }
 
@@ -252,36 +257,36 @@ impl SnapshotStore {
     }
 
     fn verify(&self, file: &Arc<dyn DiskFile>, path: &Path, slot: Slot) -> Result<Snapshot, LedgerError> {
-        let damaged = |why: &str| LedgerError::Corrupt { path: path.to_owned(), why: why.to_owned() };
+        let corrupt = |why: &str| LedgerError::Corrupt { path: path.to_owned(), why: why.to_owned() };
         let io = |e: std::io::Error| LedgerError::io("read", path, &e);
-        let length = usize::try_from(file.len().map_err(io)?).map_err(|_| damaged("it is too long"))?;
+        let length = usize::try_from(file.len().map_err(io)?).map_err(|_| corrupt("it is too long"))?;
         if length < HEADER_LEN {
-            return Err(damaged("its header is cut short"));
+            return Err(corrupt("its header is truncated"));
         }
         let mut bytes = vec![0; length];
         file.read_exact_at(&mut bytes, 0).map_err(io)?;
         let bytes = Bytes::from(bytes);
         let mut fields = bytes.slice(8..HEADER_LEN);
         if !bytes.starts_with(MAGIC) {
-            return Err(damaged("it is of another format"));
+            return Err(corrupt("it is of another format"));
         }
         let (named, head_len) = (Slot::new(fields.get_u64()), fields.get_u32() as usize);
-        let state_len = usize::try_from(fields.get_u64()).map_err(|_| damaged("its header is damaged"))?;
+        let state_len = usize::try_from(fields.get_u64()).map_err(|_| corrupt("its header is corrupt"))?;
         let back_len = 4 * (state_len.div_ceil(PIECE) + 1);
-        let whole =
+        let expected_len =
             HEADER_LEN.checked_add(head_len).and_then(|n| n.checked_add(state_len)?.checked_add(back_len));
-        if head_len > HEAD_LIMIT || whole != Some(length) || named != slot {
-            return Err(damaged("its header is damaged, or it is cut short"));
+        if head_len > HEAD_LIMIT || expected_len != Some(length) || named != slot {
+            return Err(corrupt("its header is corrupt, or it is truncated"));
         }
         let head = bytes.slice(HEADER_LEN..HEADER_LEN + head_len);
         let state = bytes.slice(HEADER_LEN + head_len..length - back_len);
         if header(slot, &head, &state) != bytes[..HEADER_LEN] {
-            return Err(damaged("its header is damaged"));
+            return Err(corrupt("its header is corrupt"));
         }
-        if checks(&state) != bytes[length - back_len..] {
-            return Err(damaged("its state is damaged"));
+        if checksums(&state) != bytes[length - back_len..] {
+            return Err(corrupt("its state is corrupt"));
         }
-        Ok(Snapshot { mark: SnapshotMeta { slot, bytes: length as u64 }, head, state })
+        Ok(Snapshot { meta: SnapshotMeta { slot, bytes: length as u64 }, head, state })
     }
 }
 
@@ -298,7 +303,7 @@ fn header(slot: Slot, head: &[u8], state: &[u8]) -> BytesMut {
     out
 }
 
-fn checks(state: &[u8]) -> BytesMut {
+fn checksums(state: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     for piece in state.chunks(PIECE) {
         out.put_u32(crc32fast::hash(piece));

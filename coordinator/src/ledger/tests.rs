@@ -1,5 +1,5 @@
-//! The ledger on a disk that fails: whatever was acknowledged is there after a crash at any step, nothing is
-//! there that was never written, and lost memory is noticed.
+//! The ledger on a faulty disk: acknowledged writes survive a crash at any step, nothing appears that was
+//! never written, and lost votes are detected.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Ledger, Memory};
+use super::{Ledger, LedgerState};
 use crate::error::LedgerError;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{Record, Ticket, Write};
@@ -20,7 +20,7 @@ use crate::paxos::value::Value;
 
 const DIR: &str = "/ledger";
 
-fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, Memory), LedgerError> {
+fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, LedgerState), LedgerError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     Ledger::open(disk, Path::new(DIR), 0, true).map(|(ledger, memory)| (Arc::new(ledger), memory))
 }
@@ -38,10 +38,10 @@ impl Model {
     fn persist(&mut self, ledger: &Arc<Ledger>, mut write: Write) -> bool {
         write.ticket = Ticket(self.issued.len() as u64 + 1);
         self.issued.push(write.clone());
-        let heard = Arc::new(Mutex::new(None));
-        let theirs = Arc::clone(&heard);
+        let outcome = Arc::new(Mutex::new(None));
+        let theirs = Arc::clone(&outcome);
         ledger.persist(write, Arc::new(move |result| *theirs.lock() = Some(result.is_ok())));
-        let durable = heard.lock().expect("an inline ledger has told");
+        let durable = outcome.lock().expect("an inline ledger has called back");
         if durable {
             self.durable = self.issued.len();
         }
@@ -49,7 +49,7 @@ impl Model {
     }
 
     /// Checks the recovered state against the writes that must and that may have survived.
-    fn check(&self, memory: &Memory, context: &str) {
+    fn check(&self, memory: &LedgerState, context: &str) {
         let promise =
             |writes: &[Write]| writes.iter().filter_map(|write| write.promise).max().unwrap_or_default();
         let (least, most) = (promise(&self.issued[..self.durable]), promise(&self.issued));
@@ -62,12 +62,12 @@ impl Model {
             let all = writes.iter().flat_map(|write| write.records.iter().cloned());
             all.filter(|record| record.slot() > slot).collect()
         };
-        let covered = memory.snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.mark.slot);
+        let covered = memory.snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.meta.slot);
         assert!(covered >= self.snapshot, "{context}: the snapshot is gone");
         let (must, may) = (above(&self.issued[..self.durable], covered), above(&self.issued, covered));
         assert!(memory.records.len() >= must.len(), "{context}: acknowledged records are gone");
         assert_eq!(memory.records, may[..memory.records.len()], "{context}: other records, or another order");
-        assert_eq!(memory.uncertain_above, None, "{context}: nothing is damaged");
+        assert_eq!(memory.uncertain_above, None, "{context}: nothing is corrupt");
     }
 }
 
@@ -95,7 +95,7 @@ fn random_write(rng: &mut SmallRng, at: &mut u64) -> Write {
 }
 
 /// Runs a random history until it ends or the disk does.
-fn live(ledger: &Arc<Ledger>, rng: &mut SmallRng, model: &mut Model, at: &mut u64) -> Result<(), ()> {
+fn run_history(ledger: &Arc<Ledger>, rng: &mut SmallRng, model: &mut Model, at: &mut u64) -> Result<(), ()> {
     for _ in 0..12 {
         match rng.random_range(0..8) {
             0 => {
@@ -130,23 +130,23 @@ fn seeds() -> std::ops::Range<u64> {
 #[test]
 fn what_was_acknowledged_survives_a_crash_at_every_step() {
     for seed in seeds() {
-        let calm = SimDisk::new(seed, Faults::default());
-        let (ledger, _) = open(&calm).expect("a healthy disk");
+        let healthy = SimDisk::new(seed, Faults::default());
+        let (ledger, _) = open(&healthy).expect("a healthy disk");
         let mut rng = SmallRng::seed_from_u64(seed);
-        live(&ledger, &mut rng, &mut Model::default(), &mut 0).expect("a healthy disk");
-        for crash_at in 1..=calm.steps() {
+        run_history(&ledger, &mut rng, &mut Model::default(), &mut 0).expect("a healthy disk");
+        for crash_at in 1..=healthy.steps() {
             let context = format!("LOGGOS_LEDGER_SEED={seed}, step {crash_at}");
             let disk = SimDisk::new(seed, Faults { crash_at: Some(crash_at), ..Faults::default() });
             let (mut model, mut at) = (Model::default(), 0);
             let mut rng = SmallRng::seed_from_u64(seed);
             if let Ok((ledger, memory)) = open(&disk) {
                 model.check(&memory, &context);
-                let _ = live(&ledger, &mut rng, &mut model, &mut at);
+                let _ = run_history(&ledger, &mut rng, &mut model, &mut at);
             }
             let after = disk.after_crash(seed ^ crash_at, Faults::default());
             let (ledger, memory) = open(&after).unwrap_or_else(|error| panic!("{context}: {error}"));
             model.check(&memory, &context);
-            // And a second life on what the first one left.
+            // A second incarnation continues on the recovered state.
             let promised = memory.promised;
             let kept = memory.records.len();
             let mut second = Model { snapshot: model.snapshot, ..Model::default() };
@@ -158,10 +158,10 @@ fn what_was_acknowledged_survives_a_crash_at_every_step() {
                 uncertain: false,
             });
             second.durable = 1;
-            live(&ledger, &mut rng, &mut second, &mut at).expect("a healthy disk");
+            run_history(&ledger, &mut rng, &mut second, &mut at).expect("a healthy disk");
             drop(ledger);
             let (_, memory) = open(&after).unwrap_or_else(|error| panic!("{context}: {error}"));
-            assert!(memory.records.len() + memory.snapshot.map_or(0, |s| s.mark.slot.raw() as usize) >= kept);
+            assert!(memory.records.len() + memory.snapshot.map_or(0, |s| s.meta.slot.raw() as usize) >= kept);
             assert!(memory.promised >= promised);
         }
     }
@@ -185,16 +185,16 @@ fn journal_files(disk: &SimDisk) -> Vec<DirEntry> {
 }
 
 #[test]
-fn rotten_votes_make_the_server_uncertain_until_a_write_says_that_it_is_over() {
+fn corrupt_votes_make_the_server_uncertain_until_a_write_clears_that() {
     let disk = SimDisk::new(3, Faults::default());
     let (ledger, _) = open(&disk).expect("a healthy disk");
     let mut model = Model::default();
     (1..=9).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
     drop(ledger);
     let file = Path::new(DIR).join("votes").join(&journal_files(&disk)[0].name);
-    // A group takes a page: the fifth one rots.
+    // A group takes a page, so this corrupts the fifth.
     disk.rot(&file, 4 * 4096 + 2000);
-    let (ledger, memory) = open(&disk).expect("damage is no reason to forget the promise");
+    let (ledger, memory) = open(&disk).expect("corrupt votes do not lose the promise");
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)), "the fourth write said that three were chosen");
     let slots: Vec<u64> = memory.records.iter().map(|record| record.slot().raw()).collect();
     assert_eq!(slots, [1, 2, 3, 4, 6, 7, 8, 9]);
@@ -202,7 +202,7 @@ fn rotten_votes_make_the_server_uncertain_until_a_write_says_that_it_is_over() {
     drop(ledger);
     let (ledger, memory) = open(&disk).expect("again");
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)));
-    // A snapshot that covers the damage lets the rotten file go; the mark stays until the engine is certain.
+    // A snapshot that covers the corruption releases its file; the marker stays until the engine is certain.
     ledger.write_snapshot(Slot::new(10), b"", b"").expect("a healthy disk");
     ledger.release(Slot::new(10)).expect("a healthy disk");
     drop(ledger);
@@ -215,7 +215,7 @@ fn rotten_votes_make_the_server_uncertain_until_a_write_says_that_it_is_over() {
 }
 
 #[test]
-fn a_sector_that_can_not_be_read_makes_uncertain_and_keeps_nobody_from_starting() {
+fn an_unreadable_sector_makes_the_server_uncertain_and_it_still_starts() {
     for (file, position) in [("votes", 2 * 4096 + 700), ("votes", 3 * 4096), ("promise", 0), ("released", 0)]
     {
         let disk = SimDisk::new(5, Faults::default());
@@ -239,26 +239,26 @@ fn a_sector_that_can_not_be_read_makes_uncertain_and_keeps_nobody_from_starting(
 }
 
 #[test]
-fn the_mark_of_damage_stays_until_what_stands_for_the_lost_votes_is_durable() {
+fn the_uncertainty_marker_stays_until_the_lost_votes_are_durably_replaced() {
     let disk = SimDisk::new(7, Faults::default());
     let (ledger, _) = open(&disk).expect("a healthy disk");
     let mut model = Model::default();
     (1..=3).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
     drop(ledger);
-    // The last group rots: the next one takes its place, and then the mark alone tells of it.
+    // The next group overwrites the corrupt last one, and then only the marker records the loss.
     disk.rot(&Path::new(DIR).join("votes").join(&journal_files(&disk)[0].name), 2 * 4096 + 2000);
     let mut marked = 0;
     for crash_at in 1.. {
-        let damaged = disk.after_crash(crash_at, Faults { crash_at: Some(crash_at), ..Faults::default() });
+        let corrupt = disk.after_crash(crash_at, Faults { crash_at: Some(crash_at), ..Faults::default() });
         let mut model = Model::default();
-        let done = open(&damaged).is_ok_and(|(ledger, memory)| {
+        let done = open(&corrupt).is_ok_and(|(ledger, memory)| {
             assert_eq!(memory.uncertain_above, Some(Slot::new(1)));
             // The lost slots are learned again, which ends the uncertainty.
             model.persist(&ledger, accepted(3)) && model.persist(&ledger, accepted(4))
         });
-        let (_, memory) = open(&damaged.after_crash(crash_at, Faults::default())).expect("it starts");
+        let (_, memory) = open(&corrupt.after_crash(crash_at, Faults::default())).expect("it starts");
         let again = memory.records.iter().any(|record| record.slot() == Slot::new(3));
-        assert!(again || memory.uncertain_above.is_some(), "step {crash_at}: a lost vote is forgotten");
+        assert!(again || memory.uncertain_above.is_some(), "step {crash_at}: a lost vote goes unnoticed");
         marked += usize::from(memory.uncertain_above.is_some());
         if done {
             assert_eq!(memory.uncertain_above, None);
@@ -276,13 +276,13 @@ fn the_very_first_votes_are_missed_too() {
     (1..=3).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
     drop(ledger);
     disk.rot(&Path::new(DIR).join("votes").join(&journal_files(&disk)[0].name), 700);
-    let (_, memory) = open(&disk).expect("damage is no reason to forget the promise");
+    let (_, memory) = open(&disk).expect("corrupt votes do not lose the promise");
     assert_eq!(memory.uncertain_above, Some(Slot::ZERO));
     assert_eq!(memory.records.len(), 2);
 }
 
 #[test]
-fn a_rotten_snapshot_costs_an_older_one_and_the_hint() {
+fn a_corrupt_snapshot_costs_an_older_one_and_the_hint() {
     let disk = SimDisk::new(4, Faults::default());
     let (ledger, _) = open(&disk).expect("a healthy disk");
     let mut model = Model::default();
@@ -295,7 +295,7 @@ fn a_rotten_snapshot_costs_an_older_one_and_the_hint() {
     disk.rot(&Path::new(DIR).join("snapshots/snapshot-0000000000000004"), 1000);
     let (ledger, memory) = open(&disk).expect("two older ones are there");
     let snapshot = memory.snapshot.expect("an older one");
-    assert_eq!((snapshot.mark.slot, &snapshot.head[..]), (Slot::new(3), &b"head"[..]));
+    assert_eq!((snapshot.meta.slot, &snapshot.head[..]), (Slot::new(3), &b"head"[..]));
     assert_eq!(memory.chosen_upto, Slot::ZERO);
     assert_eq!(memory.records.len(), 1, "the fourth vote is still there");
     assert!(ledger.scrub().is_empty(), "what is kept can be read");
@@ -313,15 +313,15 @@ fn a_snapshot_goes_to_a_peer_in_pieces() {
         assert_eq!(total, mark.bytes);
         rounds += 1;
         match receiver.receive_chunk(mark.slot, offset, total, &bytes).expect("a healthy disk") {
-            super::Received::Partly(next) => offset = next,
-            super::Received::Whole(snapshot) => break snapshot,
+            super::Received::Partial(next) => offset = next,
+            super::Received::Complete(snapshot) => break snapshot,
         }
         assert!(rounds < 100);
     };
     assert_eq!((&whole.head[..], &whole.state[..]), (&b"head"[..], &state[..]));
     let (total, mut bytes) = sender.snapshot_chunk(mark.slot, 0).map(|c| c.expect("kept")).expect("there");
-    let damaged = bytes.split_to(100);
-    let broken = receiver.receive_chunk(Slot::new(9), 0, total.min(100), &damaged);
+    let corrupt = bytes.split_to(100);
+    let broken = receiver.receive_chunk(Slot::new(9), 0, total.min(100), &corrupt);
     assert!(matches!(broken, Err(LedgerError::Corrupt { .. })), "half a snapshot is none");
     drop(receiver);
     assert_eq!(open(&to).expect("again").1.snapshot, Some(whole));
@@ -331,7 +331,7 @@ fn a_snapshot_goes_to_a_peer_in_pieces() {
 fn a_snapshot_that_finds_no_space_takes_none() {
     let disk = SimDisk::new(9, Faults::default());
     let (ledger, _) = open(&disk).expect("a healthy disk");
-    let files = || disk.list(&Path::new(DIR).join("snapshots")).expect("a folder").len();
+    let files = || disk.list(&Path::new(DIR).join("snapshots")).expect("a directory").len();
     let piece = |slot, offset| ledger.receive_chunk(Slot::new(slot), offset, 9_000, &[0; 1_000]);
     piece(5, 0).expect("a healthy disk");
     assert_eq!(files(), 1);
@@ -340,14 +340,14 @@ fn a_snapshot_that_finds_no_space_takes_none() {
     assert!(piece(5, 1_000).is_err());
     assert_eq!(files(), 0, "what can't become whole is gone");
     disk.set_faults(Faults::default());
-    piece(5, 0).expect("there is room again");
+    piece(5, 0).expect("there is space again");
     piece(6, 0).expect("a newer one");
     assert_eq!(files(), 1, "one is received at a time");
-    ledger.write_snapshot(Slot::new(3), b"head", &[1; 10_000]).expect("there is room again");
+    ledger.write_snapshot(Slot::new(3), b"head", &[1; 10_000]).expect("there is space again");
 }
 
 #[test]
-fn who_has_forgotten_votes_knows_it_after_a_crash() {
+fn a_witness_knows_after_a_crash_which_votes_it_released() {
     let disk = SimDisk::new(7, Faults::default());
     let (ledger, _) = open(&disk).expect("a healthy disk");
     let mut model = Model::default();
@@ -362,7 +362,7 @@ fn who_has_forgotten_votes_knows_it_after_a_crash() {
 }
 
 #[test]
-fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_believed_only_with_all_of_it() {
+fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_trusted_only_with_all_of_it() {
     const RECORDS: u64 = 10;
     let record = |slot: u64| {
         let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 1_800_000])]);
@@ -370,15 +370,15 @@ fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_believed_only_with
     };
     let records: Vec<Record> = (1..=RECORDS).map(record).collect();
     let write = Write { records, chosen_upto: Slot::new(RECORDS), ..accepted(1) };
-    let calm = SimDisk::new(8, Faults::default());
-    let (ledger, _) = open(&calm).expect("a healthy disk");
-    let before = calm.steps();
+    let healthy = SimDisk::new(8, Faults::default());
+    let (ledger, _) = open(&healthy).expect("a healthy disk");
+    let before = healthy.steps();
     let mut model = Model::default();
     assert!(model.persist(&ledger, write.clone()), "it is no failure of the disk");
     drop(ledger);
-    // Most steps prepare files: the next one behind the first append, and another behind the last.
-    let crash_at = before + (calm.steps() - before) / 4;
-    let (_, memory) = open(&calm).expect("again");
+    // Most steps prepare files: the next one after the first append, and another after the last.
+    let crash_at = before + (healthy.steps() - before) / 4;
+    let (_, memory) = open(&healthy).expect("again");
     model.check(&memory, "a healthy disk");
     assert_eq!(memory.chosen_upto, write.chosen_upto);
 

@@ -1,10 +1,9 @@
-//! The records of the ledger on the commit journal: a growing chain, released as snapshots make it
-//! superfluous.
+//! The ledger's records in the commit journal: a growing chain of files, deleted as snapshots cover them.
 //!
-//! Each write of the engine is one append: a hint how far the chosen prefix reached, then its records. A long
-//! write is several, and the last one has the hint. A torn end was never acknowledged and is cut by the
-//! journal itself; damage is acknowledged memory that is gone, and is reported as the slot above which votes
-//! may be missing.
+//! Each write of the engine is one append: a hint of the chosen prefix, then its records. A long write is
+//! several appends, and the last has the hint. A torn end was never acknowledged, and the journal truncates
+//! it. Corruption has destroyed acknowledged records, and is reported as the slot above which votes may be
+//! missing.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -23,21 +22,20 @@ use crate::paxos::event::Record;
 
 /// Bytes of each journal file.
 const JOURNAL_FILE_BYTES: u64 = 16 << 20;
-/// The longest entry that may be proposed: with all that is written around it, it fits into a journal file.
+/// The longest entry that may be proposed. With its framing it fits into a journal file.
 pub(crate) const ENTRY_BYTES_MAX: usize = JOURNAL_FILE_BYTES as usize / 2;
-/// Records up to so many bytes are appended as one. A leader's whole window is more than a journal file
-/// holds.
+/// The most bytes of records in one append. A leader's whole window is more than a journal file holds.
 const PIECE_BYTES: usize = 4 << 20;
-/// Places closer together than this are remembered as one.
-const MARK_EVERY: u64 = 1 << 20;
-/// An entry that says how far the chosen prefix reached.
+/// Release points closer together than this are merged.
+const RELEASE_POINT_BYTES: u64 = 1 << 20;
+/// The tag of an entry that holds the end of the chosen prefix.
 const HINT: u8 = 0;
-/// An entry that holds a record.
+/// The tag of an entry that holds a record.
 const RECORD: u8 = 1;
 
-/// Told when an append is durable, or never will be.
+/// The callback for when an append is durable, or has failed.
 pub(super) type Appended = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
-/// The same for all pieces of a write: the last one tells, or the first that fails.
+/// The callback shared by all pieces of a write. The last piece runs it, or the first that fails.
 type AppendedOnce = Arc<Mutex<Option<Appended>>>;
 
 /// The result of replaying the journal.
@@ -49,13 +47,13 @@ pub(super) struct Found {
     pub chosen_upto: Slot,
     /// Records above this slot may be lost.
     pub uncertain_above: Option<Slot>,
-    /// Where damage was seen first.
-    pub damage: Option<(PathBuf, u64)>,
+    /// The file and position of the first corruption.
+    pub corruption: Option<(PathBuf, u64)>,
 }
 
-/// Up to which slot everything before a place speaks, its hints included.
+/// A journal position, with the highest slot in the records and hints before it.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct ReleasePoint {
     highest: Slot,
     end: Lsn,
 }
@@ -72,7 +70,7 @@ struct Piece {
 #[derive(Debug)]
 pub(super) struct Votes {
     journal: Journal,
-    marks: Arc<Mutex<VecDeque<Mark>>>,
+    release_points: Arc<Mutex<VecDeque<ReleasePoint>>>,
     /// The stored release position; it never decreases.
     released: Mutex<Lsn>,
     disk: Arc<dyn Disk>,
@@ -80,7 +78,7 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    /// Opens the journal below `dir` and gives back the records of slots above `floor`.
+    /// Opens the journal in `dir`, and returns the records of the slots above `floor`.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -95,20 +93,21 @@ impl Votes {
             ..JournalOptions::default()
         };
         let journal_dir = dir.join("votes");
-        let mut replay = Replay { floor, found: Found::default(), marks: VecDeque::new(), failure: None };
+        let mut replay =
+            Replay { floor, found: Found::default(), release_points: VecDeque::new(), failure: None };
         let journal = Journal::open(Arc::clone(&disk), &journal_dir, options, from, &mut |replayed| {
             replay.take(&journal_dir, replayed);
         })?;
-        let Replay { found, marks, failure, .. } = replay;
+        let Replay { found, release_points, failure, .. } = replay;
         if let Some(failure) = failure {
             return Err(failure);
         }
-        let marks = Arc::new(Mutex::new(marks));
+        let release_points = Arc::new(Mutex::new(release_points));
         let released = Mutex::new(from.unwrap_or_default());
-        Ok((Self { journal, marks, released, disk, dir: dir.to_owned() }, found))
+        Ok((Self { journal, release_points, released, disk, dir: dir.to_owned() }, found))
     }
 
-    /// Appends a write, and tells when all of it is durable. Never waits for the disk.
+    /// Appends a write, and runs `done` when all of it is durable. Never blocks.
     pub fn append(&self, chosen_upto: Slot, records: &[Record], done: Appended) {
         let done = Arc::new(Mutex::new(Some(done)));
         let mut piece = Piece::default();
@@ -121,8 +120,8 @@ impl Votes {
             piece.highest = piece.highest.max(record.slot());
             piece.entries.push(Entry { head: vec![RECORD], body });
         }
-        // Not before the last piece: a vote below the hint is taken for the chosen value, unless a record
-        // says otherwise.
+        // Only in the last piece: a vote below the hint is taken as the chosen value, unless a record says
+        // otherwise.
         let mut hint = vec![HINT];
         hint.extend_from_slice(&chosen_upto.raw().to_be_bytes());
         piece.entries.insert(0, Entry { head: hint, body: Bytes::new() });
@@ -132,88 +131,88 @@ impl Votes {
 
     fn append_piece(&self, piece: Piece, last: bool, done: &AppendedOnce) {
         if done.lock().is_none() {
-            // A piece before it has failed: the hint must not stand without those records.
+            // An earlier piece has failed, and the hint must not be written without its records.
             return;
         }
         let Piece { entries, highest, .. } = piece;
-        let (marks, theirs) = (Arc::clone(&self.marks), Arc::clone(done));
-        let tell = move |result: Result<Lsn, JournalError>| {
+        let (release_points, theirs) = (Arc::clone(&self.release_points), Arc::clone(done));
+        let on_append = move |result: Result<Lsn, JournalError>| {
             if let Ok(end) = &result {
-                remember(&mut marks.lock(), Mark { highest, end: *end });
+                add_release_point(&mut release_points.lock(), ReleasePoint { highest, end: *end });
             }
             if last || result.is_err() {
-                tell_once(&theirs, result.map(drop));
+                complete_once(&theirs, result.map(drop));
             }
         };
-        if let Err(error) = self.journal.append(entries, Box::new(tell)) {
-            tell_once(done, Err(error));
+        if let Err(error) = self.journal.append(entries, Box::new(on_append)) {
+            complete_once(done, Err(error));
         }
     }
 
-    /// Lets go of what speaks of slots up to `upto` alone. Waits for the disk.
+    /// Deletes the part of the journal that concerns only slots up to `upto`. Blocks on the disk.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
-        let mut place = None;
+        let mut lsn = None;
         {
-            let mut marks = self.marks.lock();
-            while let Some(mark) = marks.pop_front_if(|mark| mark.highest <= upto) {
-                place = Some(mark.end);
+            let mut release_points = self.release_points.lock();
+            while let Some(point) = release_points.pop_front_if(|point| point.highest <= upto) {
+                lsn = Some(point.end);
             }
         }
-        place.map_or(Ok(()), |place| self.let_go(place))
+        lsn.map_or(Ok(()), |lsn| self.store_release(lsn))
     }
 
-    fn let_go(&self, place: Lsn) -> Result<(), LedgerError> {
+    fn store_release(&self, lsn: Lsn) -> Result<(), LedgerError> {
         let mut released = self.released.lock();
-        if place > *released {
-            write_release(&self.disk, &self.dir, place)?;
-            *released = place;
-            self.journal.release_before(place);
+        if lsn > *released {
+            write_release(&self.disk, &self.dir, lsn)?;
+            *released = lsn;
+            self.journal.release_before(lsn);
         }
         Ok(())
     }
 
-    /// The end of what is durable.
+    /// The end of the durable records.
     pub fn durable_end(&self) -> Lsn {
         self.journal.durable_end()
     }
 
-    /// Lets go of everything before a place. Waits for the disk.
-    pub fn release_before(&self, place: Lsn) -> Result<(), LedgerError> {
-        self.marks.lock().retain(|mark| mark.end > place);
-        self.let_go(place)
+    /// Deletes everything before a position. Blocks on the disk.
+    pub fn release_before(&self, lsn: Lsn) -> Result<(), LedgerError> {
+        self.release_points.lock().retain(|point| point.end > lsn);
+        self.store_release(lsn)
     }
 
-    /// Reads the next file again. Waits for the disk.
+    /// Scrubs the next file. Blocks on the disk.
     pub fn scrub(&self, from: Option<Lsn>) -> Result<Scrubbed, LedgerError> {
         Ok(self.journal.scrub(from)?)
     }
 
-    /// Writes what was appended, and ends.
+    /// Writes what was appended, and closes.
     pub fn close(&self) {
         self.journal.close();
     }
 }
 
-fn tell_once(done: &AppendedOnce, result: Result<(), JournalError>) {
+fn complete_once(done: &AppendedOnce, result: Result<(), JournalError>) {
     let done = done.lock().take();
     if let Some(done) = done {
         done(result.map_err(LedgerError::from));
     }
 }
 
-fn remember(marks: &mut VecDeque<Mark>, next: Mark) {
-    match marks.back_mut() {
-        Some(last) if next.end.position() - last.end.position() < MARK_EVERY => {
-            *last = Mark { highest: last.highest.max(next.highest), end: next.end };
+fn add_release_point(release_points: &mut VecDeque<ReleasePoint>, next: ReleasePoint) {
+    match release_points.back_mut() {
+        Some(last) if next.end.position() - last.end.position() < RELEASE_POINT_BYTES => {
+            *last = ReleasePoint { highest: last.highest.max(next.highest), end: next.end };
         }
-        _ => marks.push_back(next),
+        _ => release_points.push_back(next),
     }
 }
 
 /// Why a journal entry with a valid checksum can't be decoded.
 #[derive(Debug, thiserror::Error)]
 enum EntryError {
-    #[error("a hint is cut short")]
+    #[error("a hint is truncated")]
     TruncatedHint,
     #[error(transparent)]
     Record(#[from] CodecError),
@@ -224,7 +223,7 @@ enum EntryError {
 struct Replay {
     floor: Slot,
     found: Found,
-    marks: VecDeque<Mark>,
+    release_points: VecDeque<ReleasePoint>,
     failure: Option<LedgerError>,
 }
 
@@ -242,13 +241,13 @@ impl Replay {
                         }
                     }
                 }
-                remember(&mut self.marks, Mark { highest, end });
+                add_release_point(&mut self.release_points, ReleasePoint { highest, end });
             }
             Replayed::Corruption { path, position } => {
                 // Any vote lost here lies above the prefix that earlier records mark as chosen.
                 let known = self.found.chosen_upto;
                 self.found.uncertain_above.get_or_insert(known);
-                self.found.damage.get_or_insert((path, position));
+                self.found.corruption.get_or_insert((path, position));
             }
         }
     }
@@ -273,7 +272,8 @@ impl Replay {
     }
 }
 
-/// The place from which on the journal is needed; kept so that a start doesn't read what was let go of.
+/// The position from which the journal is needed. It is stored, so that a start doesn't read released
+/// records.
 fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerError> {
     let path = dir.join("released");
     let io = |e: std::io::Error| LedgerError::io("read", &path, &e);
@@ -286,20 +286,20 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
         Err(error) if is_unreadable(&error) || error.kind() == std::io::ErrorKind::UnexpectedEof => false,
         read => read.map(|()| true).map_err(io)?,
     };
-    let (place, mut crc) = bytes.split_at(16);
-    if !read || crc.get_u32() != crc32fast::hash(place) {
-        // Replay finds that something lies before what is there, and that counts as damage of the votes.
+    let (lsn, mut crc) = bytes.split_at(16);
+    if !read || crc.get_u32() != crc32fast::hash(lsn) {
+        // Replay then finds the journal's beginning missing, which counts as corruption of the votes.
         tracing::error!(path = %path.display(), "the ledger's release mark is corrupt; replaying all votes");
         return Ok(None);
     }
     let mut raw = [0; 16];
-    raw.copy_from_slice(place);
+    raw.copy_from_slice(lsn);
     Ok(Some(Lsn::from_bytes(raw)))
 }
 
-fn write_release(disk: &Arc<dyn Disk>, dir: &Path, place: Lsn) -> Result<(), LedgerError> {
+fn write_release(disk: &Arc<dyn Disk>, dir: &Path, lsn: Lsn) -> Result<(), LedgerError> {
     let (path, aside) = (dir.join("released"), dir.join("released.tmp"));
-    let mut bytes = place.to_bytes().to_vec();
+    let mut bytes = lsn.to_bytes().to_vec();
     bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
     let write = || {
         let file = disk.open(&aside, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;

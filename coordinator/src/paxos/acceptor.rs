@@ -1,9 +1,9 @@
-//! The acceptor: a server's memory of what it promised and what it accepted.
+//! The acceptor: a server's promise and votes.
 //!
-//! It follows one rule, P1a of the paper: *accept a proposal numbered n iff no response was given to a
-//! prepare numbered above n* (`basic` shows it for one slot). It decides in memory; the engine writes what it
-//! says is to be written, and lets no answer out before that is durable. Slots of the chosen prefix are the
-//! learner's; here are only the open ones.
+//! It follows rule P1a of the paper: *accept a proposal numbered n iff no response was given to a prepare
+//! numbered above n* (`basic` shows it for one slot). It decides in memory; the engine writes the decision,
+//! and sends no response before that is durable. It holds only the open slots: the chosen prefix is the
+//! learner's.
 
 use std::collections::BTreeMap;
 
@@ -17,36 +17,36 @@ use super::value::Value;
 /// An acceptor's decision on a prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prepared {
-    /// Promised now: to be written before the answer.
+    /// A new promise, which must be durable before the response.
     Promised,
-    /// Had promised it before: answer again.
+    /// It had promised this ballot before, and responds again.
     Duplicate,
-    /// Has promised more.
+    /// It has promised a higher ballot.
     Rejected,
 }
 
 /// An acceptor's decision on a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
-    /// Accepted: a record is to be written before the answer, and before it the promise if it is new.
+    /// Accepted. A new promise and then the record must be durable before the response.
     Accepted {
         /// The proposal's ballot was above the promise and is now promised.
         new_promise: bool,
     },
-    /// The very same proposal had been accepted before: answer again.
+    /// It had accepted the same proposal before, and responds again.
     Duplicate,
-    /// Has promised more.
+    /// It has promised a higher ballot.
     Rejected,
 }
 
-/// Damage found at the start: which votes may be gone, and when that stops mattering.
+/// Corruption found at the start: which votes may be lost, and when that stops mattering.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Uncertain {
     /// Votes for slots above this one may be missing.
     above: Slot,
     /// The promise at the crash.
     promised: Ballot,
-    /// Once the chosen prefix reaches this slot the lost votes are of no more use to anybody.
+    /// The lost votes no longer matter once the chosen prefix reaches this slot.
     ends_at: Option<Slot>,
 }
 
@@ -72,21 +72,21 @@ impl Acceptor {
         self.promised
     }
 
-    /// Takes back a vote from the ledger. Later records of a slot replace earlier ones.
+    /// Restores a vote from the ledger. Later records of a slot replace earlier ones.
     pub fn recover(&mut self, ballot: Ballot, slot: Slot, value: Value) {
         if self.accepted.get(&slot).is_none_or(|(earlier, _)| *earlier <= ballot) {
-            self.keep(slot, ballot, value);
+            self.insert(slot, ballot, value);
         }
     }
 
-    fn keep(&mut self, slot: Slot, ballot: Ballot, value: Value) {
+    fn insert(&mut self, slot: Slot, ballot: Ballot, value: Value) {
         self.weight += value.weight();
         if let Some((_, former)) = self.accepted.insert(slot, (ballot, value)) {
             self.weight -= former.weight();
         }
     }
 
-    /// How many votes it keeps, and what their values weigh in bytes.
+    /// The number of its votes, and the bytes of their values.
     pub fn kept(&self) -> (usize, usize) {
         (self.accepted.len(), self.weight)
     }
@@ -129,7 +129,7 @@ impl Acceptor {
         }
         let new_promise = ballot > self.promised;
         self.promised = self.promised.max(ballot);
-        self.keep(slot, ballot, value.clone());
+        self.insert(slot, ballot, value.clone());
         Ok(Acceptance::Accepted { new_promise })
     }
 
@@ -146,14 +146,14 @@ impl Acceptor {
         confirmed.then_some(value)
     }
 
-    /// Its votes from `from` on, for a promise.
+    /// Its votes in the slots from `from` on, for a promise.
     pub fn reports(&self, from: Slot) -> impl Iterator<Item = (Slot, Report)> + '_ {
         self.accepted.range(from..).map(|(slot, (ballot, value))| {
             (*slot, Report::Accepted { ballot: *ballot, value: value.clone() })
         })
     }
 
-    /// Below this slot its silence means that it accepted nothing.
+    /// Below this slot, reporting no vote means that it accepted nothing.
     pub fn certain_below(&self) -> Slot {
         match &self.uncertain {
             Some(uncertain) if !self.mutations.has(Mutation::CorruptionCountsAsEmpty) => {
@@ -168,11 +168,11 @@ impl Acceptor {
         self.uncertain.is_some()
     }
 
-    /// A leader at `ballot` has told this life of the server that it proposed up to `last_proposed` (above 0:
-    /// its own first value included). From there on whatever was lost can't be missed: at the same ballot
-    /// nothing lost lies beyond, and a higher ballot's recovery did without this acceptor's silence. That
-    /// holds for the membership that the leader has asked; the next one may have voted further on.
-    pub fn heard_leader(&mut self, ballot: Ballot, last_proposed: Slot) {
+    /// A leader at `ballot` has reported to this incarnation that it proposed up to `last_proposed` (if above
+    /// 0, that includes its `LeaderStart`). Lost votes can't matter beyond that slot: at the same ballot none
+    /// lies there, and a higher ballot's phase 1 succeeded without relying on this acceptor. That holds only
+    /// for the membership that the leader has prepared; the next one may have voted in later slots.
+    pub fn on_leader_progress(&mut self, ballot: Ballot, last_proposed: Slot) {
         if let Some(uncertain) = &mut self.uncertain
             && uncertain.ends_at.is_none()
             && last_proposed > Slot::ZERO
@@ -182,8 +182,7 @@ impl Acceptor {
         }
     }
 
-    /// The chosen prefix has reached `chosen_upto`, with the memberships that stand there: those votes have
-    /// done their work.
+    /// Drops the votes of the chosen prefix, which has reached `chosen_upto` with the memberships `configs`.
     pub fn chosen(&mut self, chosen_upto: Slot, configs: &ConfigHistory) {
         while let Some(entry) = self.accepted.first_entry()
             && *entry.key() <= chosen_upto
@@ -194,7 +193,7 @@ impl Acceptor {
         assert_eq!(self.weight == 0, self.accepted.is_empty(), "the weight follows the votes");
         if let Some(uncertain) = &mut self.uncertain
             && let Some(end) = uncertain.ends_at.take_if(|end| *end <= chosen_upto)
-            && configs.is_settled(end)
+            && configs.is_stable(end)
         {
             self.uncertain = None;
         }
@@ -247,22 +246,22 @@ mod tests {
         let mut acceptor = Acceptor::new(ballot(3, 1), Mutations::NONE);
         acceptor.recover_uncertain(Slot::new(10));
         assert_eq!(acceptor.certain_below(), Slot::new(11));
-        acceptor.heard_leader(ballot(2, 2), Slot::new(20));
-        acceptor.heard_leader(ballot(4, 2), Slot::ZERO);
+        acceptor.on_leader_progress(ballot(2, 2), Slot::new(20));
+        acceptor.on_leader_progress(ballot(4, 2), Slot::ZERO);
         let mut configs = ConfigHistory::founding(Config::founding(Vec::new()), 8);
         acceptor.chosen(Slot::new(30), &configs);
         assert!(
             acceptor.is_uncertain(),
             "neither an older ballot nor a leader that has proposed nothing ends it"
         );
-        acceptor.heard_leader(ballot(4, 2), Slot::new(40));
-        acceptor.heard_leader(ballot(4, 2), Slot::new(99));
+        acceptor.on_leader_progress(ballot(4, 2), Slot::new(40));
+        acceptor.on_leader_progress(ballot(4, 2), Slot::new(99));
         acceptor.chosen(Slot::new(39), &configs);
         assert!(acceptor.is_uncertain());
         configs.push(Slot::new(33), Arc::new(Config::founding(Vec::new())));
         acceptor.chosen(Slot::new(40), &configs);
-        assert!(acceptor.is_uncertain(), "others vote from 41 on, and the leader hadn't asked them");
-        acceptor.heard_leader(ballot(4, 2), Slot::new(41));
+        assert!(acceptor.is_uncertain(), "others vote from 41 on, and the leader has not prepared them");
+        acceptor.on_leader_progress(ballot(4, 2), Slot::new(41));
         acceptor.chosen(Slot::new(41), &configs);
         assert_eq!(acceptor.certain_below(), Slot::MAX);
     }
@@ -280,7 +279,7 @@ mod tests {
                     let outcome = acceptor.prepare(b);
                     prop_assert_eq!(outcome == Prepared::Rejected, b < before);
                 } else {
-                    // One value per ballot, as proposers see to it.
+                    // One value per ballot, as proposers guarantee.
                     let outcome = acceptor.accept(b, Slot::new(slot), &value(round as u8)).unwrap();
                     prop_assert_eq!(outcome == Acceptance::Rejected, b < before);
                 }

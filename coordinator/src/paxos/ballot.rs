@@ -1,18 +1,19 @@
-//! The numbers of Paxos: who speaks, with which proposal number, about which slot.
+//! The numbers of Paxos: server ids, ballots, slots, incarnations and ensemble ids.
 //!
-//! Source: Lamport, "Paxos Made Simple" (2001), section 2.2; a *slot* is the paper's instance. Everything in
-//! the coordinator that names a ballot or a slot uses these.
+//! Source: Lamport, "Paxos Made Simple" (2001), section 2.2. A *ballot* is the paper's proposal number, and a
+//! *slot* its instance.
 
 use std::fmt;
 
-/// A voter identity ("rid"): one memory. Assigned through the log and never reused (I12); `0` means none.
+/// The id of one data directory in an ensemble. It is assigned through the log and never reused (I12); `0`
+/// means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(u16);
 
 impl ServerId {
     /// No server.
     pub const NONE: Self = Self(0);
-    /// The first server of every cell.
+    /// The first server of every ensemble.
     pub const FIRST: Self = Self(1);
 
     /// Wraps a raw number from the wire or the disk.
@@ -30,7 +31,7 @@ impl ServerId {
         self.0 == 0
     }
 
-    /// The identity given out after this one.
+    /// The id assigned after this one.
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -99,7 +100,7 @@ impl fmt::Debug for Ballot {
     }
 }
 
-/// One instance of Paxos. Slots are chosen and applied from 1 on; `0` stands before the first.
+/// One instance of Paxos. The first slot is 1.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u64);
 
@@ -183,8 +184,8 @@ impl SlotRange {
     }
 }
 
-/// One life of a server's process: counted up durably at every start, so that a message meant for, or sent
-/// by, a former life is known for what it is. `0` = not known yet.
+/// One run of a server's process. It is incremented durably at every start, so that messages to or from an
+/// earlier run are recognised. `0` means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u64);
 
@@ -202,7 +203,7 @@ impl Incarnation {
         self.0
     }
 
-    /// The next life.
+    /// The next incarnation.
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -214,12 +215,12 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The name of a cell, drawn when it was formed. Frames of another cell are dropped.
+/// The random id of an ensemble. Frames of another ensemble are dropped.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EnsembleId(u128);
 
 impl EnsembleId {
-    /// No cell yet: an empty directory.
+    /// No ensemble yet: an empty directory.
     pub const NONE: Self = Self(0);
 
     /// Wraps a raw value from the wire or the disk.
@@ -232,14 +233,14 @@ impl EnsembleId {
         self.0
     }
 
-    /// The id of a cell that is recovered from this one: the same upper half, the next generation in the 32
-    /// bits below, and random lowest bits, in which two recoveries of one cell differ.
+    /// The id of an ensemble that is recovered from this one: the same upper half, the next generation in the
+    /// 32 bits below, and random lowest bits, in which two recoveries of one ensemble differ.
     pub const fn successor(self, random: u32) -> Self {
         let generation = self.generation().wrapping_add(1);
         Self(self.0 >> 64 << 64 | (generation as u128) << 32 | random as u128 | 1)
     }
 
-    /// Whether this cell was recovered from `earlier`, directly or not.
+    /// Whether this ensemble was recovered from `earlier`, directly or not.
     pub const fn succeeds(self, earlier: Self) -> bool {
         self.0 >> 64 == earlier.0 >> 64
             && self.generation().wrapping_sub(earlier.generation()).cast_signed() > 0
@@ -267,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recovered_cell_succeeds_its_ancestors_only() {
+    fn a_recovered_ensemble_succeeds_its_ancestors_only() {
         for old in [EnsembleId::new(7 << 64 | 5), EnsembleId::new(u128::MAX)] {
             let (new, sibling) = (old.successor(2), old.successor(4));
             assert!(new.succeeds(old) && new.successor(2).succeeds(old));

@@ -11,8 +11,8 @@
 //! | P2b | ... that is issued by any proposer has v | follows from P2c |
 //! | P2c | n with v is issued only if some majority S has accepted nothing below n, or v is the highest-numbered that S has accepted below n | [`Proposer::proposal`] |
 //!
-//! P2 is what is wanted; each rule below it is stronger and easier to keep, until P2c is something that a
-//! proposer can do: ask a majority what it has accepted, and have it promise to accept nothing older from now
+//! P2 is the goal; each rule below it is stronger and easier to keep, until P2c is something that a
+//! proposer can do: learn what a majority has accepted, and have it promise to accept nothing older from now
 //! on.
 //!
 //! The engine runs one such instance per slot, all of a leader's slots sharing their phase 1: its `acceptor`
@@ -33,7 +33,7 @@ pub struct Proposal<V> {
     pub value: V,
 }
 
-/// One acceptor's whole memory. It must survive crashes: an acceptor that forgets has broken its promise.
+/// One acceptor's state. It must be durable: an acceptor that loses it has broken its promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor<V> {
     promised: Ballot,
@@ -41,13 +41,13 @@ pub struct Acceptor<V> {
 }
 
 impl<V: Clone> Acceptor<V> {
-    /// An acceptor that has heard nothing yet.
+    /// An acceptor without a promise or a vote.
     pub fn new() -> Self {
         Self { promised: Ballot::NONE, accepted: None }
     }
 
-    /// Phase 1: a prepare request. Answered, with what was accepted before, by the promise never to accept a
-    /// proposal numbered below `ballot` again; `None` if more was promised already.
+    /// Phase 1: promises never to accept a proposal numbered below `ballot`, and returns the proposal
+    /// accepted before. `None` if it has promised a higher ballot.
     pub fn prepare(&mut self, ballot: Ballot) -> Option<Option<Proposal<V>>> {
         if ballot < self.promised {
             return None;
@@ -56,7 +56,7 @@ impl<V: Clone> Acceptor<V> {
         Some(self.accepted.clone())
     }
 
-    /// Phase 2: an accept request. P1a decides, and nothing else does. Whether it was accepted.
+    /// Phase 2: returns whether the proposal is accepted, which P1a alone decides.
     pub fn accept(&mut self, proposal: &Proposal<V>) -> bool {
         if proposal.ballot < self.promised {
             return false;
@@ -87,37 +87,37 @@ impl<V: Clone> Proposer<V> {
         Self { ballot, preferred, promises: BTreeMap::new() }
     }
 
-    /// An acceptor has answered the prepare request.
+    /// Records an acceptor's response to the prepare request.
     pub fn promised(&mut self, acceptor: ServerId, accepted: Option<Proposal<V>>) {
         self.promises.insert(acceptor, accepted);
     }
 
-    /// P2c: once a majority has promised, the value of the highest-numbered proposal among all that it has
-    /// accepted, or, if it has accepted none, any value, so the proposer's own.
+    /// P2c: once a majority has promised, the value of the highest-numbered proposal that it has accepted, or
+    /// the proposer's own value if it has accepted none.
     pub fn proposal(&self, acceptors: &BTreeSet<ServerId>) -> Option<Proposal<V>> {
-        let answers: Vec<_> = acceptors.iter().filter_map(|acceptor| self.promises.get(acceptor)).collect();
-        if answers.len() < majority(acceptors.len()) {
+        let responses: Vec<_> = acceptors.iter().filter_map(|acceptor| self.promises.get(acceptor)).collect();
+        if responses.len() < majority(acceptors.len()) {
             return None;
         }
-        let highest = answers.into_iter().flatten().max_by_key(|proposal| proposal.ballot);
+        let highest = responses.into_iter().flatten().max_by_key(|proposal| proposal.ballot);
         let value = highest.map_or(&self.preferred, |proposal| &proposal.value);
         Some(Proposal { ballot: self.ballot, value: value.clone() })
     }
 }
 
-/// Finds out what was chosen: a value is chosen when a majority has accepted one and the same proposal.
+/// Learns the chosen value. A value is chosen when a majority has accepted the same proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Learner<V> {
     votes: BTreeMap<Ballot, (V, Tally)>,
 }
 
 impl<V: Clone> Learner<V> {
-    /// A learner that has heard nothing yet.
+    /// A learner that has seen no votes.
     pub fn new() -> Self {
         Self { votes: BTreeMap::new() }
     }
 
-    /// An acceptor has accepted this. The value, if it is chosen by that.
+    /// Counts an acceptor's vote. Returns the value if it is now chosen.
     pub fn accepted(
         &mut self,
         acceptor: ServerId,
@@ -183,7 +183,7 @@ mod tests {
             }
         }
 
-        /// How many accepted.
+        /// Returns the number of acceptors that accepted.
         fn accept(&mut self, proposal: &Proposal<char>, at: &[u16]) -> usize {
             at.iter().filter(|n| self.vote(proposal, **n, |acceptor, p| acceptor.accept(p))).count()
         }
@@ -213,21 +213,21 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v']));
     }
 
-    /// P1: whoever waits for a second proposal, or for a prepare, never has the only one chosen.
+    /// P1: if acceptors waited for a second proposal or a prepare, a single proposal would never be chosen.
     #[test]
     fn without_p1_the_only_proposal_would_never_be_chosen() {
         let only = proposal(1, 1, 'v');
-        let choosy = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
+        let waits_for_another = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
             acceptor.accepted.is_some() && acceptor.accept(p)
         };
         let mut ensemble = Three::new();
-        assert!((1..=3).all(|n| !ensemble.vote(&only, n, choosy)));
+        assert!((1..=3).all(|n| !ensemble.vote(&only, n, waits_for_another)));
         let mut ensemble = Three::new();
         assert_eq!(ensemble.accept(&only, &[1, 2]), 2);
         assert_eq!(ensemble.chosen, BTreeSet::from(['v']));
     }
 
-    /// P1a: a promise that is not kept lets an old proposal in behind the back of a new one.
+    /// P1a: a broken promise lets an old proposal be chosen beside a new one.
     #[test]
     fn without_p1a_two_values_are_chosen() {
         let history = |rule: fn(&mut Acceptor<char>, &Proposal<char>) -> bool| {
@@ -246,15 +246,15 @@ mod tests {
             }
             ensemble.chosen
         };
-        let forgetful = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
+        let ignores_promise = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
             acceptor.accepted = Some(p.clone());
             true
         };
-        assert_eq!(history(forgetful), BTreeSet::from(['v', 'w']));
+        assert_eq!(history(ignores_promise), BTreeSet::from(['v', 'w']));
         assert_eq!(history(|acceptor, p| acceptor.accept(p)), BTreeSet::from(['w']));
     }
 
-    /// P2c, first half: what a majority has accepted binds whoever comes later.
+    /// P2c, first half: what a majority has accepted binds later proposers.
     #[test]
     fn without_p2c_a_later_proposer_overwrites_what_was_chosen() {
         let history = |keeps_p2c: bool| {
@@ -288,9 +288,9 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v', 'w']), "what the lower one would have done");
     }
 
-    /// P2c speaks of a majority: fewer acceptors may all have missed what was chosen.
+    /// P2c needs a majority: fewer acceptors may all have missed the chosen value.
     #[test]
-    fn a_minority_of_promises_binds_nobody() {
+    fn a_minority_of_promises_allows_no_proposal() {
         let mut ensemble = Three::new();
         ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
         let mut later = Proposer::new(ballot(2, 2), 'w');
@@ -299,9 +299,9 @@ mod tests {
         assert_eq!(later.proposal(&[ServerId::new(3)].into()), Some(proposal(2, 2, 'w')));
     }
 
-    /// An acceptor's memory must be durable.
+    /// An acceptor's state must be durable.
     #[test]
-    fn an_acceptor_that_forgets_lets_two_values_be_chosen() {
+    fn an_acceptor_that_loses_its_state_lets_two_values_be_chosen() {
         let mut ensemble = Three::new();
         ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
         ensemble.acceptors.insert(ServerId::new(2), Acceptor::new());
@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v', 'w']));
     }
 
-    /// Safe is not live: two proposers can go on for ever, which is why one of them is distinguished (section
+    /// Safety is not liveness: two proposers can compete for ever, which is why one is distinguished (section
     /// 2.4).
     #[test]
     fn two_proposers_may_keep_each_other_from_ever_succeeding() {
@@ -333,34 +333,34 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Happening {
+    enum Step {
         Prepare { round: u64, owner: u16, acceptor: u16 },
         Propose { round: u64, owner: u16, acceptor: u16 },
     }
 
-    fn happening() -> impl Strategy<Value = Happening> {
+    fn step() -> impl Strategy<Value = Step> {
         (any::<bool>(), 1u64..5, 1u16..4, 1u16..4).prop_map(|(prepare, round, owner, acceptor)| {
             if prepare {
-                Happening::Prepare { round, owner, acceptor }
+                Step::Prepare { round, owner, acceptor }
             } else {
-                Happening::Propose { round, owner, acceptor }
+                Step::Propose { round, owner, acceptor }
             }
         })
     }
 
     proptest! {
-        /// At most one value is chosen, however messages are lost, duplicated or delayed. And slot by slot
-        /// the engine's acceptor and recovery say the same as this file.
+        /// At most one value is chosen, however messages are lost, duplicated or delayed. In each slot the
+        /// engine's acceptor and value choice agree with this file.
         #[test]
-        fn at_most_one_value_is_chosen(happenings in proptest::collection::vec(happening(), 1..120)) {
+        fn at_most_one_value_is_chosen(steps in proptest::collection::vec(step(), 1..120)) {
             let mut ensemble = Three::new();
             let mut attempts: BTreeMap<Ballot, (Proposer<char>, Promises)> = BTreeMap::new();
             let mut issued: BTreeMap<Ballot, Proposal<char>> = BTreeMap::new();
             let mut slots: BTreeMap<u16, ManySlots> =
                 (1..=3).map(|n| (n, ManySlots::new(Ballot::NONE, Mutations::NONE))).collect();
-            for happening in happenings {
-                match happening {
-                    Happening::Prepare { round, owner, acceptor } => {
+            for step in steps {
+                match step {
+                    Step::Prepare { round, owner, acceptor } => {
                         let at = ballot(round, owner);
                         let preferred = char::from(b'a' + owner as u8);
                         let (proposer, promises) = attempts.entry(at).or_insert_with(|| {
@@ -381,7 +381,7 @@ mod tests {
                                 chosen_upto: Slot::ZERO,
                                 items: slot.reports(Slot::FIRST).collect(),
                                 certain_below: Slot::MAX,
-                                answer: 1,
+                                response_id: 1,
                                 part: 0,
                                 parts: 1,
                             };
@@ -394,7 +394,7 @@ mod tests {
                             }
                         }
                     }
-                    Happening::Propose { round, owner, acceptor } => {
+                    Step::Propose { round, owner, acceptor } => {
                         let at = ballot(round, owner);
                         let Some((proposer, promises)) = attempts.get(&at) else { continue };
                         let names = ensemble.names();

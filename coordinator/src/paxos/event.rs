@@ -1,8 +1,8 @@
-//! The engine's events and actions: the whole interface between Paxos and its shell.
+//! The engine's events and actions: the whole interface between Paxos and its driver.
 //!
-//! The shell (driver, or the simulator) feeds one [`Event`] at a time to `Engine::step` and performs the
-//! [`Action`]s in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and
-//! what had to wait for it is held back by the engine, not by the shell.
+//! The driver, or the simulator, feeds one [`Event`] at a time to `Engine::step` and performs the [`Action`]s
+//! in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and the engine
+//! itself holds back what must wait for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,50 +21,51 @@ use super::value::Value;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Names a read barrier; chosen by the shell, echoed with its outcome.
+/// Identifies a read barrier. The driver assigns it, and gets it back with the outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// Names a request that only the leader can answer (membership change); chosen by the shell.
+/// Identifies a membership change. The driver assigns it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// One thing that happened.
+/// An input of the engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// The first event of every life. Emits `Apply` for what is known to be chosen above the snapshot.
+    /// The first event of every incarnation. Emits `Apply` for the slots above the snapshot that are known to
+    /// be chosen.
     Start,
     /// `next_deadline()` has passed. Harmless at any other time.
     Tick,
-    /// A frame from a peer whose checksum and cell were right.
+    /// A frame from a peer, with a valid checksum and ensemble id.
     Received(Envelope),
     /// The write with this ticket, and all before it, are on stable storage.
     Persisted(Ticket),
-    /// Entries to be chosen. On the leader they are queued; elsewhere they are forwarded to the leader;
-    /// without one they are dropped. The shell keeps what is not yet applied and proposes it again after
-    /// [`Action::Leader`] or a time-out: duplicates are harmless to the state machine.
+    /// Entries to be chosen. The leader queues them, a follower forwards them, and without a leader they are
+    /// dropped. The driver keeps them until they are applied, and proposes them again after
+    /// [`Action::Leader`] or a timeout: duplicates are harmless to the state machine.
     Propose(Vec<Bytes>),
-    /// A read that must see every write acknowledged before now. Answered by `ReadReady` or `ReadRejected`.
+    /// A read that must see every write acknowledged before now. Completed by `ReadReady` or `ReadRejected`.
     Read(ReadId),
-    /// The sessions heard of here since the last batch, opaque. Carried to the leader with the heartbeat
-    /// acknowledgements until it says that it has them. At most one batch is under way: the next one may
-    /// follow `TouchesRegistered`; a newer one replaces the old.
+    /// The sessions that were active here since the last batch, as opaque bytes. Heartbeat acknowledgements
+    /// carry them to the leader until `TouchesRegistered`. At most one batch is in flight: a newer one
+    /// replaces it.
     Touches {
-        /// Counts the batches of this life, from 1 on.
+        /// Numbers the batches of this incarnation, from 1.
         batch: u64,
         /// The encoded sessions.
         payload: Bytes,
     },
-    /// Change the membership. Only the leader does it; elsewhere refused with the leader's id.
+    /// Changes the membership. A follower rejects it with the leader's id.
     Reconfigure {
         /// Echoed by `Action::Reconfigured`.
         id: RequestId,
         /// The requested change.
         change: Change,
     },
-    /// A snapshot asked for by `TakeSnapshot` is durable and has been read back.
+    /// A snapshot requested by `TakeSnapshot` is durable and verified.
     SnapshotStored {
-        /// The applied slot that it stands for.
+        /// The last slot that it covers.
         slot: Slot,
         /// Its length in bytes, offered to servers that lag behind the log.
         bytes: u64,
@@ -73,48 +74,49 @@ pub enum Event {
     SnapshotChunkStored {
         /// The snapshot being received.
         slot: Slot,
-        /// The next offset wanted.
+        /// The next offset to fetch.
         offset: u64,
     },
-    /// A received snapshot is complete, verified and durable under its real name.
+    /// A received snapshot is complete, verified and durable.
     SnapshotReceived {
-        /// The applied slot that it stands for.
+        /// The last slot that it covers.
         slot: Slot,
         /// Its length in bytes.
         bytes: u64,
-        /// The engine's part of it, as given out with `TakeSnapshot`.
+        /// The engine's part of it, from `TakeSnapshot`.
         head: Bytes,
     },
-    /// A received snapshot was no good (checksum), or could not be kept: ask again from its start.
+    /// A received snapshot is corrupt, or could not be stored. It is fetched again from its start.
     SnapshotBroken {
         /// The snapshot.
         slot: Slot,
     },
-    /// A snapshot asked for by `TakeSnapshot` can't be kept: it is asked for again when the next is due.
+    /// A snapshot requested by `TakeSnapshot` could not be stored. The next is requested when it is due.
     SnapshotNotStored {
-        /// The applied slot that it would have stood for.
+        /// The last slot that it would have covered.
         slot: Slot,
     },
-    /// A part of the ledger or of a snapshot is corrupt. Answered by `Repaired` when it matters no more.
+    /// A part of the ledger or of a snapshot is corrupt. Completed by `Repaired`.
     CorruptionFound,
     /// The digest of this server's state after a slot (see `digests`).
     Digest(Digest),
-    /// The process stood still for so long until now (see `stalls`).
+    /// The process was stalled for this long until now (see `stalls`).
     Stalled(Duration),
     /// Transfer the leadership to the given server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
-    /// The connection to this peer was refused or reset. A hint that may start an election early; never more.
+    /// The connection to this peer was refused or reset. It is only a hint, which may start an election
+    /// early.
     Unreachable(ServerId),
 }
 
-/// One thing to do.
+/// An output of the engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Make this durable, then feed `Persisted`. A failed write stops the server.
     Persist(Write),
-    /// Send to a peer; may be lost, delayed, doubled.
+    /// Send to a peer. The message may be lost, delayed or duplicated.
     Send(Envelope),
-    /// The value of the next slot is chosen: apply it. Slots come without gaps, in order, each once per life.
+    /// Apply the chosen value of the next slot. Slots come in order, without gaps, and once per incarnation.
     Apply {
         /// The slot.
         slot: Slot,
@@ -125,7 +127,7 @@ pub enum Action {
     Leader(LeaderView),
     /// The read may be served now: everything that it must see has been applied here.
     ReadReady(ReadId),
-    /// No leader could be asked, or it was lost on the way. Retry.
+    /// No leader is known, or it has changed. Retry.
     ReadRejected(ReadId),
     /// The leader (this server) has received touches from `from`, itself included.
     Touched {
@@ -148,23 +150,22 @@ pub enum Action {
     },
     /// The membership in force or pending changed: these are the peers to be connected with.
     Peers(Config),
-    /// Take a snapshot of the state as it is now, right after the last `Apply`.
+    /// Take a snapshot of the state right after the last `Apply`.
     TakeSnapshot {
         /// The last applied slot.
         slot: Slot,
-        /// The engine's part, to be stored with it and handed back in `SnapshotReceived`; at a start
-        /// `codec::decode_history` makes `Recovered::configs` of it.
+        /// The engine's part, to be stored with it and returned in `SnapshotReceived`. At a start,
+        /// `codec::decode_history` turns it into `Recovered::configs`.
         head: Bytes,
     },
     /// Slots up to this one are covered by a stored snapshot and no longer needed by the ledger.
     Release {
-        /// The last slot that may go.
+        /// The last slot that may be deleted.
         upto: Slot,
     },
-    /// Read a chunk of the stored snapshot and send it to `to` as `Message::SnapChunk`, in the given
-    /// envelope.
+    /// Read a chunk of a stored snapshot, and send it as `Message::SnapChunk`.
     SendSnapshotChunk {
-        /// The envelope to send; its message says slot and offset, and lacks the bytes.
+        /// The envelope to send. Its message has the slot and offset, and lacks the bytes.
         envelope: Envelope,
     },
     /// Put received bytes into the temporary file, then feed `SnapshotChunkStored`, or, if they complete it
@@ -185,7 +186,7 @@ pub enum Action {
         /// The slot.
         upto: Slot,
     },
-    /// The states of full voters differ after this slot, and no majority says which is right.
+    /// The states of full voters differ after this slot, and no majority agrees.
     StatesDiffer {
         /// The slot.
         slot: Slot,
@@ -195,8 +196,7 @@ pub enum Action {
         /// The snapshot.
         slot: Slot,
     },
-    /// This server has seen proof that the safety rules were broken (two values in one slot). Stop the
-    /// process.
+    /// This server has proof that a safety rule was violated. Stop the process.
     Stop(Violation),
 }
 
@@ -211,7 +211,7 @@ pub enum Violation {
         /// The slot.
         slot: Slot,
     },
-    /// This server's state is another one than the majority's, though it applied the same values.
+    /// This server's state differs from the majority's, though it applied the same values.
     #[error(
         "the state here differs from the majority's after slot {slot}: move this directory away and start with an \
          empty one"
@@ -220,7 +220,7 @@ pub enum Violation {
         /// The slot.
         slot: Slot,
     },
-    /// A slot known to be chosen was said to be chosen with another value.
+    /// A second value was reported for a chosen slot.
     #[error("another value at ballot {ballot} for the chosen slot {slot}")]
     ChosenChanged {
         /// The ballot.
@@ -252,8 +252,8 @@ pub struct Write {
     pub records: Vec<Record>,
     /// How far the chosen prefix reached: a hint that shortens recovery, never needed for safety.
     pub chosen_upto: Slot,
-    /// Damage found at the start may still hide lost votes: the ledger keeps its mark of it until a write
-    /// says that this is over.
+    /// Whether corruption found at the start may still hide lost votes. The ledger keeps its uncertainty
+    /// marker until a write clears this.
     pub uncertain: bool,
 }
 
@@ -269,7 +269,7 @@ pub enum Record {
         /// The proposal's value.
         value: Value,
     },
-    /// This learner was told that `value` is chosen in `slot`.
+    /// This learner has learned that `value` is chosen in `slot`.
     Learned {
         /// The slot.
         slot: Slot,
@@ -279,14 +279,14 @@ pub enum Record {
 }
 
 impl Record {
-    /// The slot that it speaks of.
+    /// The record's slot.
     pub fn slot(&self) -> Slot {
         match self {
             Self::Accepted { slot, .. } | Self::Learned { slot, .. } => *slot,
         }
     }
 
-    /// The value that it holds.
+    /// The record's value.
     pub fn value(&self) -> &Value {
         match self {
             Self::Accepted { value, .. } | Self::Learned { value, .. } => value,
@@ -301,21 +301,21 @@ pub struct Recovered {
     pub promised: Ballot,
     /// The ledger's records, in the order in which they were written.
     pub records: Vec<Record>,
-    /// The highest hint found. It must be 0 if the newest snapshot could not be read and an older one took
-    /// its place: votes of slots between the two may have been superseded by the newer one alone.
+    /// The highest hint found. It must be 0 if an older snapshot is used because the newest is unreadable:
+    /// only the newer one may have superseded the votes in the slots between the two.
     pub chosen_upto: Slot,
     /// The last slot covered by the snapshot loaded (0: none), and its length.
     pub snapshot: Option<SnapshotMeta>,
-    /// The membership, from the snapshot's head; a founder's first membership stands at slot 0.
+    /// The memberships, from the snapshot's head. A founder's first membership is at slot 0.
     pub configs: ConfigHistory,
-    /// The membership that let this server in; the first one of a founder. Until it has learned that much
-    /// itself, these are the servers that it can learn from: those of earlier memberships may all be gone.
+    /// The membership that admitted this server, or a founder's first one. Until the server has learned that
+    /// far, it fetches from these members, because those of earlier memberships may all be gone.
     pub entry: Arc<Config>,
-    /// Damage was found: records for slots above this one may have been lost.
+    /// Corruption was found: records for slots above this one may have been lost.
     pub uncertain_above: Option<Slot>,
 }
 
-/// A stored snapshot.
+/// The metadata of a stored snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
     /// The last slot that it covers.
@@ -327,45 +327,45 @@ pub struct SnapshotMeta {
 /// An engine's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// The cell.
+    /// The ensemble's id.
     pub ensemble: EnsembleId,
-    /// The server's number in it.
+    /// The server's id.
     pub server: ServerId,
-    /// This life.
+    /// The current incarnation.
     pub incarnation: Incarnation,
 }
 
 /// The engine's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
-    /// How often a leader speaks.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// How long an acceptor that heard a leader ignores other candidates.
     pub lease: Duration,
-    /// Silence after which a server stands for election: a random time between the two.
+    /// The lower bound of the random election timeout.
     pub election_min: Duration,
-    /// The upper end.
+    /// Its upper bound.
     pub election_max: Duration,
     /// How much clock rates may differ, in parts per million of each clock.
     pub clock_drift_ppm: u32,
-    /// Slots in flight.
+    /// The most slots in flight.
     pub window: u64,
-    /// Slots after which a membership governs (alpha).
+    /// A membership governs this many slots after the one in which it is chosen.
     pub alpha: u64,
-    /// Entries that close a batch.
+    /// The most entries in a batch.
     pub batch_entries: usize,
-    /// Bytes that close a batch.
+    /// The most bytes in a batch.
     pub batch_bytes: usize,
-    /// Entries waiting to be proposed, above which new ones are dropped.
+    /// The most entries that wait to be proposed. Further ones are dropped.
     pub queue_entries: usize,
-    /// After how long an unanswered proposal or fetch is sent again.
+    /// A proposal or fetch without a response is sent again after this long.
     pub resend: Duration,
-    /// How soon the members are told of what is chosen, where no client waits for it and no proposal follows.
+    /// The delay before chosen slots are announced, if no client waits for them and no proposal follows.
     pub announce_after: Duration,
-    /// Entries applied since the last snapshot that ask for a new one.
+    /// A snapshot is due after this many applied entries.
     pub snapshot_entries: u64,
-    /// Bytes applied since the last snapshot that ask for a new one. After a snapshot of n times this size,
-    /// both thresholds are n times as high.
+    /// A snapshot is due after this many applied bytes. After a snapshot of n times this size, both
+    /// thresholds are n times as high.
     pub snapshot_bytes: u64,
     /// Slots kept below the snapshot for servers that lag a little.
     pub keep_slots: u64,
@@ -375,14 +375,14 @@ pub struct Options {
     pub round_trip_max: Duration,
     /// Whether read barriers may use the lease.
     pub lease_reads: bool,
-    /// A voter silent for so long gives its place to a caught-up learner.
+    /// A caught-up learner replaces a voter that has been silent for this long.
     pub replace_after: Duration,
     /// Whether caught-up learners become voters by themselves (1 to 3, 3 to 5), and replace a dead voter of
     /// the same address.
     pub auto_promote: bool,
-    /// To how many voters a cell grows by itself; 0 where operators say who votes.
+    /// The number of voters to which the ensemble grows automatically; 0 if operators choose the voters.
     pub grows_to: usize,
-    /// A leader whose own disk stalls for so long while others acknowledge hands over.
+    /// A leader transfers its leadership if its own disk stalls for this long while others acknowledge.
     pub disk_stall: Duration,
 }
 
@@ -415,7 +415,7 @@ impl Default for Options {
     }
 }
 
-/// Collects what a step wants done, in order.
+/// The actions of a step, in order.
 #[derive(Debug, Default)]
 pub struct Actions {
     list: Vec<Action>,
@@ -427,17 +427,17 @@ impl Actions {
         Self::default()
     }
 
-    /// Adds one.
+    /// Appends an action.
     pub fn push(&mut self, action: Action) {
         self.list.push(action);
     }
 
-    /// Takes all, leaving it empty.
+    /// Takes all actions.
     pub fn take(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.list)
     }
 
-    /// Takes all in order while keeping the memory.
+    /// Takes all actions, and keeps the allocation.
     pub fn drain(&mut self) -> impl Iterator<Item = Action> + '_ {
         self.list.drain(..)
     }
@@ -462,7 +462,7 @@ pub struct Status {
     pub lease_until: Option<Moment>,
     /// The measured round trip; zero on a fast network.
     pub round_trip: Duration,
-    /// Whether damage is still being repaired.
+    /// Whether lost votes may still matter.
     pub uncertain: bool,
     /// Votes for slots that are open here. A witness keeps them until every full voter holds what was chosen.
     pub votes_kept: usize,

@@ -1,8 +1,9 @@
-//! The learner: the chosen prefix, values chosen beyond a gap, and the part of the log kept for others.
+//! The learner: the chosen prefix, values chosen beyond a gap, and the part of the log kept for other
+//! servers.
 //!
-//! Chosen values never change (the paper's stable property); a second value for a chosen slot is proof that
-//! safety was broken somewhere, and stops the process. Applying and knowing-to-be-chosen-without-a-gap are
-//! one thing here: the engine emits `Apply` for each slot as the prefix grows.
+//! Chosen values never change. A second value for a chosen slot proves a safety violation, and stops the
+//! process. The chosen prefix is also the applied one: the engine emits `Apply` for each slot as the prefix
+//! grows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,8 +11,8 @@ use super::ballot::{Ballot, Slot};
 use super::event::{Options, SnapshotMeta, Violation};
 use super::value::Value;
 
-/// How much longer than the threshold two servers may wait with their snapshots, in steps of a 16th, so that
-/// they don't all take them at once.
+/// Snapshot thresholds are staggered in this many steps, so that the servers don't all take snapshots at
+/// once.
 const SNAPSHOT_SPREAD: u64 = 16;
 
 /// The values that one server knows to be chosen.
@@ -22,19 +23,19 @@ pub struct Learner {
     /// The values of `(floor, chosen_upto]`.
     log: VecDeque<Value>,
     chosen_upto: Slot,
-    /// Values known to be chosen beyond the first gap. Bounded by the window of whoever fills it.
+    /// Values known to be chosen beyond the first gap. The proposer's window bounds them.
     beyond: BTreeMap<Slot, Value>,
     snapshot: Option<SnapshotMeta>,
     entries_since: u64,
     bytes_since: u64,
-    /// A snapshot was asked for and is not stored yet.
-    snapshot_under_way: bool,
+    /// A snapshot was requested and is not stored yet.
+    snapshot_in_progress: bool,
 }
 
 impl Learner {
     /// A learner that starts from a snapshot, or from the beginning.
     pub fn new(snapshot: Option<SnapshotMeta>) -> Self {
-        let floor = snapshot.map_or(Slot::ZERO, |mark| mark.slot);
+        let floor = snapshot.map_or(Slot::ZERO, |meta| meta.slot);
         Self {
             floor,
             log: VecDeque::new(),
@@ -43,7 +44,7 @@ impl Learner {
             snapshot,
             entries_since: 0,
             bytes_since: 0,
-            snapshot_under_way: false,
+            snapshot_in_progress: false,
         }
     }
 
@@ -88,7 +89,7 @@ impl Learner {
         values
     }
 
-    /// Takes note that `value` is chosen in `slot`.
+    /// Records that `value` is chosen in `slot`.
     ///
     /// # Errors
     /// [`Violation::ChosenChanged`] if another value is known to be chosen there.
@@ -106,7 +107,7 @@ impl Learner {
         }
     }
 
-    /// Moves the prefix on by one slot, if its value is known, and gives it out to be applied.
+    /// Extends the prefix by one slot if its value is known, and returns it to be applied.
     pub fn advance(&mut self) -> Option<(Slot, Value)> {
         let slot = self.chosen_upto.next();
         let value = self.beyond.remove(&slot).filter(|_| slot > self.chosen_upto)?;
@@ -118,7 +119,7 @@ impl Learner {
         Some((slot, value))
     }
 
-    /// Whether a snapshot is due; says so once until it is stored. `share` (0 to 15) spreads the servers.
+    /// Whether a snapshot is due; true only once until it is stored. `share` (0 to 15) staggers the servers.
     pub fn wants_snapshot(&mut self, options: &Options, share: u64) -> bool {
         let part = |whole: u64| whole / 2 + whole / 2 * share / SNAPSHOT_SPREAD;
         // Both thresholds grow with a large tree, so that snapshots cost a bounded share of all writing.
@@ -128,38 +129,38 @@ impl Learner {
         due && self.begin_snapshot()
     }
 
-    /// A snapshot is asked for now; false if one is under way.
+    /// Begins a snapshot; false if one is in progress.
     pub fn begin_snapshot(&mut self) -> bool {
-        if self.snapshot_under_way {
+        if self.snapshot_in_progress {
             return false;
         }
-        self.snapshot_under_way = true;
+        self.snapshot_in_progress = true;
         self.entries_since = 0;
         self.bytes_since = 0;
         true
     }
 
-    /// The snapshot under way came to nothing: the log keeps everything, and the next one is asked for in
-    /// time.
+    /// The snapshot in progress has failed. The log is kept, and the next snapshot is requested when it is
+    /// due.
     pub fn snapshot_failed(&mut self) {
-        self.snapshot_under_way = false;
+        self.snapshot_in_progress = false;
     }
 
-    /// A snapshot taken here is stored: cuts the log, keeping a tail below it that is bounded in slots and in
-    /// bytes. The new floor, if it moved.
-    pub fn snapshot_stored(&mut self, mark: SnapshotMeta, options: &Options) -> Option<Slot> {
-        self.snapshot_under_way = false;
-        if self.snapshot.is_some_and(|known| known.slot >= mark.slot) || mark.slot > self.chosen_upto {
+    /// A local snapshot is stored: truncates the log's head, and keeps a tail below the snapshot that is
+    /// bounded in slots and bytes. Returns the new floor if it moved.
+    pub fn snapshot_stored(&mut self, meta: SnapshotMeta, options: &Options) -> Option<Slot> {
+        self.snapshot_in_progress = false;
+        if self.snapshot.is_some_and(|known| known.slot >= meta.slot) || meta.slot > self.chosen_upto {
             return None;
         }
-        self.snapshot = Some(mark);
+        self.snapshot = Some(meta);
         let mut bytes = 0;
-        let covered = self.log.iter().take(mark.slot.since(self.floor) as usize).rev();
+        let covered = self.log.iter().take(meta.slot.since(self.floor) as usize).rev();
         let tail = covered.take(options.keep_slots as usize).take_while(|value| {
             bytes += value.weight();
             bytes <= options.keep_bytes
         });
-        let floor = mark.slot.minus(tail.count() as u64);
+        let floor = meta.slot.minus(tail.count() as u64);
         if floor <= self.floor {
             return None;
         }
@@ -168,7 +169,7 @@ impl Learner {
         Some(floor)
     }
 
-    /// A witness holds no values: every full voter has the prefix up to `upto`, so that this one need not.
+    /// Advances a witness, which holds no values, over the prefix that every full voter has.
     pub fn skip_to(&mut self, upto: Slot) {
         if upto > self.chosen_upto {
             (self.floor, self.chosen_upto) = (upto, upto);
@@ -182,10 +183,10 @@ impl Learner {
         self.beyond.iter().map(|(slot, value)| (*slot, value))
     }
 
-    /// A snapshot from elsewhere has replaced the state.
-    pub fn restored(&mut self, mark: SnapshotMeta) {
-        assert!(mark.slot > self.chosen_upto, "a snapshot is installed only to get ahead");
-        *self = Self { beyond: self.beyond.split_off(&mark.slot.next()), ..Self::new(Some(mark)) };
+    /// A peer's snapshot has replaced the state.
+    pub fn restored(&mut self, meta: SnapshotMeta) {
+        assert!(meta.slot > self.chosen_upto, "a snapshot is installed only to get ahead");
+        *self = Self { beyond: self.beyond.split_off(&meta.slot.next()), ..Self::new(Some(meta)) };
     }
 }
 
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_cut_below_a_stored_snapshot_and_not_further() {
+    fn the_log_is_truncated_below_a_stored_snapshot_and_not_further() {
         let mut learner = filled(10);
         let options = Options { keep_slots: 3, ..Options::default() };
         let floor = learner.snapshot_stored(SnapshotMeta { slot: Slot::new(8), bytes: 1 }, &options);

@@ -1,9 +1,9 @@
-//! Leases and the clock of elections. Choosing never depends on any of this: a lease protects reads that skip the
-//! quorum and spares a healthy leader from being disturbed.
+//! Leader leases. Choosing a value never depends on them: a lease protects reads that skip the quorum, and
+//! keeps elections from disturbing a healthy leader.
 //!
-//! An acceptor that hears a leader at ballot b promises to answer no other server's prepare or canvass for the time
-//! L *from receipt, on its own clock*. The leader may rely on it until L, shortened by what clock rates may differ,
-//! *after it sent* the message that a majority has acknowledged.
+//! An acceptor that hears a leader at ballot b promises to grant no other server's prepare or pre-vote for
+//! the time L *from receipt, on its own clock*. The leader may rely on that for L, less the allowed clock
+//! drift, *from when it sent* the message that a majority has acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,12 +16,12 @@ use super::moment::Moment;
 use super::mutation::{Mutation, Mutations};
 use super::quorum::reached_by_majority;
 
-/// Taken off every lease for the leader's own work between looking at the clock and answering.
+/// Subtracted from every lease, for the leader's work between reading the clock and responding.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
-/// Rounds remembered while their acknowledgements are under way.
+/// The most rounds that wait for their acknowledgements.
 const ROUNDS_LIMIT: usize = 256;
 
-/// The acceptor's side: to whom it has granted what.
+/// The acceptor's side: the lease that it has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Grant {
     ballot: Ballot,
@@ -29,14 +29,14 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// After a start: grants of the former life were not kept, so the longest possible one is assumed, to the
-    /// ballot promised (I15).
+    /// Grants are not stored, so after a start the longest possible one is assumed, to the promised ballot
+    /// (I15).
     pub fn after_start(promised: Ballot, now: Moment, options: &Options, mutations: Mutations) -> Self {
         let wait = if mutations.has(Mutation::NoWaitAfterRestart) { Duration::ZERO } else { options.lease };
         Self { ballot: promised, until: if promised.is_none() { Moment::ZERO } else { now.after(wait) } }
     }
 
-    /// A message of the leader at `ballot` has come in.
+    /// Extends the grant on a message from the leader at `ballot`.
     pub fn extend(&mut self, ballot: Ballot, now: Moment, options: &Options) {
         *self = Self { ballot, until: now.after(options.lease) };
     }
@@ -48,21 +48,21 @@ impl Grant {
         }
     }
 
-    /// The remaining time of a lease that blocks `candidate`. None of its own does: a server that stands again has
-    /// stopped leading, and a restarted one has no lease.
+    /// The remaining time of a lease that blocks `candidate`. Its own lease never does: a server that runs
+    /// for election again has stopped leading, and a restarted one has no lease.
     pub fn left(&self, candidate: Ballot, now: Moment) -> Duration {
         if self.ballot.owner() == candidate.owner() { Duration::ZERO } else { self.until.since(now) }
     }
 
-    /// Until when it stands in the way of others.
+    /// The end of the grant.
     pub fn until(&self) -> Moment {
         self.until
     }
 }
 
-/// The leader's side: which rounds of heartbeats were sent when, and who has acknowledged which.
+/// The leader's side: when each round of heartbeats was sent, and which servers have acknowledged it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Tenure {
+pub struct LeaderLease {
     round: u64,
     sent: VecDeque<(u64, Moment)>,
     /// Per acceptor the newest acknowledged round and the moment when it was sent.
@@ -74,7 +74,7 @@ pub struct Tenure {
     mutations: Mutations,
 }
 
-impl Tenure {
+impl LeaderLease {
     /// A leadership that begins now.
     pub fn new(now: Moment, mutations: Mutations) -> Self {
         Self {
@@ -111,8 +111,8 @@ impl Tenure {
         *entry = (*entry).max((round, counted));
     }
 
-    /// With the acknowledgement of `round` the clock of `server` was seen.
-    pub fn watch_clock(
+    /// Records the clock reading in `server`'s acknowledgement of `round`.
+    pub fn sample_clock(
         &mut self,
         server: ServerId,
         round: u64,
@@ -125,11 +125,11 @@ impl Tenure {
         }
     }
 
-    /// Forgets what `server` acknowledged: it has restarted, and its grants of before are gone with that life
-    /// (it waits before it helps another leader, but the rounds of a read must be answered anew).
-    pub fn forget(&mut self, server: ServerId) {
+    /// Drops the acknowledgements of a server that has restarted. It waits before it helps another leader,
+    /// but the rounds of a read must be acknowledged again.
+    pub fn reset(&mut self, server: ServerId) {
         self.acknowledged.remove(&server);
-        self.clocks.forget(server);
+        self.clocks.reset(server);
     }
 
     /// When the newest round acknowledged by `server` was sent.
@@ -160,8 +160,8 @@ impl Tenure {
         least
     }
 
-    /// Until when reads may rely on the lease: every membership that governs an open slot must have granted it, by
-    /// servers whose clocks can be trusted.
+    /// Until when reads may rely on the lease. Every membership that governs an open slot must have granted
+    /// it, by servers whose clocks are trusted.
     pub fn lease_until<'a>(
         &self,
         configs: impl Iterator<Item = &'a std::sync::Arc<Config>>,
@@ -215,20 +215,20 @@ mod tests {
     fn a_lease_counts_from_the_sending_of_a_round_that_a_majority_acknowledged() {
         let options = Options::default();
         let configs = history(&[1, 2, 3]);
-        let mut tenure = Tenure::new(Moment::from_millis(1000), Mutations::NONE);
+        let mut leader_lease = LeaderLease::new(Moment::from_millis(1000), Mutations::NONE);
         let open = || configs.open(Slot::ZERO);
-        let round = tenure.begin_round(Moment::from_millis(1000));
-        tenure.acknowledge(ServerId::new(1), round, Moment::from_millis(1000));
-        assert_eq!(tenure.lease_until(open(), &options), Moment::ZERO);
-        tenure.acknowledge(ServerId::new(3), round, Moment::from_millis(1200));
-        assert_eq!(tenure.lease_until(open(), &options), Moment::from_millis(1000 + 274));
-        assert_eq!(tenure.confirmed_round(open()), round);
-        tenure.give_up();
-        assert_eq!(tenure.lease_until(open(), &options), Moment::ZERO);
+        let round = leader_lease.begin_round(Moment::from_millis(1000));
+        leader_lease.acknowledge(ServerId::new(1), round, Moment::from_millis(1000));
+        assert_eq!(leader_lease.lease_until(open(), &options), Moment::ZERO);
+        leader_lease.acknowledge(ServerId::new(3), round, Moment::from_millis(1200));
+        assert_eq!(leader_lease.lease_until(open(), &options), Moment::from_millis(1000 + 274));
+        assert_eq!(leader_lease.confirmed_round(open()), round);
+        leader_lease.give_up();
+        assert_eq!(leader_lease.lease_until(open(), &options), Moment::ZERO);
     }
 
     #[test]
-    fn a_grant_stands_in_the_way_of_others_only() {
+    fn a_grant_blocks_only_other_candidates() {
         let options = Options::default();
         let (mine, other) = (Ballot::of(1, ServerId::new(1)), Ballot::of(2, ServerId::new(2)));
         let mut grant = Grant::after_start(Ballot::NONE, Moment::from_millis(5), &options, Mutations::NONE);

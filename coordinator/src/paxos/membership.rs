@@ -1,7 +1,7 @@
-//! The members of the cell, and the slots that each membership governs.
+//! The members of the ensemble, and the slots that each membership governs.
 //!
-//! A membership chosen in slot `i` governs the slots from `i + alpha` on; no slot beyond `chosen + alpha` may
-//! be proposed; so whoever may propose a slot knows its membership. One change at a time.
+//! A membership chosen in slot `i` governs the slots from `i + alpha` on, and no slot beyond `chosen + alpha`
+//! may be proposed. So a proposer always knows the membership of its slot. One change is made at a time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::ballot::{ServerId, Slot};
 use super::quorum::majority;
 
-/// The most voters that a cell may have.
+/// The most voters that an ensemble may have.
 pub const VOTERS_LIMIT: usize = 7;
 /// The most members of all kinds.
 pub const MEMBERS_LIMIT: usize = 64;
@@ -21,9 +21,9 @@ pub enum Role {
     Voter,
     /// Holds the state and serves clients; its votes don't count.
     Learner,
-    /// Votes and remembers, but holds no state: Cheap Paxos' auxiliary acceptor.
+    /// Votes, but holds no state: Cheap Paxos' auxiliary acceptor.
     Witness,
-    /// Let in to become a witness: it has no vote yet, and no state ever.
+    /// A future witness that has no vote yet. It never holds state.
     Aspirant,
 }
 
@@ -33,50 +33,49 @@ impl Role {
         matches!(self, Self::Voter | Self::Witness)
     }
 
-    /// Whether it holds the state, so that it can serve clients. That never changes in a server's life: who
-    /// was let in without a state stays without one.
+    /// Whether it holds the state, and so can serve clients. This never changes for a server id.
     pub const fn holds_state(self) -> bool {
         matches!(self, Self::Voter | Self::Learner)
     }
 }
 
-/// One member of the cell.
+/// One member of the ensemble.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// Its identity.
+    /// Its id.
     pub id: ServerId,
     /// Its role.
     pub role: Role,
-    /// Where its peers reach it: `host:port`.
+    /// Its peer address, `host:port`.
     pub peer: String,
     /// The port of its bulk channel, on the same host.
     pub bulk_port: u16,
-    /// Where clients reach it: `host:port`; empty for one that holds no state.
+    /// Its client address, `host:port`; empty if it holds no state.
     pub client: String,
-    /// The zone that it stands in, or nothing: whatever may fail as a whole.
+    /// Its zone, meaning a failure domain, or empty.
     pub zone: String,
-    /// Drawn by a server that asks to be let in, so that asking twice gives one identity. 0 for founders.
+    /// Drawn by a joining server, so that a repeated join request gets the same id. 0 for founders.
     pub token: u64,
 }
 
-/// The members of the cell.
+/// The members of the ensemble.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Config {
     /// All members, ordered by id.
     pub members: Vec<Member>,
-    /// The next identity to give out: identities are never used twice.
+    /// The next id to assign. Ids are never reused.
     pub next_id: ServerId,
 }
 
 impl Config {
-    /// A membership of these members; the next identity is one above the highest.
+    /// A membership of these members. The next id is one above the highest.
     pub fn founding(mut members: Vec<Member>) -> Self {
         members.sort();
         let highest = members.last().map_or(ServerId::NONE, |member| member.id);
         Self { members, next_id: highest.next() }
     }
 
-    /// Those whose votes count.
+    /// The members whose votes count.
     pub fn voters(&self) -> BTreeSet<ServerId> {
         self.members.iter().filter(|m| m.role.votes()).map(|m| m.id).collect()
     }
@@ -105,25 +104,25 @@ impl Config {
 /// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// Let a server in, without a vote: as a learner, or as an aspirant if its role holds no state. The
-    /// leader gives it an identity. Asking again with the same token is harmless.
+    /// Admits a server without a vote: as a learner, or as an aspirant if its role holds no state. The leader
+    /// assigns its id. Repeating it with the same token is harmless.
     Join {
         /// Its addresses, token, and whether it holds a state; its id is ignored.
         member: Member,
     },
-    /// These ids shall be the voters, aspirants among them the witnesses; the members that lose their vote
-    /// leave the cell.
+    /// Makes these ids the voters; aspirants among them become witnesses. Members that lose their vote leave
+    /// the ensemble.
     Voters(BTreeSet<ServerId>),
-    /// These ids leave the cell.
+    /// These ids leave the ensemble.
     Remove(BTreeSet<ServerId>),
-    /// As the other two, after an external client's `reconfig`: the members kept, and what each shall be.
+    /// A client's `reconfig`: the remaining members, with their roles.
     Roles(Vec<(ServerId, Role)>),
 }
 
 /// Why a membership change was not made.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ChangeError {
-    /// Only the leader changes the membership; ask there.
+    /// Only the leader changes the membership.
     #[error("not the leader (it is {leader})")]
     NotLeader {
         /// The leader, or none.
@@ -138,7 +137,7 @@ pub enum ChangeError {
     /// The requested change is invalid.
     #[error("{0}")]
     Invalid(&'static str),
-    /// Leadership was lost on the way: the change may or may not happen.
+    /// The leadership was lost meanwhile, so the change may or may not happen.
     #[error("leadership was lost meanwhile")]
     Unknown,
 }
@@ -147,19 +146,19 @@ pub enum ChangeError {
 /// one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConfigHistory {
-    /// (slot where it was chosen, membership), ascending, never empty. A founding membership stands at slot 0
-    /// and governs from slot 1 on.
+    /// Each membership with the slot in which it was chosen; ascending and never empty. The founding one is
+    /// at slot 0, and governs from slot 1.
     entries: Vec<(Slot, Arc<Config>)>,
     alpha: u64,
 }
 
 impl ConfigHistory {
-    /// The history of a cell that has just been formed.
+    /// The history of an ensemble that has just been formed.
     pub fn founding(config: Config, alpha: u64) -> Self {
         Self { entries: vec![(Slot::ZERO, Arc::new(config))], alpha }
     }
 
-    /// A history as it stood in a snapshot. `None` if it is empty or out of order.
+    /// A history from a snapshot; `None` if it is empty or out of order.
     pub fn from_entries(entries: Vec<(Slot, Arc<Config>)>, alpha: u64) -> Option<Self> {
         let ordered = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
         (!entries.is_empty() && ordered).then_some(Self { entries, alpha })
@@ -201,53 +200,53 @@ impl ConfigHistory {
         (*slot, config)
     }
 
-    /// Whether the latest membership does not govern all open slots yet, so that another one must wait: not
-    /// before slot `i + alpha` is chosen.
+    /// Whether the latest membership does not govern all open slots yet. The next change must wait until slot
+    /// `i + alpha` is chosen.
     pub fn pending(&self, chosen_upto: Slot) -> bool {
         let (slot, _) = self.latest();
         slot != Slot::ZERO && chosen_upto < self.governs_from(slot)
     }
 
-    /// Whether whoever votes in `slot` votes in all slots behind it, as far as the prefix up to there says.
-    pub fn is_settled(&self, slot: Slot) -> bool {
+    /// Whether the voters of `slot` also vote in all later slots, as far as the prefix up to `slot` shows.
+    pub fn is_stable(&self, slot: Slot) -> bool {
         let last = self.entries.iter().rfind(|(chosen, _)| *chosen <= slot);
         last.is_some_and(|(chosen, _)| self.governs_from(*chosen) <= slot)
     }
 
-    /// Whether a membership chosen in `slot` has effect. One that falls into the window of the latest was
-    /// proposed without knowledge of it and brought back by a recovery: it has none, or it would undo that
-    /// one and give out its identities a second time.
+    /// Whether a membership chosen in `slot` takes effect. One inside the window of the latest was proposed
+    /// without knowing that one, and re-proposed by a new leader. It is ignored, or it would undo the latest
+    /// and assign its ids again.
     pub fn admits(&self, slot: Slot) -> bool {
         let (latest, _) = self.latest();
         slot > latest && (latest == Slot::ZERO || slot >= self.governs_from(latest))
     }
 
-    /// Takes note of a membership chosen in `slot`.
+    /// Records a membership chosen in `slot`.
     pub fn push(&mut self, slot: Slot, config: Arc<Config>) {
         assert!(slot > self.latest().0, "memberships are chosen in ascending slots");
         self.entries.push((slot, config));
     }
 
-    /// Forgets memberships that govern no slot above `floor`.
+    /// Drops the memberships that govern no slot above `floor`.
     pub fn prune_below(&mut self, floor: Slot) {
         let keep =
             self.entries.iter().rposition(|(slot, _)| self.governs_from(*slot) <= floor.next()).unwrap_or(0);
         self.entries.drain(..keep);
     }
 
-    /// Everyone who is a member of an open or pending membership.
+    /// The members of all open and pending memberships.
     pub fn everyone(&self, chosen_upto: Slot) -> BTreeSet<ServerId> {
         self.open(chosen_upto).flat_map(|config| config.members.iter().map(|m| m.id)).collect()
     }
 }
 
-/// The membership that `change` makes of `config`.
+/// Applies `change` to `config`.
 pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeError> {
     let mut next = config.clone();
     match change {
         Change::Join { member } => {
             if next.members.len() >= MEMBERS_LIMIT {
-                return Err(ChangeError::Invalid("the cell is full"));
+                return Err(ChangeError::Invalid("the ensemble is full"));
             }
             let role = if member.role.holds_state() { Role::Learner } else { Role::Aspirant };
             next.members.push(Member { id: next.next_id, role, ..member.clone() });
@@ -283,14 +282,14 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
     Ok(next)
 }
 
-/// A full voter and more of them than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number of them
-/// unless `even` says otherwise. A value that every full voter holds is let go by the witnesses: it must
-/// stand at more than one.
+/// Requires a full voter, more full voters than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number
+/// unless `even` is set. Witnesses delete a value that every full voter holds, so it must exist on more than
+/// one.
 fn check_shape(config: &Config, even: bool) -> Result<(), ChangeError> {
     let voters = config.voters().len();
     let full = config.members.iter().filter(|m| m.role == Role::Voter).count();
     match () {
-        () if full == 0 => Err(ChangeError::Invalid("a cell needs a voter")),
+        () if full == 0 => Err(ChangeError::Invalid("an ensemble needs a voter")),
         () if voters.is_multiple_of(2) && !even => {
             Err(ChangeError::Invalid("an even number of voters survives no more failures"))
         }

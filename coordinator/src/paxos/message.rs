@@ -1,5 +1,5 @@
-//! The messages between the servers of a cell. Loss, delay, duplication and reordering are all allowed; a
-//! frame that arrives is what was sent (checksums see to that).
+//! The messages between the servers of an ensemble. They may be lost, delayed, duplicated and reordered, but
+//! checksums keep them from being altered.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use super::value::Value;
 /// A message with its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// The cell; frames of another one are dropped.
+    /// The ensemble; frames of another one are dropped.
     pub ensemble: EnsembleId,
     /// The sender.
     pub from: ServerId,
-    /// The sender's life.
+    /// The sender's incarnation.
     pub from_incarnation: Incarnation,
-    /// The addressee.
+    /// The recipient.
     pub to: ServerId,
-    /// The addressee's life as far as the sender knows it. Replies need the right one, requests may not know
-    /// it.
+    /// The recipient's incarnation, as far as the sender knows it. A reply must have the current one; a
+    /// request need not.
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
@@ -33,14 +33,14 @@ pub struct Envelope {
 /// An acceptor's report on one slot, in a promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Report {
-    /// It accepted this at this ballot, the highest there.
+    /// Its highest-numbered vote in the slot.
     Accepted {
         /// The ballot.
         ballot: Ballot,
         /// The value.
         value: Value,
     },
-    /// It knows that this is chosen.
+    /// It knows that this value is chosen.
     Chosen {
         /// The value.
         value: Value,
@@ -52,45 +52,45 @@ pub enum Report {
 pub struct Promise {
     /// The ballot promised.
     pub ballot: Ballot,
-    /// As asked.
+    /// As in the prepare.
     pub from_slot: Slot,
     /// The sender's chosen prefix.
     pub chosen_upto: Slot,
-    /// Slots from `from_slot` on of which it knows something.
+    /// Its reports on the slots from `from_slot` on.
     pub items: Vec<(Slot, Report)>,
-    /// From this slot on the sender's silence about a slot proves nothing: records may have been lost.
+    /// From this slot on a missing report proves nothing, because records may have been lost.
     pub certain_below: Slot,
-    /// Counts the sender's answers: the parts of two answers must not be mixed.
-    pub answer: u64,
-    /// This part, from 0 on; a promise counts once all its parts are there.
+    /// Numbers the sender's responses, so that the parts of two are not mixed.
+    pub response_id: u64,
+    /// The index of this part. A promise counts once all its parts have arrived.
     pub part: u32,
     /// How many parts there are.
     pub parts: u32,
 }
 
-/// A leader's sign of life.
+/// A leader's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness is told the prefix
-    /// that every full voter knows for good instead, in accepts too: it may forget up to there.
+    /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness instead gets the
+    /// prefix that every full voter knows durably, in accepts too, and may delete its votes up to there.
     pub chosen_upto: Slot,
     /// Counts the rounds of this leadership.
     pub round: u64,
     /// The highest slot proposed at this ballot; 0 until `LeaderStart` is proposed.
     pub last_proposed: Slot,
-    /// The addressee's last batch of touches that this leader registered.
+    /// The recipient's last batch of touches that this leader has registered.
     pub touches: u64,
     /// The leader gives up its lease: acceptors need not wait for its end.
     pub released: bool,
-    /// The leader's monotonic clock, for watching clock rates.
+    /// The leader's monotonic clock, for comparing clock rates.
     pub clock: Moment,
     /// The majority's latest digest, as far as the leader knows.
     pub verdict: Digest,
 }
 
-/// A follower's answer to a heartbeat.
+/// A follower's response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeartbeatAck {
     /// As in the heartbeat.
@@ -99,7 +99,7 @@ pub struct HeartbeatAck {
     pub round: u64,
     /// The sender's chosen and applied prefix, as far as its values are durable there.
     pub applied_upto: Slot,
-    /// The prefix that it would know to be chosen after a crash: it asks nobody about it any more.
+    /// The prefix that it would know to be chosen after a crash, and so will never fetch or prepare again.
     pub known_upto: Slot,
     /// Its batch of touches that isn't registered yet (0: none).
     pub touches: u64,
@@ -114,25 +114,26 @@ pub struct HeartbeatAck {
 /// The messages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// Pre-vote: would you promise this ballot? Changes nothing anywhere.
+    /// A pre-vote request: would the recipient promise this ballot? It changes no state.
     Canvass {
-        /// The ballot it would use.
+        /// The ballot that the sender would use.
         ballot: Ballot,
-        /// How far it is.
+        /// The sender's chosen prefix.
         chosen_upto: Slot,
     },
-    /// It would.
+    /// The pre-vote is granted.
     CanvassOk {
-        /// The ballot asked about.
+        /// As in the request.
         ballot: Ballot,
     },
-    /// It would not: it hears a leader, has promised more, or is too far ahead.
+    /// The pre-vote is rejected: the sender hears a leader, has promised a higher ballot, or is too far
+    /// ahead.
     CanvassNo {
-        /// The ballot asked about.
+        /// As in the request.
         ballot: Ballot,
-        /// The highest promise there.
+        /// The sender's promise.
         promised: Ballot,
-        /// How far the sender is: the candidate catches up first.
+        /// The sender's chosen prefix, with which the candidate catches up first.
         chosen_upto: Slot,
     },
     /// Phase 1a for all slots from `from_slot` on.
@@ -141,7 +142,7 @@ pub enum Message {
         ballot: Ballot,
         /// The first slot of interest.
         from_slot: Slot,
-        /// The ballot of a leader that itself asked for this candidacy, having given up its lease; or none.
+        /// The ballot of a leader that has given up its lease and requested this candidacy, or none.
         released: Ballot,
     },
     /// Phase 1b.
@@ -157,31 +158,31 @@ pub enum Message {
         /// The leader's chosen prefix.
         chosen_upto: Slot,
     },
-    /// Phase 2b: these are on the sender's disk.
+    /// Phase 2b: the sender's votes in these slots are durable.
     Accepted {
         /// The ballot.
         ballot: Ballot,
         /// The slots.
         slots: Vec<SlotRange>,
     },
-    /// A prepare or accept was refused.
+    /// A prepare or accept was rejected.
     Reject {
-        /// The ballot refused.
+        /// The ballot rejected.
         ballot: Ballot,
-        /// The promise that forbids it, if that is why.
+        /// The sender's promise.
         promised: Ballot,
         /// The rest of a lease granted to another leader.
         lease_left: Duration,
-        /// How far the sender is; a candidate below its log floor must catch up first.
+        /// The sender's chosen prefix. A candidate below its log floor must catch up first.
         chosen_upto: Slot,
     },
     /// See [`Heartbeat`].
     Heartbeat(Heartbeat),
     /// See [`HeartbeatAck`].
     HeartbeatAck(HeartbeatAck),
-    /// Send me chosen values from this slot on.
+    /// Requests the chosen values from a slot on.
     FetchChosen {
-        /// The first slot wanted.
+        /// The first slot requested.
         from: Slot,
     },
     /// Values that are chosen, one per slot from `first` on.
@@ -190,57 +191,57 @@ pub enum Message {
         first: Slot,
         /// The values.
         values: Vec<Value>,
-        /// How far the sender is.
+        /// The sender's chosen prefix.
         chosen_upto: Slot,
     },
-    /// You are below my log: here is a snapshot to be fetched.
+    /// Offers a snapshot to a server that is below the sender's log.
     SnapOffer {
-        /// The slot that it stands for.
+        /// The last slot that it covers.
         slot: Slot,
         /// Its length in bytes.
         bytes: u64,
     },
-    /// Send me a piece of that snapshot.
+    /// Requests a chunk of that snapshot.
     SnapFetch {
         /// The snapshot.
         slot: Slot,
-        /// From here on.
+        /// The chunk's offset.
         offset: u64,
     },
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     SnapChunk {
         /// The snapshot.
         slot: Slot,
-        /// Where the bytes belong.
+        /// The chunk's offset.
         offset: u64,
-        /// Its whole length.
+        /// The snapshot's length.
         total: u64,
-        /// The bytes; empty if the sender has it no more.
+        /// The bytes; empty if the sender has deleted the snapshot.
         bytes: Bytes,
     },
-    /// Entries admitted by a server that doesn't lead.
+    /// A follower's entries for the leader to propose.
     Forward {
         /// The entries.
         entries: Vec<Bytes>,
     },
-    /// Up to where must I have applied for a read that starts now?
+    /// Requests the slot that a read which starts now must wait for.
     ReadIndex {
-        /// Echoed.
+        /// Echoed in the response.
         id: u64,
     },
-    /// Up to there.
+    /// The response to `ReadIndex`.
     ReadIndexOk {
-        /// As asked.
+        /// As in the request.
         id: u64,
         /// The slot.
         slot: Slot,
     },
-    /// Not the leader, or not able to say.
+    /// The sender does not lead, or can't confirm that it does.
     ReadIndexNo {
-        /// As asked.
+        /// As in the request.
         id: u64,
     },
-    /// The leader gives way: stand for election at once, without canvassing.
+    /// A leadership transfer: the recipient starts phase 1 at once, without a pre-vote.
     TransferNow {
         /// The ballot that ends.
         ballot: Ballot,
@@ -248,7 +249,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether it answers something, so that it must name the addressee's present life.
+    /// Whether it is a response, which must name the recipient's current incarnation.
     pub fn is_reply(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! Time as an argument: the pure rooms never read a clock, they are told what it shows.
+//! Time as an argument: pure modules never read a clock.
 
 use std::fmt;
 use std::time::Duration;
@@ -52,8 +52,8 @@ impl fmt::Debug for Moment {
 /// The clock readings for one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// The monotonic clock: durations, time-outs, leases.
+    /// The monotonic clock: durations, timeouts, leases.
     pub at: Moment,
-    /// The wall clock: goes into values alone, where it is forced never to run backwards.
+    /// The wall clock. It only goes into values, where it is kept from running backwards.
     pub wall: Timestamp,
 }

@@ -1,10 +1,9 @@
-//! Errors planted on purpose. A simulator and a model checker that let one of these pass prove nothing; the
-//! tests in `tests/sim/mutants.rs` and `tests/model_checking.rs` switch each on and demand to see it caught.
+//! Deliberate bugs. A simulator or model checker that misses one proves nothing, so `tests/sim/mutants.rs`
+//! and `tests/model_checking.rs` enable each and require that it is caught.
 //!
-//! Outside tests (feature `mutants` off) [`Mutations`] has no state and every question is answered "no" at
-//! compile time.
+//! Without the feature `mutants`, [`Mutations`] has no state and every check is false at compile time.
 
-/// The planted errors.
+/// The deliberate bugs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     /// A promise is sent before it is on disk.
@@ -17,21 +16,21 @@ pub enum Mutation {
     CommitIndexIgnoresBallot,
     /// Recovery takes the value of the lowest ballot reported, not of the highest.
     RecoveryPicksLowest,
-    /// An acceptor that may have lost votes says that it accepted nothing.
+    /// An acceptor that may have lost votes reports that it accepted nothing.
     CorruptionCountsAsEmpty,
-    /// A server without memory votes again under its old identity once it has seen an instance complete.
+    /// A server that has lost its disk votes again under its old id once it has seen an instance complete.
     RejoinAfterOneInstance,
     /// A leader proposes under a new membership without its majority's promises.
     NoPhaseOneAtNewVoters,
-    /// The lease is counted from the time the acknowledgement came in.
+    /// The lease is counted from the receipt of the acknowledgement.
     LeaseFromReceipt,
-    /// A restarted acceptor forgets at once that it may have granted a lease.
+    /// A restarted acceptor ignores that it may have granted a lease.
     NoWaitAfterRestart,
-    /// The lease is used on after a transfer was begun.
+    /// The lease is still used after a transfer has begun.
     LeaseKeptDuringTransfer,
-    /// An acceptor takes proposals below its promise.
+    /// An acceptor accepts proposals below its promise.
     AcceptBelowPromise,
-    /// The next number is one above the highest member's, so that one that has left is given out again.
+    /// The next id is one above the highest member's, so that a removed server's id is assigned again.
     ServerIdReused,
 }
 
@@ -54,7 +53,7 @@ impl Mutation {
     ];
 }
 
-/// The error planted in one engine, if any.
+/// The bug enabled in one engine, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mutations {
     #[cfg(any(test, feature = "mutants"))]
@@ -62,25 +61,25 @@ pub struct Mutations {
 }
 
 impl Mutations {
-    /// No error.
+    /// No bug.
     pub const NONE: Self = Self {
         #[cfg(any(test, feature = "mutants"))]
         planted: None,
     };
 
-    /// Plants one error.
+    /// Enables one bug.
     #[cfg(any(test, feature = "mutants"))]
     pub const fn only(mutation: Mutation) -> Self {
         Self { planted: Some(mutation) }
     }
 
-    /// Whether this error was planted.
+    /// Whether this bug is enabled.
     #[cfg(any(test, feature = "mutants"))]
     pub fn has(self, mutation: Mutation) -> bool {
         self.planted == Some(mutation)
     }
 
-    /// Whether this error was planted: never.
+    /// Whether this bug is enabled: never.
     #[cfg(not(any(test, feature = "mutants")))]
     pub const fn has(self, _mutation: Mutation) -> bool {
         false

@@ -1,8 +1,7 @@
 //! Pending writes, and the messages that must wait until these are durable.
 //!
-//! Every step's writes leave as one [`Write`] with a ticket. Promises, votes and prepares are held under the newest
-//! ticket and come out once the shell says that it is durable: never earlier, in the order in which they were made.
-//! Called by `engine`.
+//! Every step's writes leave as one [`Write`] with a ticket. Promises, votes and prepares are held under the
+//! newest ticket, and are released in order once that ticket is durable.
 
 use std::collections::VecDeque;
 
@@ -11,7 +10,7 @@ use super::event::{Record, Ticket, Write};
 use super::message::Envelope;
 use super::moment::Moment;
 
-/// Something that waits for the disk.
+/// An output that waits for the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Held {
     /// A promise, prepare or acknowledgement.
@@ -27,7 +26,7 @@ pub(super) enum Held {
     OwnPromise(Ballot),
 }
 
-/// Writes and what waits for them.
+/// The writes in flight, and the outputs that wait for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outbox {
     issued: Ticket,
@@ -35,31 +34,31 @@ pub(super) struct Outbox {
     promise: Option<Ballot>,
     records: Vec<Record>,
     held: VecDeque<(Ticket, Held)>,
-    /// Writes under way, when they were issued, and the prefix that was chosen by then.
-    under_way: VecDeque<(Ticket, Moment, Slot)>,
-    /// The prefix that durable writes say to be chosen.
+    /// Each write in flight, with its time and the prefix that was chosen by then.
+    in_flight: VecDeque<(Ticket, Moment, Slot)>,
+    /// The chosen prefix according to the durable writes.
     known_upto: Slot,
 }
 
 impl Outbox {
-    /// The promise block is to hold this.
+    /// Adds a promise to this step's write.
     pub fn promise(&mut self, ballot: Ballot) {
         self.promise = self.promise.max(Some(ballot));
     }
 
-    /// This record is to be written.
+    /// Adds a record to this step's write.
     pub fn record(&mut self, record: Record) {
         self.records.push(record);
     }
 
-    /// Holds something until all that was written so far, in this step too, is durable.
+    /// Holds an output until all writes so far, including this step's, are durable.
     pub fn hold(&mut self, held: Held) {
         let ticket = if self.is_dirty() { Ticket(self.issued.0 + 1) } else { self.issued };
         self.held.push_back((ticket, held));
     }
 
-    /// Lets something out at once, durable or not: for planted errors only.
-    pub fn hold_not(&mut self, held: Held) {
+    /// Releases an output without waiting for the disk. Only for deliberate bugs.
+    pub fn release_early(&mut self, held: Held) {
         self.held.push_front((Ticket(0), held));
     }
 
@@ -69,7 +68,7 @@ impl Outbox {
             return None;
         }
         self.issued = Ticket(self.issued.0 + 1);
-        self.under_way.push_back((self.issued, now, chosen_upto));
+        self.in_flight.push_back((self.issued, now, chosen_upto));
         Some(Write {
             ticket: self.issued,
             promise: self.promise.take(),
@@ -83,13 +82,13 @@ impl Outbox {
     pub fn persisted(&mut self, ticket: Ticket) {
         self.persisted = self.persisted.max(ticket.min(self.issued));
         while let Some((_, _, chosen_upto)) =
-            self.under_way.pop_front_if(|(waiting, _, _)| *waiting <= self.persisted)
+            self.in_flight.pop_front_if(|(waiting, _, _)| *waiting <= self.persisted)
         {
             self.known_upto = self.known_upto.max(chosen_upto);
         }
     }
 
-    /// The next thing that need wait no longer.
+    /// The next output whose write is durable.
     pub fn ready(&mut self) -> Option<Held> {
         let (ticket, _) = self.held.front()?;
         if *ticket > self.persisted { None } else { self.held.pop_front().map(|(_, held)| held) }
@@ -97,7 +96,7 @@ impl Outbox {
 
     /// Whether nothing is being written.
     pub fn is_idle(&self) -> bool {
-        self.under_way.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// Whether nothing is being written, and nothing waits to be.
@@ -110,12 +109,13 @@ impl Outbox {
         self.promise.is_some() || !self.records.is_empty()
     }
 
-    /// The part of the chosen prefix whose values are durable here. That they are chosen may be unknown after a crash.
+    /// The part of the chosen prefix whose values are durable here. After a crash they may not be known as
+    /// chosen.
     pub fn durable_upto(&self, chosen_upto: Slot) -> Slot {
         if self.is_clean() { chosen_upto } else { self.known_upto }
     }
 
-    /// The prefix that would be known to be chosen after a crash at this moment, as far as this life has written.
+    /// The prefix that would be known as chosen after a crash now, counting only this incarnation's writes.
     pub fn known_upto(&self) -> Slot {
         self.known_upto
     }
@@ -127,9 +127,9 @@ impl Outbox {
             .find_map(|(_, held)| if let Held::Vote { slot, .. } = held { Some(*slot) } else { None })
     }
 
-    /// Since when the oldest write has been under way.
+    /// When the oldest write in flight was issued.
     pub fn oldest(&self) -> Option<Moment> {
-        self.under_way.front().map(|(_, since, _)| *since)
+        self.in_flight.front().map(|(_, since, _)| *since)
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
         let write = outbox.flush(Slot::ZERO, false, Moment::ZERO).unwrap();
         assert_eq!((write.ticket, write.promise), (Ticket(1), Some(ballot)));
         outbox.hold(Held::Vote { ballot, slot: Slot::FIRST });
-        assert_eq!(outbox.ready(), None, "a second answer waits for the same write");
+        assert_eq!(outbox.ready(), None, "a second response waits for the same write");
         outbox.persisted(Ticket(1));
         assert_eq!(outbox.ready(), Some(Held::OwnPromise(ballot)));
         assert_eq!(outbox.ready(), Some(Held::Vote { ballot, slot: Slot::FIRST }));

@@ -1,8 +1,8 @@
 //! The proposer: phase 1 once per leadership, phase 2 pipelined in a window.
 //!
-//! From the promises of phase 1 it takes, slot by slot, what must be proposed (P2c); behind these comes its
-//! own `LeaderStart`, and behind that whatever clients want. It knows no network and no disk: the engine
-//! sends what it proposes, and tells it of votes once they are durable. Called by `engine`'s leading part.
+//! It first proposes, slot by slot, the values that the promises of phase 1 require (P2c), then its own
+//! `LeaderStart`, and then clients' entries. It knows no network or disk: the engine sends its proposals, and
+//! passes it the durable votes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::value_choice::{Finding, Promises};
 
 /// A proposal that is not known to be chosen yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Flight {
+struct InFlight {
     value: Value,
     votes: Tally,
     sent: Moment,
@@ -72,13 +72,13 @@ pub(super) struct View<'a> {
     pub configs: &'a ConfigHistory,
     /// The settings.
     pub options: &'a Options,
-    /// Whether this server's own disk has nothing to do, so that a batch needs not wait for it.
+    /// Whether this server's own disk is idle, so that a batch would not wait for it.
     pub disk_free: bool,
-    /// Whether new entries must wait: leadership is being handed over.
+    /// Whether new entries must wait, during a leadership transfer.
     pub paused: bool,
     /// The time of the latest value known; times never run backwards.
     pub latest: Timestamp,
-    /// With nothing else to propose, no-ops are proposed up to here: they push a membership into force.
+    /// If idle, the proposer fills the slots up to here with no-ops, which brings a membership into force.
     pub push_upto: Slot,
 }
 
@@ -89,11 +89,11 @@ pub(super) struct Proposer {
     promises: Promises,
     /// The next slot to be proposed.
     next: Slot,
-    flights: BTreeMap<Slot, Flight>,
+    in_flight: BTreeMap<Slot, InFlight>,
     queue: Queue,
-    /// So many entries were taken from the queue.
-    placed: u64,
-    /// A membership that goes before all that is queued.
+    /// The number of entries that have a slot.
+    assigned: u64,
+    /// A membership to be proposed before the queued entries.
     config: Option<Arc<Config>>,
     /// The time of the latest value proposed.
     latest: Timestamp,
@@ -110,9 +110,9 @@ impl Proposer {
             ballot,
             promises,
             next,
-            flights: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             queue: Queue::default(),
-            placed: 0,
+            assigned: 0,
             config: None,
             latest: Timestamp::default(),
             start: Slot::ZERO,
@@ -125,12 +125,12 @@ impl Proposer {
         self.ballot
     }
 
-    /// The promises it builds upon.
+    /// Its promises.
     pub fn promises(&self) -> &Promises {
         &self.promises
     }
 
-    /// Another acceptor's promise, or a part of it, has come in.
+    /// Adds an acceptor's promise, or a part of it.
     pub fn add_promise(&mut self, server: ServerId, promise: super::message::Promise) {
         self.promises.add(server, promise);
     }
@@ -145,7 +145,7 @@ impl Proposer {
         self.start
     }
 
-    /// Entries to be chosen; those beyond the limit are dropped.
+    /// Queues entries. Those beyond the limit are dropped.
     pub fn enqueue(&mut self, entries: impl IntoIterator<Item = Bytes>, options: &Options) {
         for entry in entries {
             if self.queue.entries.len() >= options.queue_entries {
@@ -155,14 +155,14 @@ impl Proposer {
         }
     }
 
-    /// How many entries have been asked for at this ballot.
-    pub fn asked(&self) -> u64 {
-        self.placed + self.queue.entries.len() as u64
+    /// The number of entries queued at this ballot so far.
+    pub fn enqueued(&self) -> u64 {
+        self.assigned + self.queue.entries.len() as u64
     }
 
     /// How many of them have a slot.
-    pub fn placed(&self) -> u64 {
-        self.placed
+    pub fn assigned(&self) -> u64 {
+        self.assigned
     }
 
     /// A membership to be proposed next.
@@ -170,14 +170,14 @@ impl Proposer {
         self.config = Some(config);
     }
 
-    /// Whether a membership waits or is under way.
+    /// Whether a membership is queued or in flight.
     pub fn has_config(&self) -> bool {
-        self.config.is_some() || self.flights.values().any(|flight| flight.value.config().is_some())
+        self.config.is_some() || self.in_flight.values().any(|proposal| proposal.value.config().is_some())
     }
 
-    /// Whether no proposal is under way.
+    /// Whether no proposal is in flight.
     pub fn is_quiet(&self) -> bool {
-        self.flights.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// The next proposal, if there is one to be made now. It counts as sent.
@@ -199,8 +199,8 @@ impl Proposer {
         };
         self.latest = self.latest.max(value.time().unwrap_or(self.latest));
         self.next = slot.next();
-        let flight = Flight { value: value.clone(), votes: Tally::new(), sent: now.at };
-        let earlier = self.flights.insert(slot, flight);
+        let proposal = InFlight { value: value.clone(), votes: Tally::new(), sent: now.at };
+        let earlier = self.in_flight.insert(slot, proposal);
         // Slot numbers saturate, so the last one may repeat.
         assert!(earlier.is_none() || slot == Slot::MAX, "I3: a ballot proposes once per slot");
         Some((slot, value))
@@ -219,27 +219,27 @@ impl Proposer {
         if self.queue.entries.is_empty() && slot <= view.push_upto {
             return Some(Value::Noop);
         }
-        // Each proposal costs every server the same, however much it holds. So one follows another only with
-        // as much as is under way: where many wait, few proposals carry them all, and a long way is still
-        // filled within a round.
-        let joins = view.disk_free && self.queue.entries.len() as u64 >= self.under_way();
-        let closes = joins || self.flights.is_empty() || self.queue.fills_batch(view.options);
+        // A proposal costs every server the same, whatever its size. So a further one waits until as many
+        // entries are queued as are in flight: under load few proposals carry them all, and a slow link still
+        // fills within a round trip.
+        let joins = view.disk_free && self.queue.entries.len() as u64 >= self.entries_in_flight();
+        let closes = joins || self.in_flight.is_empty() || self.queue.fills_batch(view.options);
         if view.paused || !closes || self.queue.entries.is_empty() {
             return None;
         }
         let batch = self.queue.take_batch(view.options);
-        self.placed += batch.len() as u64;
+        self.assigned += batch.len() as u64;
         Some(Value::batch(time, batch))
     }
 
-    /// Whether `server` has promised without being certain of what it had accepted in the next slot.
+    /// Whether `server` has promised without being certain of its vote in the next slot.
     pub fn was_uncertain(&self, server: ServerId) -> bool {
         self.promises.is_uncertain(server, self.next)
     }
 
     /// How many entries are in proposals that aren't chosen yet.
-    fn under_way(&self) -> u64 {
-        self.flights.values().map(|flight| flight.value.entry_count()).sum()
+    fn entries_in_flight(&self) -> u64 {
+        self.in_flight.values().map(|proposal| proposal.value.entry_count()).sum()
     }
 
     /// Whether proposals wait for more promises about the next slot.
@@ -247,7 +247,7 @@ impl Proposer {
         self.promises.find(self.next, &configs.at(self.next).voters()) == Finding::Unknown
     }
 
-    /// Durable votes of `server` at this ballot. Gives out what is chosen by them.
+    /// Counts the durable votes of `server` at this ballot. Returns the values that they have chosen.
     pub fn vote(
         &mut self,
         server: ServerId,
@@ -256,30 +256,30 @@ impl Proposer {
     ) -> Vec<(Slot, Value)> {
         let mut chosen = Vec::new();
         for range in slots.iter().filter(|range| range.first <= range.last) {
-            for (slot, flight) in self.flights.range_mut(range.first..=range.last) {
-                flight.votes.add(server);
-                if flight.votes.is_majority_of(&configs.at(*slot).voters()) {
-                    chosen.push((*slot, flight.value.clone()));
+            for (slot, proposal) in self.in_flight.range_mut(range.first..=range.last) {
+                proposal.votes.add(server);
+                if proposal.votes.is_majority_of(&configs.at(*slot).voters()) {
+                    chosen.push((*slot, proposal.value.clone()));
                 }
             }
         }
         for (slot, _) in &chosen {
-            self.flights.remove(slot);
+            self.in_flight.remove(slot);
         }
         chosen
     }
 
-    /// A slot was learned to be chosen from elsewhere. False if it holds another value than was proposed
-    /// here: then a higher ballot has taken over, and nothing may be announced at this one any more.
+    /// A slot was learned from another server. False if its value is not the one proposed here: a higher
+    /// ballot has then taken over, and nothing more may be announced at this one.
     pub fn learned(&mut self, slot: Slot, value: &Value) -> bool {
-        match self.flights.get(&slot) {
-            Some(flight)
-                if flight.value != *value && !self.mutations.has(Mutation::CommitIndexIgnoresBallot) =>
+        match self.in_flight.get(&slot) {
+            Some(proposal)
+                if proposal.value != *value && !self.mutations.has(Mutation::CommitIndexIgnoresBallot) =>
             {
                 false
             }
             _ => {
-                self.flights.remove(&slot);
+                self.in_flight.remove(&slot);
                 true
             }
         }
@@ -288,11 +288,10 @@ impl Proposer {
     /// The prefix has grown: reports below are no longer needed.
     pub fn chosen(&mut self, chosen_upto: Slot) {
         self.promises.prune_below(chosen_upto.next());
-        self.flights = self.flights.split_off(&chosen_upto.next());
+        self.in_flight = self.in_flight.split_off(&chosen_upto.next());
     }
 
-    /// Proposals unanswered for too long, each with those of `voters_of` it that have not voted; they count
-    /// as sent again.
+    /// The overdue proposals, once for each voter that has not voted. They count as sent again.
     pub fn overdue(
         &mut self,
         now: Moment,
@@ -300,22 +299,26 @@ impl Proposer {
         configs: &ConfigHistory,
     ) -> Vec<(ServerId, Slot, Value)> {
         let mut again = Vec::new();
-        for (slot, flight) in &mut self.flights {
-            if flight.sent.after(options.resend) > now {
+        for (slot, proposal) in &mut self.in_flight {
+            if proposal.sent.after(options.resend) > now {
                 continue;
             }
-            flight.sent = now;
+            proposal.sent = now;
             for voter in configs.at(*slot).voters() {
-                if !flight.votes.has(voter) {
-                    again.push((voter, *slot, flight.value.clone()));
+                if !proposal.votes.has(voter) {
+                    again.push((voter, *slot, proposal.value.clone()));
                 }
             }
         }
         again
     }
 
-    /// When the oldest unanswered proposal is to be sent again.
+    /// When the oldest proposal in flight is due to be sent again.
     pub fn next_resend(&self, options: &Options) -> Moment {
-        self.flights.values().map(|flight| flight.sent.after(options.resend)).min().unwrap_or(Moment::NEVER)
+        self.in_flight
+            .values()
+            .map(|proposal| proposal.sent.after(options.resend))
+            .min()
+            .unwrap_or(Moment::NEVER)
     }
 }

@@ -9,7 +9,7 @@ pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The votes of one membership on one question. Votes of others are not counted (I12).
+/// The votes for one proposal or pre-vote. Only those of the membership's voters count (I12).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tally {
     votes: BTreeSet<ServerId>,
@@ -37,8 +37,8 @@ impl Tally {
     }
 }
 
-/// The highest of the values that at least a majority of `voters` reach: each voter's own is given by `reached`.
-/// Used for lease ends and for acknowledged rounds.
+/// The highest value that a majority of `voters` has `reached`, such as a lease's end or an acknowledged
+/// round.
 pub fn reached_by_majority<T: Ord + Copy>(
     voters: &BTreeSet<ServerId>,
     reached: impl Fn(ServerId) -> Option<T>,
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_of_strangers_do_not_count() {
+    fn votes_of_non_members_do_not_count() {
         let voters = servers(&[1, 2, 3]);
         let mut tally = Tally::new();
         tally.add(ServerId::new(1));

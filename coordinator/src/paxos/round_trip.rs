@@ -1,7 +1,7 @@
-//! The measured round trip between servers, by which the engine stretches its timeouts.
+//! The measured round trip between servers, by which the engine stretches its timeouts. Pure.
 //!
-//! Only liveness depends on it. The lease keeps its configured length: where a round trip outlasts it, the leader waits
-//! for a round of heartbeats instead (`engine/keep_alive`). Pure; called by `engine`.
+//! Only liveness depends on it. The lease keeps its configured length: where a round trip outlasts it, the
+//! leader waits for a round of heartbeats instead (`engine/keep_alive`).
 
 use std::time::Duration;
 
@@ -28,13 +28,13 @@ impl RoundTrip {
         }
     }
 
-    /// The round trip that both samples had; zero on a network that the options allow for.
+    /// The smaller of the two samples; zero on a network that is fast enough for the options.
     pub fn estimate(&self) -> Duration {
         self.samples[0].min(self.samples[1])
     }
 
-    /// The configured options at this distance. The election timeouts spread, so that one candidate is heard before
-    /// the next one stands.
+    /// The configured options, stretched by the round trip. The election timeouts also spread, so that one
+    /// candidate is heard before the next one starts.
     pub fn stretch(&self, configured: &Options) -> Options {
         let round_trip = self.estimate();
         Options {
@@ -52,10 +52,10 @@ mod tests {
 
     fn estimate(samples: &[(u64, u64)]) -> u128 {
         let mut round_trip = RoundTrip::default();
-        for (sent, answered) in samples {
+        for (sent, received) in samples {
             round_trip.sample(
                 Moment::from_millis(*sent),
-                Moment::from_millis(*answered),
+                Moment::from_millis(*received),
                 1,
                 &Options::default(),
             );

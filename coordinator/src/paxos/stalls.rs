@@ -1,7 +1,8 @@
-//! The stalls of this server's own machine. A starved server must not mistake its own pauses for a dead leader.
+//! The stalls of this server's own machine. A starved server must not mistake its own pauses for a dead
+//! leader. Pure.
 //!
-//! A single stall is ignored. After `REPEATS` stalls within `WINDOW`, time-outs allow for the shortest of the `REPEATS`
-//! longest. The shell measures how late it wakes up. Pure; called by `engine`.
+//! A single stall is ignored. After `REPEATS` stalls within `WINDOW`, timeouts allow for the shortest of the
+//! `REPEATS` longest. The driver measures how late it wakes up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,24 +10,24 @@ use std::time::Duration;
 use super::event::Options;
 use super::moment::Moment;
 
-/// So many stalls are a habit.
+/// Stalls count as recurring from this number on.
 const REPEATS: usize = 4;
-/// If they fall into this time.
+/// The window in which stalls are counted.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Stalls that are remembered.
+/// The most stalls that are kept.
 const KEPT: usize = 64;
-/// Time-outs are never stretched by more than this part of the shortest: a process that was stopped and went on a few
-/// times looks like a starved one, and its fail-over must stay below a second.
+/// Timeouts are stretched by at most this fraction of the shortest. A process that was suspended a few times
+/// looks like a starved one, and its failover must stay below a second.
 const STRETCH_LIMIT: f64 = 2.0 / 3.0;
 
-/// The stalls of late.
+/// The recent stalls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stalls {
     recent: VecDeque<(Moment, Duration)>,
 }
 
 impl Stalls {
-    /// The server stood still for `span` until `now`.
+    /// Records a stall of `span` that ended at `now`.
     pub fn note(&mut self, now: Moment, span: Duration) {
         if self.recent.len() == KEPT {
             self.recent.pop_front();
@@ -34,19 +35,19 @@ impl Stalls {
         self.recent.push_back((now, span));
     }
 
-    /// How long the machine is used to stand still.
-    pub fn habit(&self, now: Moment) -> Duration {
+    /// The length of the recurring stalls.
+    pub fn recurring(&self, now: Moment) -> Duration {
         let recent = self.recent.iter().filter(|(at, _)| at.after(WINDOW) > now);
         let mut spans: Vec<Duration> = recent.map(|(_, span)| *span).collect();
         spans.sort_unstable_by(|one, other| other.cmp(one));
         spans.get(REPEATS - 1).copied().unwrap_or_default()
     }
 
-    /// By how much longer than the options say a leader must be silent: nothing, as long as twice the habit fits into
-    /// the time-out.
+    /// The extension of the election timeout. It is zero while twice the recurring stall fits into that
+    /// timeout.
     pub fn stretch(&self, now: Moment, options: &Options) -> Duration {
         let most = options.election_min.mul_f64(STRETCH_LIMIT);
-        (self.habit(now) * 2).saturating_sub(options.election_min).min(most)
+        (self.recurring(now) * 2).saturating_sub(options.election_min).min(most)
     }
 }
 
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_starved_machine_waits_longer_and_a_mended_one_no_more() {
+    fn a_starved_machine_waits_longer_until_the_stalls_end() {
         let options = Options::default();
         let (stalls, now) = stalls(&[200; 8], 500);
         assert_eq!(stalls.stretch(now, &options), Duration::from_millis(2 * 200 - 300));
@@ -88,14 +89,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_stretch_is_bounded_and_covers_the_habit(spans in prop::collection::vec(0u64..10_000, 0..200)) {
+        fn the_stretch_is_bounded_and_covers_the_recurring_stall(spans in prop::collection::vec(0u64..10_000, 0..200)) {
             let options = Options::default();
             let (stalls, now) = stalls(&spans, 20);
             let stretch = stalls.stretch(now, &options);
             let most = options.election_min.mul_f64(STRETCH_LIMIT);
             prop_assert!(stretch <= most);
-            let habit = stalls.habit(now);
-            prop_assert!(stretch == most || options.election_min + stretch >= habit * 2);
+            let recurring = stalls.recurring(now);
+            prop_assert!(stretch == most || options.election_min + stretch >= recurring * 2);
             prop_assert!(stalls.recent.len() <= KEPT);
         }
     }

@@ -1,11 +1,11 @@
-//! Which change of the membership a leader makes by itself: who takes the place of a lost voter, and when a
-//! cell grows.
+//! The membership changes that a leader makes automatically: replacing a lost voter, and growing the
+//! ensemble. Pure.
 //!
-//! A server without a vote that has caught up stands by. It takes the place of the voter whose address it has
-//! (that voter's disk is gone), or of one that has been silent for too long; two of them make 1 voter into 3,
-//! and 3 into 5; one and an aspirant make 1 into 2 and a witness. Of several the one in the lost server's
-//! zone is taken, then the one in the zone with the fewest voters, so that no zone comes to hold a majority;
-//! the best of them is waited for while it only lags. Pure; called by `engine/reconfiguration`.
+//! A caught-up server without a vote is a spare. It replaces the voter whose address it has, since that
+//! voter's disk is gone, or one that has been silent for too long. Two spares grow 1 voter to 3, and 3 to 5;
+//! a spare and an aspirant grow 1 voter to 2 and a witness. A spare in the lost server's zone is preferred,
+//! then one in the zone with the fewest voters, so that no zone gets a majority. The leader waits for the
+//! best spare while that only lags.
 
 use std::collections::BTreeSet;
 
@@ -15,21 +15,21 @@ use super::membership::{Change, Config, Member};
 /// The members' health, from which a leader decides on automatic changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Members that answer and, if they hold the state, have applied nearly all.
+    /// Members that respond and, if they hold the state, have nearly caught up.
     pub caught_up: BTreeSet<ServerId>,
     /// Voters silent for longer than `replace_after`.
     pub dead: BTreeSet<ServerId>,
-    /// Members that have been heard lately and may soon be ready, if they aren't. None once a dead voter has
-    /// waited for long enough.
-    pub coming: BTreeSet<ServerId>,
-    /// To how many voters the cell grows by itself; who comes then stands by.
+    /// Members that were heard recently, and so may catch up soon. Empty once a dead voter has waited long
+    /// enough.
+    pub catching_up: BTreeSet<ServerId>,
+    /// The number of voters to which the ensemble grows. Further servers stay spares.
     pub grows_to: usize,
 }
 
-/// The change that a leader makes by itself, if any.
+/// The automatic change that is due, if any.
 pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
-    let ensemble = Ensemble { config, health };
-    let replaced = ensemble.moved_in().or_else(|| ensemble.replacement());
+    let planner = Planner { config, health };
+    let replaced = planner.replacement_at_same_address().or_else(|| planner.replacement());
     let voters = match replaced {
         Some((old, new)) => {
             let mut voters = config.voters();
@@ -37,39 +37,39 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
             voters.insert(new);
             voters
         }
-        None => ensemble.grown()?,
+        None => planner.grown()?,
     };
     Some(Change::Voters(voters))
 }
 
-struct Ensemble<'a> {
+struct Planner<'a> {
     config: &'a Config,
     health: &'a Health,
 }
 
-impl<'a> Ensemble<'a> {
+impl<'a> Planner<'a> {
     fn voters(&self) -> impl Iterator<Item = &'a Member> {
         self.config.members.iter().filter(|member| member.role.votes())
     }
 
-    /// Those that stand by.
+    /// The members without a vote.
     fn spares(&self, with_state: bool) -> impl Iterator<Item = &'a Member> {
         let members = self.config.members.iter();
         members.filter(move |member| !member.role.votes() && member.role.holds_state() == with_state)
     }
 
-    /// Those that stand by and are ready.
+    /// The spares that have caught up.
     fn ready(&self, with_state: bool) -> impl Iterator<Item = &'a Member> {
         self.spares(with_state).filter(|member| self.health.caught_up.contains(&member.id))
     }
 
-    /// Voters in a zone, one of them left out.
-    fn crowd(&self, zone: &str, without: ServerId) -> usize {
+    /// The number of voters in a zone, not counting `without`.
+    fn voters_in_zone(&self, zone: &str, without: ServerId) -> usize {
         self.voters().filter(|member| member.zone == zone && member.id != without).count()
     }
 
     /// The replacement of a voter by a new server that has come up at its address.
-    fn moved_in(&self) -> Option<(ServerId, ServerId)> {
+    fn replacement_at_same_address(&self) -> Option<(ServerId, ServerId)> {
         self.voters().find_map(|old| {
             let new = self.ready(old.role.holds_state()).find(|new| new.peer == old.peer)?;
             Some((old.id, new.id))
@@ -79,27 +79,27 @@ impl<'a> Ensemble<'a> {
     /// The replacement of a voter that has been dead for too long.
     fn replacement(&self) -> Option<(ServerId, ServerId)> {
         self.voters().filter(|old| self.health.dead.contains(&old.id)).find_map(|old| {
-            let rank = |new: &&Member| (new.zone != old.zone, self.crowd(&new.zone, old.id), new.id);
-            let Health { caught_up, coming, .. } = self.health;
+            let rank = |new: &&Member| (new.zone != old.zone, self.voters_in_zone(&new.zone, old.id), new.id);
+            let Health { caught_up, catching_up, .. } = self.health;
             let spares = self.spares(old.role.holds_state());
             let best = spares
-                .filter(|new| caught_up.contains(&new.id) || coming.contains(&new.id))
+                .filter(|new| caught_up.contains(&new.id) || catching_up.contains(&new.id))
                 .min_by_key(rank)?;
             caught_up.contains(&best.id).then_some((old.id, best.id))
         })
     }
 
-    /// More voters than there are.
+    /// The voters after adding two, if the ensemble may grow.
     fn grown(&self) -> Option<BTreeSet<ServerId>> {
         let mut voters = self.config.voters();
-        let rank = |new: &&Member| (self.crowd(&new.zone, ServerId::NONE), new.id);
+        let rank = |new: &&Member| (self.voters_in_zone(&new.zone, ServerId::NONE), new.id);
         let first = self.ready(true).min_by_key(rank)?;
         let second = if self.config.members.iter().all(|member| member.role.holds_state()) {
             let others = self.ready(true).filter(|member| member.id != first.id);
             // The first one counts as a voter already.
             others.min_by_key(|new| (rank(new).0 + usize::from(new.zone == first.zone), new.id))?
         } else {
-            // A witness is added to a cell of one voter only: such a cell is meant to stay small.
+            // A witness is added to an ensemble of one voter only: such an ensemble is meant to stay small.
             self.ready(false).next().filter(|_| voters.len() == 1)?
         };
         (voters.len() + 2 <= self.health.grows_to).then(|| {
@@ -143,7 +143,7 @@ mod tests {
         members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "b")]);
         assert_eq!(voters(members.clone(), &[4, 5], &[2]), Some(ids(&[1, 3, 5])));
         assert_eq!(voters(members.clone(), &[4], &[2]), Some(ids(&[1, 3, 4])), "better than none");
-        assert_eq!(voters(members, &[], &[2]), None, "nobody is ready");
+        assert_eq!(voters(members, &[], &[2]), None, "no spare is ready");
     }
 
     #[test]
@@ -151,9 +151,9 @@ mod tests {
         let mut members = three(["a", "b", "c"]);
         members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "b")]);
         let config = Config::founding(members);
-        let health = |caught_up: &[u16], coming: &[u16]| {
-            let (caught_up, dead, coming) = (ids(caught_up), ids(&[2]), ids(coming));
-            automatic_change(&config, &Health { caught_up, dead, coming, grows_to: 3 })
+        let health = |caught_up: &[u16], catching_up: &[u16]| {
+            let (caught_up, dead, catching_up) = (ids(caught_up), ids(&[2]), ids(catching_up));
+            automatic_change(&config, &Health { caught_up, dead, catching_up, grows_to: 3 })
         };
         assert_eq!(health(&[4], &[4, 5]), None);
         assert_eq!(health(&[5], &[4, 5]), Some(Change::Voters(ids(&[1, 3, 5]))), "a worse one isn't");
@@ -161,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn without_one_there_the_emptiest_zone_gives_one() {
+    fn otherwise_the_spare_in_the_zone_with_the_fewest_voters_is_taken() {
         let mut members = three(["a", "a", "b"]);
         members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "c")]);
         assert_eq!(voters(members, &[4, 5], &[3]), Some(ids(&[1, 2, 5])));
     }
 
     #[test]
-    fn who_comes_up_at_a_voters_address_takes_its_place_whatever_the_zones() {
+    fn a_server_at_a_voters_address_replaces_it_whatever_the_zones() {
         let mut members = three(["a", "b", "c"]);
         let new = Member { peer: "host2:2888".to_owned(), ..member(4, Role::Learner, "c") };
         members.extend([new, member(5, Role::Learner, "b")]);
@@ -188,7 +188,11 @@ mod tests {
         assert_eq!(voters(members.clone(), &[4, 5], &[2]), Some(ids(&[1, 3, 4])));
         assert_eq!(voters(members.clone(), &[4], &[3]), None);
         members.push(member(6, Role::Learner, ""));
-        assert_eq!(voters(members, &[4, 5, 6], &[]), None, "a cell with a witness doesn't grow by itself");
+        assert_eq!(
+            voters(members, &[4, 5, 6], &[]),
+            None,
+            "an ensemble with a witness doesn't grow by itself"
+        );
     }
 
     #[test]
@@ -204,7 +208,7 @@ mod tests {
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 2, 3, 4, 5])));
     }
 
-    fn ensemble() -> impl Strategy<Value = (Vec<Member>, Vec<u16>, Vec<u16>)> {
+    fn any_members() -> impl Strategy<Value = (Vec<Member>, Vec<u16>, Vec<u16>)> {
         let role =
             prop_oneof![Just(Role::Voter), Just(Role::Learner), Just(Role::Witness), Just(Role::Aspirant)];
         let some = || prop::collection::vec(1u16..9, 0..8);
@@ -218,7 +222,7 @@ mod tests {
     proptest! {
         /// Every automatic change is valid, and promotes only servers that are ready.
         #[test]
-        fn automatic_changes_are_valid_and_promote_only_ready_servers((members, caught_up, dead) in ensemble()) {
+        fn automatic_changes_are_valid_and_promote_only_ready_servers((members, caught_up, dead) in any_members()) {
             let Some(voters) = voters(members.clone(), &caught_up, &dead) else { return Ok(()) };
             let config = Config::founding(members);
             let new: Vec<ServerId> = voters.difference(&config.voters()).copied().collect();
@@ -237,14 +241,14 @@ mod tests {
 
         /// No ready spare would have served the zones better.
         #[test]
-        fn no_better_placed_spare_is_left_standing((members, caught_up, dead) in ensemble()) {
+        fn no_spare_in_a_better_zone_is_passed_over((members, caught_up, dead) in any_members()) {
             let config = Config::founding(members);
             let health = Health { caught_up: ids(&caught_up), dead: ids(&dead), grows_to: 5, ..Health::default() };
-            let ensemble = Ensemble { config: &config, health: &health };
-            let Some((old, new)) = ensemble.replacement() else { return Ok(()) };
+            let planner = Planner { config: &config, health: &health };
+            let Some((old, new)) = planner.replacement() else { return Ok(()) };
             let (old, new) = (config.member(old).unwrap(), config.member(new).unwrap());
-            for other in ensemble.ready(old.role.holds_state()) {
-                let rank = |member: &Member| (member.zone != old.zone, ensemble.crowd(&member.zone, old.id));
+            for other in planner.ready(old.role.holds_state()) {
+                let rank = |member: &Member| (member.zone != old.zone, planner.voters_in_zone(&member.zone, old.id));
                 prop_assert!(rank(new) <= rank(other));
             }
         }

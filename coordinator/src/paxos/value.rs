@@ -1,5 +1,5 @@
-//! The value of a slot. Paxos looks into three kinds only: the no-op, the leader's first word, and the membership; all
-//! the rest is a batch of opaque entries.
+//! The value of a slot. Paxos interprets only the no-op, `LeaderStart` and the membership; the rest are
+//! batches of opaque entries.
 
 use std::sync::Arc;
 
@@ -21,14 +21,14 @@ pub enum Value {
         /// The leader's wall clock, never before that of an earlier value.
         time: Timestamp,
     },
-    /// A new membership, governing from alpha slots later on.
+    /// A new membership, which governs from alpha slots later.
     Config {
         /// The membership.
         config: Arc<Config>,
         /// The leader's wall clock, never before that of an earlier value.
         time: Timestamp,
     },
-    /// Entries that the servers admitted, in this order.
+    /// Clients' entries, in order.
     Batch(Arc<Batch>),
 }
 
@@ -37,7 +37,7 @@ pub enum Value {
 pub struct Batch {
     /// The leader's wall clock, never before that of an earlier value.
     pub time: Timestamp,
-    /// The entries; only the state machine knows what they say.
+    /// The entries, which only the state machine interprets.
     pub entries: Vec<Bytes>,
 }
 

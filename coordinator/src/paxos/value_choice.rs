@@ -21,7 +21,7 @@ const PARTS_LIMIT: u32 = 4096;
 /// The constraint that the promises put on a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Not enough acceptors have spoken, or too few of them are certain about the slot: wait.
+    /// Too few acceptors have promised, or are certain about the slot: wait.
     Unknown,
     /// This value may have been chosen: it must be proposed.
     Bound(Value),
@@ -31,17 +31,17 @@ pub enum Finding {
 
 /// A promise with all its parts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Whole {
-    /// From here on its silence means something.
+struct CompletePromise {
+    /// The first slot that it covers.
     from: Slot,
     reports: BTreeMap<Slot, Report>,
     certain_below: Slot,
 }
 
-/// The parts of a promise that have come so far.
+/// The parts of a promise that have arrived so far.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Parts {
-    answer: u64,
+    response_id: u64,
     from: Slot,
     expected: u32,
     received: BTreeMap<u32, Promise>,
@@ -52,15 +52,15 @@ struct Parts {
 pub struct Promises {
     ballot: Ballot,
     from: Slot,
-    whole: BTreeMap<ServerId, Whole>,
+    complete: BTreeMap<ServerId, CompletePromise>,
     partial: BTreeMap<ServerId, Parts>,
     mutations: Mutations,
 }
 
 impl Promises {
-    /// No promises yet for `ballot`, asked for the slots from `from` on.
+    /// An empty set of promises for `ballot` and the slots from `from` on.
     pub fn new(ballot: Ballot, from: Slot, mutations: Mutations) -> Self {
-        Self { ballot, from, whole: BTreeMap::new(), partial: BTreeMap::new(), mutations }
+        Self { ballot, from, complete: BTreeMap::new(), partial: BTreeMap::new(), mutations }
     }
 
     /// The ballot.
@@ -68,35 +68,37 @@ impl Promises {
         self.ballot
     }
 
-    /// The first slot asked about.
+    /// The first slot of the prepare.
     pub fn from(&self) -> Slot {
         self.from
     }
 
-    /// Whether the whole promise of `server` is here.
+    /// Whether the complete promise of `server` has arrived.
     pub fn has(&self, server: ServerId) -> bool {
-        self.whole.contains_key(&server)
+        self.complete.contains_key(&server)
     }
 
-    /// Takes in a part of a promise (P1b); true once that server's promise is whole, for the first time or
-    /// for the first time without doubts.
+    /// Adds a part of a promise (phase 1b). True when that completes the server's first promise, or one that
+    /// is certain about more slots.
     pub fn add(&mut self, server: ServerId, promise: Promise) -> bool {
-        // The voters of a later membership are asked later, about later slots.
+        // The voters of a later membership are prepared later, from a later slot.
         let fits = promise.ballot == self.ballot && promise.from_slot >= self.from;
         let sane = promise.parts >= 1 && promise.parts <= PARTS_LIMIT && promise.part < promise.parts;
-        let known = self.whole.get(&server).map(|whole| whole.certain_below);
+        let known = self.complete.get(&server).map(|complete| complete.certain_below);
         if !fits || !sane || known >= Some(promise.certain_below) {
             return false;
         }
         let fresh = Parts {
-            answer: promise.answer,
+            response_id: promise.response_id,
             from: promise.from_slot,
             expected: promise.parts,
             received: BTreeMap::new(),
         };
         let parts = self.partial.entry(server).or_insert_with(|| fresh.clone());
-        if (parts.answer, parts.from, parts.expected) != (promise.answer, promise.from_slot, promise.parts) {
-            // The acceptor answered twice: what it knew may be cut into parts differently now.
+        if (parts.response_id, parts.from, parts.expected)
+            != (promise.response_id, promise.from_slot, promise.parts)
+        {
+            // The acceptor has responded twice, and may have split its reports differently.
             *parts = fresh;
         }
         parts.received.insert(promise.part, promise);
@@ -104,18 +106,19 @@ impl Promises {
             return false;
         }
         let parts = self.partial.remove(&server).expect("it was just inserted");
-        let mut whole = Whole { from: parts.from, reports: BTreeMap::new(), certain_below: Slot::MAX };
+        let mut complete =
+            CompletePromise { from: parts.from, reports: BTreeMap::new(), certain_below: Slot::MAX };
         for promise in parts.received.into_values() {
-            whole.certain_below = whole.certain_below.min(promise.certain_below);
-            whole.reports.extend(promise.items);
+            complete.certain_below = complete.certain_below.min(promise.certain_below);
+            complete.reports.extend(promise.items);
         }
-        self.whole.insert(server, whole);
+        self.complete.insert(server, complete);
         true
     }
 
-    /// Whether the silence of `server` about `slot` proves nothing, though it has promised.
+    /// Whether `server` has promised, but may have lost its vote in `slot`.
     pub fn is_uncertain(&self, server: ServerId, slot: Slot) -> bool {
-        self.whole.get(&server).is_some_and(|whole| slot >= whole.certain_below)
+        self.complete.get(&server).is_some_and(|complete| slot >= complete.certain_below)
     }
 
     /// Whether a majority of `voters` has promised.
@@ -123,11 +126,11 @@ impl Promises {
         !voters.is_empty() && voters.iter().filter(|v| self.has(**v)).count() >= majority(voters.len())
     }
 
-    /// The highest slot of which any promise knows something.
+    /// The highest slot that any promise reports on.
     pub fn highest_reported(&self) -> Slot {
-        self.whole
+        self.complete
             .values()
-            .filter_map(|whole| whole.reports.keys().next_back())
+            .filter_map(|complete| complete.reports.keys().next_back())
             .max()
             .copied()
             .unwrap_or(Slot::ZERO)
@@ -138,9 +141,11 @@ impl Promises {
         let mut certain = 0;
         let mut best: Option<(Ballot, &Value)> = None;
         for voter in voters {
-            let Some(whole) = self.whole.get(voter).filter(|whole| whole.from <= slot) else { continue };
-            certain += usize::from(slot < whole.certain_below);
-            match whole.reports.get(&slot) {
+            let Some(complete) = self.complete.get(voter).filter(|complete| complete.from <= slot) else {
+                continue;
+            };
+            certain += usize::from(slot < complete.certain_below);
+            match complete.reports.get(&slot) {
                 Some(Report::Chosen { value }) => return Finding::Bound(value.clone()),
                 Some(Report::Accepted { ballot, value }) if self.is_better(*ballot, best) => {
                     best = Some((*ballot, value));
@@ -162,10 +167,10 @@ impl Promises {
         }
     }
 
-    /// The reports below `slot` are no longer needed.
+    /// Drops the reports below `slot`.
     pub fn prune_below(&mut self, slot: Slot) {
-        for whole in self.whole.values_mut() {
-            whole.reports = whole.reports.split_off(&slot);
+        for complete in self.complete.values_mut() {
+            complete.reports = complete.reports.split_off(&slot);
         }
     }
 }
@@ -196,7 +201,7 @@ mod tests {
                 })
                 .collect(),
             certain_below,
-            answer: 1,
+            response_id: 1,
             part: 0,
             parts: 1,
         }

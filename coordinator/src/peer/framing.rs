@@ -17,12 +17,12 @@ use super::WRITE_DEADLINE;
 
 /// The longest frame: a batch with one entry of a client's longest frame, or values for a server that lags.
 pub(super) const FRAME_LIMIT: usize = 64 << 20;
-/// Room made in the buffer where a read wants it.
-const READ_ROOM: usize = 64 << 10;
-/// Silence after which the kernel asks whether the peer is still there.
+/// The free space in the buffer before each read.
+const READ_CAPACITY: usize = 64 << 10;
+/// The idle time after which the kernel sends keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// A socket and what was read of it.
+/// A socket with its read buffer.
 pub(super) struct FramedSocket {
     stream: Arc<Stream>,
     buffer: BytesMut,
@@ -30,7 +30,7 @@ pub(super) struct FramedSocket {
 }
 
 impl FramedSocket {
-    /// Dials, with TLS if there are credentials; the name is resolved now.
+    /// Connects, with TLS if there are credentials. The name is resolved each time.
     pub async fn dial(address: &str, credentials: Option<&Credentials>) -> io::Result<Self> {
         let tcp = TcpStream::connect(address).await?;
         configure(&tcp)?;
@@ -46,25 +46,22 @@ impl FramedSocket {
         Self { stream, buffer: BytesMut::new(), decoder: FrameDecoder::new(limit) }
     }
 
-    /// Our end.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.stream.tcp().local_addr()
     }
 
-    /// Sends one frame.
     pub async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
         let mut frame = BytesMut::with_capacity(payload.len() + 4);
         put_frame(&mut frame, payload);
         self.stream.send(&frame).await
     }
 
-    /// The next frame.
     pub async fn frame(&mut self) -> io::Result<Bytes> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.buffer).map_err(io::Error::other)? {
                 return Ok(frame);
             }
-            make_room(&mut self.buffer, 0, READ_ROOM);
+            make_room(&mut self.buffer, 0, READ_CAPACITY);
             if (&*self.stream).read_buf(&mut self.buffer).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -80,8 +77,8 @@ impl FramedSocket {
 /// Sets the options of a socket between servers.
 pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
-    // A peer can go without a word, and come back at another address. The kernel would go on sending to the old one for
-    // a quarter of an hour, and for up to two minutes after a cut is mended.
+    // A peer can vanish and return at another address. Without this the kernel would retransmit to the old
+    // one for a quarter of an hour, and for up to two minutes after a partition heals.
     sockopt::set_tcp_user_timeout(tcp, WRITE_DEADLINE.as_millis() as u32)?;
     sockopt::set_tcp_keepidle(tcp, KEEPALIVE)?;
     Ok(sockopt::set_socket_keepalive(tcp, true)?)

@@ -1,9 +1,8 @@
-//! The first frames of a connection between servers, and the questions that a server may ask of another
-//! before both belong to one cell, or on an operator's behalf. Pure.
+//! The first frames of a connection between servers, and the requests outside Paxos: from a server that is
+//! not a member yet, or on an operator's behalf. Pure.
 //!
-//! A connection begins with a [`Hello`]. On the agreement and the bulk channel a [`Welcome`] answers, and
-//! envelopes follow; a question is followed by one [`Question`] and answered by one [`Answer`]. Called by
-//! `peer`, `listener`.
+//! A connection begins with a [`Hello`]. On the agreement and bulk channels the response is a [`Welcome`],
+//! and envelopes follow. The request channel carries one [`PeerRequest`] and one [`PeerResponse`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -20,12 +19,12 @@ const MAGIC: u64 = u64::from_be_bytes(*b"lgpeer02");
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Channel {
-    /// Everything that must not wait.
+    /// The Paxos messages that must not be delayed.
     Agreement,
     /// Catching up.
     Bulk,
-    /// One question.
-    Question,
+    /// One request and its response.
+    Request,
 }
 
 /// The first frame of the connecting server.
@@ -37,57 +36,57 @@ pub(crate) struct Hello {
     pub incarnation: Incarnation,
 }
 
-/// The answer of the accepting server: its identity.
+/// The accepting server's response: its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Welcome {
     pub ensemble: EnsembleId,
     pub server: ServerId,
     pub incarnation: Incarnation,
-    /// Where its bulk channel is in this life.
+    /// The port of its bulk channel in this incarnation.
     pub bulk_port: u16,
 }
 
 /// A request from one server to another, outside of Paxos.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
-    /// Asks for the server's identity and cell.
+pub(crate) enum PeerRequest {
+    /// Requests the server's identity and ensemble.
     Info,
-    /// Change the membership: let me in, or what an operator wishes.
+    /// Changes the membership, for a joining server or an operator.
     Change(Change),
-    /// Give the lead to this server, or to the best one.
+    /// Transfers the leadership to this server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
-    /// A client wishes another membership.
+    /// A client's `reconfig`.
     Reconfig(ReconfigRequest),
-    /// Asks for the server's part of the secret exchange. Anybody may ask.
+    /// Requests the server's part of the secret exchange. It needs no authentication.
     Announcement { needs_secret: bool },
-    /// Asks for the sealed policy.
+    /// Requests the sealed policy.
     Policy { for_witness: bool },
-    /// Asks for the clients that mode `required` would refuse.
+    /// Requests the clients that mode `required` would reject.
     Unauthenticated,
 }
 
 /// A client's `reconfig`, with the client's identities.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReconfigRequest {
-    /// Servers that join or change, as `server.NUMBER=…`, apart by commas.
+    /// Servers that join or change, as `server.NUMBER=…`, separated by commas.
     pub joining: Option<String>,
-    /// Numbers of those that leave.
+    /// The ids of the servers that leave.
     pub leaving: Option<String>,
-    /// In place of the other two: all servers from then on.
+    /// Instead of the other two: the complete new membership.
     pub members: Option<String>,
-    /// The membership that the client has seen, or -1.
+    /// The version of the membership that the client expects, or -1.
     pub version: i64,
     /// The client's authenticated identities, as scheme and id.
     pub identities: Vec<(String, String)>,
 }
 
-/// A client proves so many identities at most to be heard here.
+/// The most identities in a `reconfig` request.
 const IDENTITIES_MAX: usize = 1024;
 
 /// A server's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
-    /// Drawn at each start: who meets its own number has dialled itself.
+    /// Drawn at each start, so that a server recognises a connection to itself.
     pub boot: u64,
     pub ensemble: EnsembleId,
     pub server: ServerId,
@@ -95,37 +94,36 @@ pub(crate) struct ServerInfo {
     /// The list that it was started with.
     pub servers: Vec<String>,
     pub bulk_port: u16,
-    /// Where clients reach it: host and port, or only `:port`, to be completed by who knows its host. Empty
-    /// for a witness, which has none.
+    /// Its client address: host and port, or only `:port` for the peer to complete. Empty for a witness.
     pub client: String,
-    /// Whether it shall be a witness.
+    /// Whether it is a witness.
     pub witness: bool,
     /// Its zone.
     pub zone: String,
-    /// The membership with which its cell began.
+    /// Its ensemble's first membership.
     pub founding: Config,
-    /// The membership now.
+    /// The current membership.
     pub config: Config,
     /// Its view of the leader.
     pub leader: ServerId,
 }
 
-/// The answer to a [`Question`].
+/// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// To `Info`.
+pub(crate) enum PeerResponse {
+    /// The response to `Info`.
     ServerInfo(Box<ServerInfo>),
-    /// The change governs.
+    /// The change is in force.
     Done,
-    /// Ask the leader, at this peer address; empty if none is known.
+    /// The leader's peer address, to which the request must go; empty if none is known.
     Redirect(String),
-    /// It is not done, and this is why.
+    /// The request is rejected, with this message.
     Rejected(String),
-    /// A client's change governs, and clients know it by this version.
+    /// A client's change is in force, with this config version.
     Configured(i64),
-    /// A client's change is not made, for this of ZooKeeper's codes.
+    /// A client's change has failed, with this ZooKeeper error code.
     Failed(i32),
-    /// To a question about security.
+    /// The response to a security request.
     Data(Bytes),
 }
 
@@ -136,7 +134,7 @@ impl Hello {
         out.put_u8(match self.channel {
             Channel::Agreement => 1,
             Channel::Bulk => 2,
-            Channel::Question => 3,
+            Channel::Request => 3,
         });
         put_identity(&mut out, self.ensemble, self.from, self.incarnation);
         out.freeze()
@@ -150,7 +148,7 @@ impl Hello {
         let channel = match reader.u8()? {
             1 => Channel::Agreement,
             2 => Channel::Bulk,
-            3 => Channel::Question,
+            3 => Channel::Request,
             _ => return Err(CodecError::Range("a channel")),
         };
         let (ensemble, from, incarnation) = take_identity(&mut reader)?;
@@ -188,7 +186,7 @@ fn take_identity(reader: &mut Reader) -> Result<(EnsembleId, ServerId, Incarnati
     Ok((EnsembleId::new(reader.u128()?), reader.server()?, Incarnation::new(reader.u64()?)))
 }
 
-impl Question {
+impl PeerRequest {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -214,7 +212,7 @@ impl Question {
 
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
-        let question = match reader.u8()? {
+        let request = match reader.u8()? {
             1 => Self::Info,
             2 => Self::Change(take_change(&mut reader)?),
             3 => Self::Transfer(Some(reader.server()?).filter(|server| !server.is_none())),
@@ -222,9 +220,9 @@ impl Question {
             5 => Self::Announcement { needs_secret: reader.flag()? },
             6 => Self::Policy { for_witness: reader.flag()? },
             7 => Self::Unauthenticated,
-            _ => return Err(CodecError::Range("a question")),
+            _ => return Err(CodecError::Range("a request")),
         };
-        reader.end(question)
+        reader.end(request)
     }
 }
 
@@ -284,9 +282,9 @@ fn take_change(reader: &mut Reader) -> Result<Change, CodecError> {
     })
 }
 
-impl Answer {
+impl PeerResponse {
     pub fn json(value: &impl serde::Serialize) -> Self {
-        Self::Data(serde_json::to_vec(value).expect("answers are plain lists and structs").into())
+        Self::Data(serde_json::to_vec(value).expect("responses are plain lists and structs").into())
     }
 
     pub fn encode(&self) -> Bytes {
@@ -334,7 +332,7 @@ impl Answer {
 
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
-        let answer = match reader.u8()? {
+        let response = match reader.u8()? {
             1 => Self::ServerInfo(Box::new(ServerInfo {
                 boot: reader.u64()?,
                 ensemble: EnsembleId::new(reader.u128()?),
@@ -355,9 +353,9 @@ impl Answer {
             5 => Self::Configured(reader.u64()?.cast_signed()),
             6 => Self::Failed(reader.u32()?.cast_signed()),
             7 => Self::Data(reader.bytes()?),
-            _ => return Err(CodecError::Range("an answer")),
+            _ => return Err(CodecError::Range("a response")),
         };
-        reader.end(answer)
+        reader.end(response)
     }
 }
 
@@ -380,9 +378,9 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_said_reads_back() {
+    fn every_frame_reads_back() {
         let (ensemble, server, incarnation) = (EnsembleId::new(9), ServerId::new(2), Incarnation::new(3));
-        for channel in [Channel::Agreement, Channel::Bulk, Channel::Question] {
+        for channel in [Channel::Agreement, Channel::Bulk, Channel::Request] {
             let hello = Hello { channel, ensemble, from: server, incarnation };
             assert_eq!(Hello::decode(hello.encode()), Ok(hello));
         }
@@ -402,16 +400,16 @@ mod tests {
             identities: vec![("ip".to_owned(), "::1".to_owned())],
         };
         let others = [
-            Question::Info,
-            Question::Announcement { needs_secret: true },
-            Question::Policy { for_witness: true },
-            Question::Unauthenticated,
-            Question::Transfer(None),
-            Question::Transfer(Some(server)),
-            Question::Reconfig(request),
+            PeerRequest::Info,
+            PeerRequest::Announcement { needs_secret: true },
+            PeerRequest::Policy { for_witness: true },
+            PeerRequest::Unauthenticated,
+            PeerRequest::Transfer(None),
+            PeerRequest::Transfer(Some(server)),
+            PeerRequest::Reconfig(request),
         ];
-        for question in changes.map(Question::Change).into_iter().chain(others) {
-            assert_eq!(Question::decode(question.encode()), Ok(question));
+        for request in changes.map(PeerRequest::Change).into_iter().chain(others) {
+            assert_eq!(PeerRequest::decode(request.encode()), Ok(request));
         }
         let info = ServerInfo {
             boot: 5,
@@ -427,17 +425,17 @@ mod tests {
             config: Config::founding(vec![member(1), member(2)]),
             leader: ServerId::new(1),
         };
-        let answers = [
-            Answer::ServerInfo(Box::new(info)),
-            Answer::Done,
-            Answer::Redirect("a:2888".to_owned()),
-            Answer::Rejected("no".to_owned()),
-            Answer::Configured(31),
-            Answer::Failed(-14),
-            Answer::json(&[1]),
+        let responses = [
+            PeerResponse::ServerInfo(Box::new(info)),
+            PeerResponse::Done,
+            PeerResponse::Redirect("a:2888".to_owned()),
+            PeerResponse::Rejected("no".to_owned()),
+            PeerResponse::Configured(31),
+            PeerResponse::Failed(-14),
+            PeerResponse::json(&[1]),
         ];
-        for answer in answers {
-            assert_eq!(Answer::decode(answer.encode()), Ok(answer));
+        for response in responses {
+            assert_eq!(PeerResponse::decode(response.encode()), Ok(response));
         }
     }
 
@@ -447,8 +445,8 @@ mod tests {
             let bytes = Bytes::from(bytes);
             let _ = Hello::decode(bytes.clone());
             let _ = Welcome::decode(bytes.clone());
-            let _ = Question::decode(bytes.clone());
-            let _ = Answer::decode(bytes);
+            let _ = PeerRequest::decode(bytes.clone());
+            let _ = PeerResponse::decode(bytes);
         }
     }
 }

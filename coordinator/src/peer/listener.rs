@@ -1,6 +1,6 @@
-//! Incoming peer connections: their frames and questions go to the driver.
+//! Incoming peer connections, whose frames and requests go to the driver.
 //!
-//! Before the server belongs to a cell, it answers only requests for its description. Called by `start`.
+//! Until the server belongs to an ensemble, it serves only requests for its description.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::PeerEvent;
 use super::exchange::SecretExchange;
 use super::framing::{self, FRAME_LIMIT, FramedSocket};
-use super::handshake::{Answer, Channel, Hello, Question, ServerInfo, Welcome};
+use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, ServerInfo, Welcome};
 use crate::client_log::{ClientLog, Reason};
 use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
@@ -24,7 +24,7 @@ use crate::paxos::event::Identity;
 use crate::paxos::membership::Change;
 use crate::tls;
 
-/// Connections of others at one time: two of each member, and questions.
+/// The most incoming connections: two per member, and requests.
 const CONNECTIONS_MAX: usize = 512;
 /// Under a low descriptor limit, each of the two ports gets one descriptor in so many, but not less than the
 /// minimum.
@@ -32,34 +32,34 @@ const DESCRIPTORS_PER_CONNECTION: usize = 16;
 const CONNECTIONS_MIN: usize = 16;
 /// The deadline for a peer's first frame.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
-/// A question is answered by then.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
-/// Out of descriptors, accepting rests for this long.
+/// The deadline for responding to a request.
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
+/// The pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// The longest frame of a connection that may only ask public questions.
+/// The longest frame of a connection that may send only public requests.
 const UNAUTHENTICATED_FRAME_LIMIT: usize = 16 << 10;
-/// What a server without the secret is told.
-pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured cell, or has lost its disk, needs the cluster \
+/// The message for a server that lacks the secret.
+pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured ensemble, or has lost its disk, needs the cluster \
      secret: copy the file `secret` from another server's data directory, and start with --secret FILE";
 
-/// A question with the way back.
+/// A request with the channel for its response.
 #[derive(Debug)]
-pub(crate) struct PendingQuestion {
-    pub question: Question,
-    pub answer: oneshot::Sender<Answer>,
+pub(crate) struct PendingRequest {
+    pub request: PeerRequest,
+    pub response: oneshot::Sender<PeerResponse>,
 }
 
 /// The handler of incoming connections.
 #[derive(Clone, Debug)]
 pub(crate) enum ListenerState {
-    /// A server without a cell, with its description.
+    /// A server without an ensemble, with its description.
     Joining(Box<ServerInfo>),
-    /// A member at work.
+    /// A running member.
     Member {
         identity: Identity,
         bulk_port: u16,
         frames: mpsc::Sender<PeerEvent>,
-        questions: mpsc::Sender<PendingQuestion>,
+        requests: mpsc::Sender<PendingRequest>,
     },
 }
 
@@ -92,7 +92,7 @@ impl From<io::Error> for End {
 /// Accepts on `listener` until it is dropped with its task.
 pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let most = (descriptor_limit() / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
-    let places = Arc::new(Semaphore::new(most));
+    let permits = Arc::new(Semaphore::new(most));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -104,20 +104,20 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             shared.log.report(peer, &Reason::Full { most });
             continue;
         };
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
             match serve(stream, &shared).await {
-                // While a cell forms, some servers have the secret before others.
+                // While an ensemble forms, some servers have the secret before others.
                 Err(End::Rejected(Reason::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
                 Err(End::Rejected(reason)) => shared.log.report(peer, &reason),
                 Err(End::Broken(error)) => tracing::debug!(%error, "a peer's connection ended"),
                 Ok(()) => {}
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -134,32 +134,32 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let mut socket = FramedSocket::new(Arc::clone(&stream), limit);
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
-    if hello.channel != Channel::Question {
+    if hello.channel != Channel::Request {
         return tokio::select! {
             biased;
             () = tls::until_disallowed(trust, is_allowed) => Err(End::Rejected(Reason::NoServer)),
             ended = receive(socket, hello, shared) => Ok(ended?),
         };
     }
-    let question = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
-    let question = Question::decode(question).map_err(io::Error::other)?;
-    if !is_public(&question, trust) && !is_server() {
-        socket.send(&Answer::Rejected(NEEDS_SECRET.to_owned()).encode()).await?;
+    let request = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
+    let request = PeerRequest::decode(request).map_err(io::Error::other)?;
+    if !is_public(&request, trust) && !is_server() {
+        socket.send(&PeerResponse::Rejected(NEEDS_SECRET.to_owned()).encode()).await?;
         return Err(End::Rejected(Reason::NoServer));
     }
-    let answer = timeout(ANSWER_DEADLINE, answer(question, shared)).await.map_err(late)?;
-    Ok(socket.send(&answer.encode()).await?)
+    let response = timeout(RESPONSE_DEADLINE, handle(request, shared)).await.map_err(late)?;
+    Ok(socket.send(&response.encode()).await?)
 }
 
-/// Whether a question is answered without a server's certificate.
-fn is_public(question: &Question, trust: &Trust) -> bool {
-    match question {
-        Question::Announcement { .. } => true,
-        Question::Policy { .. } | Question::Unauthenticated => false,
+/// Whether a request is served without a server's certificate.
+fn is_public(request: &PeerRequest, trust: &Trust) -> bool {
+    match request {
+        PeerRequest::Announcement { .. } => true,
+        PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => false,
         _ if trust.peer_tls() < PeerTls::Required => true,
-        // An open cell that made its own secret lets servers join, and gives it to them once they are
+        // An open ensemble that made its own secret lets servers join, and gives it to them once they are
         // members.
-        Question::Info | Question::Change(Change::Join { .. }) => {
+        PeerRequest::Info | PeerRequest::Change(Change::Join { .. }) => {
             trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
         }
         _ => false,
@@ -169,14 +169,14 @@ fn is_public(question: &Question, trust: &Trust) -> bool {
 /// Passes a peer's messages to the driver.
 async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io::Result<()> {
     let ListenerState::Member { identity, bulk_port, frames, .. } = shared.state.read().clone() else {
-        return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a cell yet"));
+        return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of an ensemble yet"));
     };
-    // Also to strangers: they learn that they have dialled the wrong server.
+    // Sent to servers of other ensembles too, so that they learn of their mistake.
     let (ensemble, server, incarnation) = (identity.ensemble, identity.server, identity.incarnation);
     let welcome = Welcome { ensemble, server, incarnation, bulk_port };
     socket.send(&welcome.encode()).await?;
     if hello.ensemble != identity.ensemble {
-        return Err(io::Error::other("a server of another cell"));
+        return Err(io::Error::other("a server of another ensemble"));
     }
     loop {
         let envelope = decode_envelope(socket.frame().await?).map_err(io::Error::other)?;
@@ -190,29 +190,31 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     }
 }
 
-async fn answer(question: Question, shared: &Shared) -> Answer {
+async fn handle(request: PeerRequest, shared: &Shared) -> PeerResponse {
     let exchange = &shared.exchange;
-    let answer = match question {
-        Question::Announcement { needs_secret } => {
-            exchange.announce(needs_secret).map(|own| Answer::json(&own))
+    let response = match request {
+        PeerRequest::Announcement { needs_secret } => {
+            exchange.announce(needs_secret).map(|own| PeerResponse::json(&own))
         }
-        Question::Policy { for_witness } => exchange.record(for_witness).map(Answer::Data),
-        _ => return ask_driver(question, shared).await,
+        PeerRequest::Policy { for_witness } => exchange.record(for_witness).map(PeerResponse::Data),
+        _ => return forward_to_driver(request, shared).await,
     };
-    answer.unwrap_or_else(|| Answer::Rejected("it has no cluster secret".to_owned()))
+    response.unwrap_or_else(|| PeerResponse::Rejected("it has no cluster secret".to_owned()))
 }
 
-async fn ask_driver(question: Question, shared: &Shared) -> Answer {
-    let questions = match shared.state.read().clone() {
-        ListenerState::Joining(info) if question == Question::Info => return Answer::ServerInfo(info),
-        ListenerState::Joining(_) => {
-            return Answer::Rejected("this server belongs to no cell yet".to_owned());
+async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerResponse {
+    let requests = match shared.state.read().clone() {
+        ListenerState::Joining(info) if request == PeerRequest::Info => {
+            return PeerResponse::ServerInfo(info);
         }
-        ListenerState::Member { questions, .. } => questions,
+        ListenerState::Joining(_) => {
+            return PeerResponse::Rejected("this server belongs to no ensemble yet".to_owned());
+        }
+        ListenerState::Member { requests, .. } => requests,
     };
-    let (answer, answered) = oneshot::channel();
-    if questions.send(PendingQuestion { question, answer }).await.is_err() {
-        return Answer::Rejected("the server stops".to_owned());
+    let (response, receiver) = oneshot::channel();
+    if requests.send(PendingRequest { request, response }).await.is_err() {
+        return PeerResponse::Rejected("the server stops".to_owned());
     }
-    answered.await.unwrap_or_else(|_| Answer::Rejected("the server stops".to_owned()))
+    receiver.await.unwrap_or_else(|_| PeerResponse::Rejected("the server stops".to_owned()))
 }

@@ -1,17 +1,17 @@
-//! The connections between the servers of a cell. This file has the outgoing links, which reconnect when they
-//! break.
+//! The connections between the servers of an ensemble. This file has the outgoing links, which reconnect when
+//! they break.
 //!
 //! | file | job |
 //! |---|---|
 //! | `listener` | incoming connections |
-//! | `handshake` | the first frames, and questions |
+//! | `handshake` | the first frames, and requests |
 //! | `exchange` | sharing the cluster secret, and changing to mutual TLS |
 //! | `send_queue` | the bounded queue of frames for one peer |
 //! | `framing` | frames on a socket, with deadlines |
 //!
 //! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up
 //! can't delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are
-//! resolved at every connect. Called by `driver`, `start` and `bootstrap`.
+//! resolved at every connect.
 
 pub(crate) mod exchange;
 mod framing;
@@ -37,28 +37,28 @@ use crate::paxos::membership::Config;
 use crate::paxos::message::Envelope;
 use crate::tls;
 use framing::{FramedSocket, address_on};
-use handshake::{Answer, Channel, Hello, Question, Welcome};
+use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
 use send_queue::SendQueue;
 
-/// A peer that doesn't answer a dial or a hello by then is dialled again.
+/// The deadline for connecting and for the welcome. After it the peer is dialled again.
 const DIAL_DEADLINE: Duration = Duration::from_secs(2);
-/// A peer that takes nothing for this long is dialled again.
+/// A peer that reads nothing for this long is dialled again.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
-/// The first pause between two dials; it doubles,
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// up to this.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A question must be answered by then: a change of the membership takes its time.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
+/// The first backoff between two dials. It doubles.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+/// The longest backoff.
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The deadline for a request that changes the membership or the leader, which takes time.
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// An event from a peer connection, for the driver.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
-    /// A frame of our cell.
+    /// A frame of our ensemble.
     Frame(Envelope),
-    /// A peer's socket was refused or reset: its process is gone, or was.
+    /// A connection to a peer was refused or reset, so its process is or was down.
     Unreachable(ServerId),
-    /// A member's address answers for a cell that was recovered from this one.
+    /// A member's address belongs to an ensemble that was recovered from this one.
     Superseded,
 }
 
@@ -88,12 +88,12 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// None yet.
+    /// Starts without links.
     pub fn new(trust: Trust, identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
         Self { trust, identity, events, links: BTreeMap::new() }
     }
 
-    /// Links to all members but this server, where they are now.
+    /// Keeps links to all other members, at their current addresses.
     pub fn set(&mut self, config: &Config) {
         let others: BTreeMap<ServerId, (&str, u16)> = config
             .members
@@ -110,7 +110,7 @@ impl Links {
     }
 
     fn link(&self, to: ServerId, peer: &str, bulk_port: u16) -> Link {
-        // The membership says where the bulk channel was; the peer's welcome says where it is.
+        // The membership's bulk port may be outdated; the peer's welcome has the current one.
         let port = Arc::new(AtomicU16::new(bulk_port));
         let start = |channel| {
             let queue = Arc::new(SendQueue::default());
@@ -135,7 +135,7 @@ impl Links {
         Link { peer: peer.to_owned(), bulk_port, agreement, bulk, tasks: [first, second] }
     }
 
-    /// Has a message sent at the next [`Links::flush`], or drops it.
+    /// Queues a message for the next [`Links::flush`], or drops it.
     pub fn send(&self, envelope: &Envelope) {
         if let Some(link) = self.links.get(&envelope.to) {
             let queue = if envelope.message.is_bulk() { &link.bulk } else { &link.agreement };
@@ -143,7 +143,7 @@ impl Links {
         }
     }
 
-    /// Sends what is to be sent. Never waits.
+    /// Sends the queued messages. Never blocks.
     pub fn flush(&self) {
         for link in self.links.values() {
             link.agreement.flush();
@@ -165,14 +165,14 @@ struct Dialler {
 
 impl Dialler {
     async fn run(self) {
-        let mut pause = PAUSE_MIN;
-        let mut complained = false;
+        let mut pause = BACKOFF_MIN;
+        let mut logged = false;
         loop {
             let credentials = outgoing(&self.trust);
             match self.dial(credentials.as_deref()).await {
                 Ok(stream) => {
                     tracing::debug!(peer = %self.to, address = self.address(), "connected");
-                    (pause, complained) = (PAUSE_MIN, false);
+                    (pause, logged) = (BACKOFF_MIN, false);
                     let is_current = || {
                         outgoing(&self.trust).as_ref().map(Arc::as_ptr)
                             == credentials.as_ref().map(Arc::as_ptr)
@@ -189,20 +189,20 @@ impl Dialler {
                     self.hint(&error);
                 }
                 Err(error) => {
-                    if !complained {
+                    if !logged {
                         tracing::debug!(peer = %self.to, address = self.address(), %error, "can't connect");
-                        complained = true;
+                        logged = true;
                     }
                     self.hint(&error);
                 }
             }
             let jitter = Duration::from_micros(rand::random_range(0..5_000));
             tokio::time::sleep(pause + jitter).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = (pause * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// Tells that the peer's process may be gone. Only a hint: losing it costs nothing.
+    /// Reports that the peer's process may be down. It is only a hint, and may be lost.
     fn hint(&self, error: &io::Error) {
         let gone = matches!(
             error.kind(),
@@ -234,7 +234,7 @@ impl Dialler {
             }
             if (welcome.ensemble, welcome.server) != (self.hello.ensemble, self.to) {
                 return Err(io::Error::other(format!(
-                    "server {} of cell {} answers there",
+                    "server {} of ensemble {} listens there",
                     welcome.server, welcome.ensemble
                 )));
             }
@@ -244,7 +244,7 @@ impl Dialler {
         timeout(DIAL_DEADLINE, dialling).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Writes what the socket had no room for until the connection breaks; says how it did.
+    /// Writes what did not fit into the socket, until the connection breaks. Returns the error.
     async fn pump(&self, stream: Arc<Stream>) -> io::Error {
         self.queue.set_stream(Some(Arc::clone(&stream)));
         loop {
@@ -266,36 +266,36 @@ fn outgoing(trust: &Trust) -> Option<Arc<Credentials>> {
     trust.peer_credentials().filter(|_| trust.peer_tls() > PeerTls::Off)
 }
 
-/// Asks whoever answers at `address`, and says at which of our own addresses it was dialled from.
-pub(crate) async fn ask(
+/// Sends a request to `address`. Returns the response, and the connection's local address.
+pub(crate) async fn send_request(
     trust: &Trust,
     address: &str,
     identity: Option<Identity>,
-    question: &Question,
-) -> io::Result<(Answer, std::net::SocketAddr)> {
-    let credentials = match question {
-        Question::Policy { .. } => trust.peer_credentials(),
+    request: &PeerRequest,
+) -> io::Result<(PeerResponse, std::net::SocketAddr)> {
+    let credentials = match request {
+        PeerRequest::Policy { .. } => trust.peer_credentials(),
         _ => outgoing(trust),
     };
-    let asking = async {
+    let exchange = async {
         let mut socket = timeout(DIAL_DEADLINE, FramedSocket::dial(address, credentials.as_deref()))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         let local = socket.local_addr()?;
         let hello = Hello {
-            channel: Channel::Question,
+            channel: Channel::Request,
             ensemble: identity.map(|own| own.ensemble).unwrap_or_default(),
             from: identity.map(|own| own.server).unwrap_or_default(),
             incarnation: identity.map(|own| own.incarnation).unwrap_or_default(),
         };
         socket.send(&hello.encode()).await?;
-        socket.send(&question.encode()).await?;
-        let answer = Answer::decode(socket.frame().await?).map_err(io::Error::other)?;
-        Ok((answer, local))
+        socket.send(&request.encode()).await?;
+        let response = PeerResponse::decode(socket.frame().await?).map_err(io::Error::other)?;
+        Ok((response, local))
     };
-    let deadline = match question {
-        Question::Change(_) | Question::Transfer(_) | Question::Reconfig(_) => ANSWER_DEADLINE,
+    let deadline = match request {
+        PeerRequest::Change(_) | PeerRequest::Transfer(_) | PeerRequest::Reconfig(_) => RESPONSE_DEADLINE,
         _ => DIAL_DEADLINE,
     };
-    timeout(deadline, asking).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    timeout(deadline, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

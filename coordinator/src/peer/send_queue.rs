@@ -1,7 +1,7 @@
 //! Frames on their way to one peer.
 //!
-//! The caller writes directly while the socket has space: waking a task would cost more than the write. The remainder,
-//! and all later frames, wait for the link's task.
+//! The caller writes directly while the socket has space: waking a task would cost more than the write. The
+//! remainder, and all later frames, wait for the link's task.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use tokio::sync::Notify;
 use crate::paxos::codec::encode_envelope;
 use crate::paxos::message::Envelope;
 
-/// Bytes that may wait; beyond it frames are dropped.
+/// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
 
-/// The way to one peer; closed while there is no connection.
+/// The queue for one peer. It drops all frames while there is no connection.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
     state: Mutex<State>,
@@ -30,7 +30,7 @@ pub(super) struct SendQueue {
 struct State {
     stream: Option<Arc<Stream>>,
     waiting: BytesMut,
-    /// The link's task writes: nobody else may, or frames would mix.
+    /// Whether the link's task is writing. The caller must not write then, or frames would interleave.
     is_taken: bool,
 }
 
@@ -40,7 +40,7 @@ impl SendQueue {
         *self.state.lock() = State { stream, ..State::default() };
     }
 
-    /// Takes a frame for the next [`SendQueue::flush`], or drops it.
+    /// Queues a frame for the next [`SendQueue::flush`], or drops it.
     pub fn send(&self, envelope: &Envelope) {
         let state = &mut *self.state.lock();
         if state.stream.is_none() || state.waiting.len() > WAITING_MAX {
@@ -54,14 +54,14 @@ impl SendQueue {
         state.waiting[start..start + PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// Writes what was taken, as far as the socket has room.
+    /// Writes as much of the queue as the socket takes.
     pub fn flush(&self) {
         let state = &mut *self.state.lock();
         let Some(stream) = state.stream.as_ref().filter(|_| !state.is_taken && !state.waiting.is_empty())
         else {
             return;
         };
-        // An error is met again by the link's task.
+        // The link's task gets the same error again.
         if let Ok(written) = stream.try_write(&state.waiting) {
             state.waiting.advance(written);
         }
@@ -71,8 +71,8 @@ impl SendQueue {
         }
     }
 
-    /// Waits for bytes that didn't fit into the socket, and takes them. It is to be written before this is called
-    /// again.
+    /// Waits for bytes that didn't fit into the socket, and takes them. They must be written before the next
+    /// call.
     pub async fn rest(&self) -> BytesMut {
         loop {
             {
@@ -88,7 +88,7 @@ impl SendQueue {
     }
 }
 
-/// Waits for the connection's end: the peer says nothing here, so that whatever comes is the end.
+/// Waits for the connection to end. The peer sends nothing on it, so any read means the end.
 pub(super) async fn ended(stream: &Stream) -> io::Error {
     loop {
         if let Err(error) = stream.readable().await {

@@ -1,7 +1,7 @@
-//! Raises the registry's counters beyond all values that lost entries may have issued (pure).
+//! Raises the registry's counters beyond all values that lost entries may have issued. Pure.
 //!
-//! Logs and clients remember leader epochs and producer ids. An epoch that came twice would hide a divergence, and a
-//! producer id that came twice would make new records look like duplicates.
+//! Logs and clients remember leader epochs and producer ids. An epoch that came twice would hide a
+//! divergence, and a producer id that came twice would make new records look like duplicates.
 
 use loggos_protocol::registry::path::{CONTROLLER_EPOCH, PRODUCER_IDS, SEQID, TOPICS};
 use loggos_protocol::registry::record::{PartitionState, ProducerIdBlock, Record};

@@ -1,11 +1,11 @@
-//! Makes a new cell out of one stopped server, after a majority was lost for good (docs/decisions/0027).
+//! Makes a new ensemble out of one stopped server, after a majority was lost for good (docs/decisions/0027).
 //!
 //! | file | job |
 //! |---|---|
 //! | `counters` | keeps epochs and ids from being issued twice |
 //!
-//! The new cell id is written first, and the snapshot with the new membership second. After a crash in
-//! between, the server can neither lead nor talk to its old cell, and the recovery is run again.
+//! The new ensemble id is written first, and the snapshot with the new membership second. After a crash in
+//! between, the server can neither lead nor talk to its old ensemble, and the recovery is run again.
 
 mod counters;
 #[cfg(test)]
@@ -28,11 +28,11 @@ use crate::paxos::event::{Options, Record};
 use crate::paxos::membership::{Config, ConfigHistory, Member, Role};
 use crate::paxos::quorum::majority;
 use crate::paxos::value::Value;
-use crate::peer::ask;
-use crate::peer::handshake::{Answer, Question};
+use crate::peer::handshake::{PeerRequest, PeerResponse};
+use crate::peer::send_request;
 use crate::tree::{Command, Entry, Tree};
 
-/// Why a directory can't become a cell.
+/// Why a directory can't become an ensemble.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// It has no identity.
@@ -46,12 +46,12 @@ pub enum RecoveryError {
     Ledger(#[from] LedgerError),
 }
 
-/// What a survivor has.
+/// A summary of a survivor's state.
 #[derive(Clone, Debug)]
 pub struct Preview {
-    /// The cell that it belongs to.
+    /// The ensemble that it belongs to.
     pub ensemble: EnsembleId,
-    /// Its number.
+    /// Its server id.
     pub server: u16,
     /// Its last slot.
     pub slot: u64,
@@ -74,20 +74,20 @@ pub struct Preview {
     pub in_sync: BTreeMap<BrokerId, usize>,
 }
 
-/// What answers at another member's address.
+/// The state of the server at another member's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// Nothing, or a server that is empty or of an unrelated cell.
+    /// Unreachable, empty, or of an unrelated ensemble.
     Lost,
-    /// A server of the same cell, without a leader.
+    /// A server of the same ensemble, without a leader.
     Running,
-    /// A server of the same cell that knows a leader.
+    /// A server of the same ensemble that knows a leader.
     Serving,
-    /// A server of a cell that was recovered from this one already.
+    /// A server of an ensemble that was recovered from this one already.
     Recovered,
 }
 
-/// A stopped server's directory, with all that it has applied to its tree.
+/// A stopped server's directory, with its log applied to its tree.
 pub struct Survivor {
     file: IdentityFile,
     ledger: Ledger,
@@ -97,7 +97,7 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Reads the coordinator's directory as a start would. The caller holds its lock. Waits for the disk.
+    /// Reads the coordinator's directory as a start would. The caller holds its lock. Blocks on the disk.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, RecoveryError> {
         if !disk.exists(&dir.join("identity")).map_err(|e| LedgerError::io("look into", dir, &e))? {
             return Err(RecoveryError::NoMember(dir.to_owned()));
@@ -143,12 +143,12 @@ impl Survivor {
         Ok(Self { config: Config::clone(configs.latest().1), file, ledger, tree, preview })
     }
 
-    /// What it has.
+    /// The summary of its state.
     pub const fn preview(&self) -> &Preview {
         &self.preview
     }
 
-    /// Whether it is a cell of its own that can start.
+    /// Whether it is a standalone server that can start.
     pub fn is_standalone(&self) -> bool {
         self.others().next().is_none()
             && !self.preview.has_lost_votes
@@ -163,12 +163,16 @@ impl Survivor {
     pub async fn peers(&self, trust: &Trust) -> Vec<(Member, PeerState)> {
         let (mut peers, ensemble) = (Vec::new(), self.preview.ensemble);
         for member in self.others() {
-            let state = match ask(trust, &member.peer, None, &Question::Info).await {
-                Ok((Answer::ServerInfo(info), _)) if info.ensemble.succeeds(ensemble) => PeerState::Recovered,
-                Ok((Answer::ServerInfo(info), _)) if info.ensemble == ensemble && info.leader.is_none() => {
+            let state = match send_request(trust, &member.peer, None, &PeerRequest::Info).await {
+                Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble.succeeds(ensemble) => {
+                    PeerState::Recovered
+                }
+                Ok((PeerResponse::ServerInfo(info), _))
+                    if info.ensemble == ensemble && info.leader.is_none() =>
+                {
                     PeerState::Running
                 }
-                Ok((Answer::ServerInfo(info), _)) if info.ensemble == ensemble => PeerState::Serving,
+                Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble == ensemble => PeerState::Serving,
                 _ => PeerState::Lost,
             };
             peers.push((member.clone(), state));
@@ -184,7 +188,7 @@ impl Survivor {
         !self.preview.has_lost_votes && voting.count() >= majority(self.config.voters().len())
     }
 
-    /// Makes it the only member of a new cell, and returns that cell's id. Waits for the disk.
+    /// Makes it the only member of a new ensemble, and returns that ensemble's id. Blocks on the disk.
     pub fn recover(mut self) -> Result<EnsembleId, RecoveryError> {
         let identity = self.file.get().clone();
         let own = self.config.member(identity.server).or_else(|| identity.entry.member(identity.server));
@@ -197,7 +201,7 @@ impl Survivor {
         let history =
             ConfigHistory::from_entries(vec![(chosen_at, Arc::new(config))], alpha).expect("one entry");
         let ensemble = identity.ensemble.successor(rand::random());
-        self.file.keep(Identity { ensemble, ..identity })?;
+        self.file.store(Identity { ensemble, ..identity })?;
         let head = encode_history(&history);
         self.ledger.reset(history.governs_from(chosen_at), &head, &self.tree.snapshot())?;
         self.ledger.close();

@@ -50,7 +50,7 @@ fn survivor() -> SimDisk {
         entry,
         ..Identity::default()
     };
-    IdentityFile::open(&disk, dir, 1).and_then(|mut file| file.keep(identity)).expect("an identity");
+    IdentityFile::open(&disk, dir, 1).and_then(|mut file| file.store(identity)).expect("an identity");
     let (fence, session) = (Fence(1), SessionId::new(0x4c << 56 | 1));
     let creates = NODES.iter().zip(1..).map(|((path, data), number)| {
         let kind = if *path == "/ephemeral" { CreateKind::Ephemeral } else { CreateKind::Persistent };
@@ -87,7 +87,7 @@ fn a_survivor_keeps_its_votes_ends_sessions_and_skips_counters() {
     assert_eq!((preview.unconfirmed, preview.sessions, preview.partitions), (1, 1, 1));
     assert!(!before.is_standalone() && !before.has_majority(&[]));
     assert!(before.recover().expect("a healthy disk").succeeds(OLD));
-    let after = open(&disk).expect("a cell");
+    let after = open(&disk).expect("an ensemble");
     assert!(after.is_standalone() && after.preview().zxid > preview.zxid + (1 << 31));
     let text = |path| String::from_utf8(after.tree.data(path).expect(path).into()).expect("text");
     assert_eq!((text("/last").as_str(), text("/kafka/controller_epoch").as_str()), ("voted", "100003"));
@@ -97,7 +97,7 @@ fn a_survivor_keeps_its_votes_ends_sessions_and_skips_counters() {
 }
 
 #[test]
-fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_cell() {
+fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_ensemble() {
     let original = survivor();
     for step in 1.. {
         let disk = original.after_crash(step, Faults::default());
@@ -109,7 +109,7 @@ fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_cell() {
         if !again.is_standalone() {
             assert!(!is_done, "a finished recovery is durable");
             again.recover().expect("it is repeated");
-            again = open(&disk).expect("a cell");
+            again = open(&disk).expect("an ensemble");
         }
         assert!(again.is_standalone() && again.preview().ensemble.succeeds(OLD), "step {step}");
         assert_eq!(again.tree.data("/last").as_deref(), Some(&b"voted"[..]), "step {step}");
@@ -128,5 +128,5 @@ fn corrupt_votes_are_reported_and_do_not_outlast_the_recovery() {
     let before = open(&disk).expect("a survivor");
     assert!(before.preview().has_lost_votes);
     before.recover().expect("a healthy disk");
-    assert!(open(&disk).expect("a cell").is_standalone());
+    assert!(open(&disk).expect("an ensemble").is_standalone());
 }

@@ -1,7 +1,9 @@
-//! How many connections the client port takes, so that clients never get the descriptors of logs, peers or brokers.
+//! The connection limit of the client port, which keeps clients from taking the descriptors of logs, peers or
+//! brokers.
 //!
-//! Ordinary sessions have a limit. Beyond it there is room for brokers, four-letter words, and connections that have
-//! not said yet what they are. When all room is taken, the oldest of the last kind is closed for a new one.
+//! Ordinary sessions have a limit. Extra capacity beyond it is for brokers, four-letter words, and
+//! connections that have not sent their first frame. When all capacity is taken, the oldest of the last kind
+//! is evicted for a new one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use crate::config::descriptor_limit;
 
 /// The most descriptors that are kept for the ledger, the peers and HTTP.
 const RESERVE_MAX: usize = 1024;
-/// The least room beyond the ordinary sessions.
+/// The least capacity beyond the ordinary sessions.
 const EXTRA_MIN: usize = 8;
 /// How long an evicted connection's task may take to end.
 const EVICTION_DEADLINE: Duration = Duration::from_millis(100);
@@ -26,14 +28,14 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// At most `wanted` ordinary sessions, within the process's descriptor limit.
-    pub fn of_process(wanted: usize) -> Self {
-        Self::within(wanted, descriptor_limit())
+    /// At most `requested` ordinary sessions, within the process's descriptor limit.
+    pub fn of_process(requested: usize) -> Self {
+        Self::within(requested, descriptor_limit())
     }
 
-    fn within(wanted: usize, limit: usize) -> Self {
+    fn within(requested: usize, limit: usize) -> Self {
         let available = limit - (limit / 3).min(RESERVE_MAX);
-        Self { ordinary: wanted.min(available.saturating_sub(EXTRA_MIN) / 9 * 8) }
+        Self { ordinary: requested.min(available.saturating_sub(EXTRA_MIN) / 9 * 8) }
     }
 
     /// The most connections of all kinds.
@@ -66,7 +68,7 @@ impl Admission {
         Self { capacity, all, ordinary, opening: VecDeque::new() }
     }
 
-    /// Makes room for a connection that was just accepted.
+    /// Admits a connection that was just accepted, evicting a silent one if necessary.
     pub async fn admit(&mut self) -> Result<Permit, Reason> {
         if self.opening.len() >= self.capacity.total() * 2 {
             self.opening.retain(|evict| !evict.is_closed());
@@ -88,7 +90,7 @@ impl Admission {
 }
 
 impl Permit {
-    /// Waits for a connection's first frame; `None` if a newer connection needs the room first.
+    /// Waits for a connection's first frame; `None` if it is evicted first.
     pub async fn unless_evicted<T>(&mut self, first_frame: impl Future<Output = T>) -> Option<T> {
         let first = tokio::select! {
             biased;
@@ -120,14 +122,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_connection_makes_room_and_a_session_does_not() {
+    async fn a_silent_connection_is_evicted_and_a_session_is_not() {
         let mut admission = Admission::new(Capacity { ordinary: 1 });
-        let mut session = admission.admit().await.expect("room");
+        let mut session = admission.admit().await.expect("capacity");
         session.unless_evicted(async {}).await.expect("it has sent its frame");
         session.make_ordinary().expect("the first");
         let mut silent = Vec::new();
         for _ in 0..EXTRA_MIN {
-            let mut permit = admission.admit().await.expect("room");
+            let mut permit = admission.admit().await.expect("capacity");
             silent
                 .push(tokio::spawn(async move { permit.unless_evicted(std::future::pending::<()>()).await }));
         }

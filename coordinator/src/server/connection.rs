@@ -1,7 +1,8 @@
-//! One client's socket: a four-letter word, or a connect request and then requests, in; the outbox out.
+//! One client's socket. It reads a four-letter word, or a connect request and then requests, and writes the
+//! outbox.
 //!
-//! Nothing is decided here. Requests go to the driver in the order of their arrival, by its bounded channel: when
-//! it is full, or when too much is under way for this client, the socket isn't read. Called by `listener`.
+//! Requests go to the driver in the order of their arrival, through its bounded channel. The socket isn't
+//! read while that is full, or while the client has too much outstanding.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,14 +29,14 @@ use crate::wire::four_letter::{self, Word};
 use crate::wire::outbox::{Outbox, Socket, Unsent};
 use crate::wire::request::{Arrival, Transport};
 
-/// A client has this long to say what it wants.
+/// The deadline for a client's first frame.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
-/// A client that takes nothing for this long is cut off.
+/// A client that reads nothing for this long is disconnected.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
-/// An operator's client has this long to take its answer and close.
+/// The sender of a four-letter word has this long to read the response and close.
 const WORD_DEADLINE: Duration = Duration::from_secs(2);
-/// Room made in the buffer where a read wants it.
-const READ_ROOM: usize = 16 << 10;
+/// The free space in the buffer before each read.
+const READ_CAPACITY: usize = 16 << 10;
 
 /// The driver's two channels for clients.
 #[derive(Clone, Debug)]
@@ -54,23 +55,23 @@ pub(crate) struct Limits {
     pub budget: RequestBudget,
     /// The unsent bytes of all connections.
     pub unsent: Unsent,
-    /// Told why a connection ended.
+    /// Logs why a connection ended.
     pub client_log: ClientLog,
     /// Decides who may connect.
     pub trust: Trust,
 }
 
-/// Why a client isn't listened to any more.
+/// Why a connection has ended.
 enum End {
-    /// Its connection broke, or it left.
-    Left(io::Error),
-    /// It can't be served.
-    CutOff(Reason),
+    /// It broke, or the client closed it.
+    Closed(io::Error),
+    /// The server has rejected the client.
+    Rejected(Reason),
 }
 
 impl From<io::Error> for End {
     fn from(error: io::Error) -> Self {
-        Self::Left(error)
+        Self::Closed(error)
     }
 }
 
@@ -85,26 +86,30 @@ pub(super) async fn serve(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "can't switch Nagle's algorithm off");
     }
-    let (mut buffer, trust) = (BytesMut::with_capacity(READ_ROOM), &limits.trust);
+    let (mut buffer, trust) = (BytesMut::with_capacity(READ_CAPACITY), &limits.trust);
     let decoder = FrameDecoder::new(limits.frame);
     let greeting = async {
-        let stream = tls::accept(stream, trust.credentials()).await.map_err(End::CutOff)?;
+        let stream = tls::accept(stream, trust.credentials()).await.map_err(End::Rejected)?;
         first(&stream, &mut buffer, decoder).await.map(|first| (Arc::new(stream), first))
     };
     let Some(greeting) = permit.unless_evicted(timeout(HANDSHAKE_DEADLINE, greeting)).await else {
-        return tracing::debug!(%peer, "a silent connection is closed to make room for a new one");
+        return tracing::debug!(%peer, "a silent connection is evicted for a new one");
     };
     let (stream, connect) = match greeting {
         Ok(Ok((stream, First::Connect(connect)))) if is_allowed(&stream, trust) => (stream, connect),
         Ok(Ok((_, First::Connect(_)))) => return limits.client_log.report(peer, &Reason::Plaintext),
-        Ok(Ok((stream, First::Word(word)))) => return answer_word(word, &stream, trust, &lanes.urgent).await,
-        // This server's own broker tries TLS until the cell has its secret.
-        Ok(Err(End::CutOff(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => return,
-        Ok(Err(End::CutOff(why))) => return limits.client_log.report(peer, &why),
-        Ok(Err(End::Left(error))) => {
-            return tracing::debug!(%peer, %error, "a client left before it said what it wants");
+        Ok(Ok((stream, First::Word(word)))) => {
+            return respond_to_word(word, &stream, trust, &lanes.urgent).await;
         }
-        Err(_) => return tracing::debug!(%peer, "a client says nothing"),
+        // This server's own broker tries TLS until the ensemble has its secret.
+        Ok(Err(End::Rejected(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => {
+            return;
+        }
+        Ok(Err(End::Rejected(why))) => return limits.client_log.report(peer, &why),
+        Ok(Err(End::Closed(error))) => {
+            return tracing::debug!(%peer, %error, "a client closed before its first request");
+        }
+        Err(_) => return tracing::debug!(%peer, "a client sent no request in time"),
     };
     let transport = Box::new(transport(&stream, peer, trust, &connect));
     if !transport.is_broker
@@ -130,13 +135,13 @@ pub(super) async fn serve(
     };
     let ended = tokio::select! {
         biased;
-        () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::CutOff(Reason::Revoked)),
+        () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::Rejected(Reason::Revoked)),
         ended = reader.receive(&stream, &mut buffer) => ended,
     };
     match ended {
         Ok(()) => {}
-        Err(End::Left(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
-        Err(End::CutOff(why)) => limits.client_log.report(peer, &why),
+        Err(End::Closed(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
+        Err(End::Rejected(why)) => limits.client_log.report(peer, &why),
     }
     if outbox.is_unread() {
         limits.client_log.report(peer, &Reason::Unread);
@@ -172,7 +177,7 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &Connect
 
 impl Socket for Stream {
     fn try_send(&self, frames: &[u8]) -> usize {
-        // Encryption stays out of the driver's task. The sending task meets an error again.
+        // Encryption stays out of the driver's task. The sending task gets the same error again.
         if self.is_tls() { 0 } else { self.try_write(frames).unwrap_or(0) }
     }
 
@@ -182,7 +187,7 @@ impl Socket for Stream {
     }
 }
 
-/// A connection task that is aborted takes its sending half with it.
+/// Ends the sending task when the connection's task is aborted.
 struct EndOnDrop<'a>(&'a Outbox);
 
 impl Drop for EndOnDrop<'_> {
@@ -207,17 +212,17 @@ async fn first(read: &Stream, buffer: &mut BytesMut, decoder: FrameDecoder) -> R
         return Ok(First::Word(with_argument(word, read, buffer).await?));
     }
     loop {
-        // Nobody's first frame is long: this is no length.
-        let frame = decoder.decode(buffer).map_err(|_| End::CutOff(Reason::of_first_bytes(begins)))?;
+        // No connect request is that long, so these bytes are not a length.
+        let frame = decoder.decode(buffer).map_err(|_| End::Rejected(Reason::of_first_bytes(begins)))?;
         if let Some(frame) = frame {
             let connect = ConnectRequest::decode(frame).map(First::Connect);
-            return connect.map_err(|_| End::CutOff(Reason::NoSession));
+            return connect.map_err(|_| End::Rejected(Reason::NoSession));
         }
         fill(read, buffer).await?;
     }
 }
 
-/// The word with what follows it: one alone has anything.
+/// Reads the word's argument. Only `stmk` has one.
 async fn with_argument(word: Word, read: &Stream, buffer: &mut BytesMut) -> io::Result<Word> {
     let Word::Stmk(_) = word else { return Ok(word) };
     loop {
@@ -229,14 +234,14 @@ async fn with_argument(word: Word, read: &Stream, buffer: &mut BytesMut) -> io::
 }
 
 async fn fill(mut read: &Stream, buffer: &mut BytesMut) -> io::Result<()> {
-    make_room(buffer, 0, READ_ROOM);
+    make_room(buffer, 0, READ_CAPACITY);
     match read.read_buf(buffer).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         _ => Ok(()),
     }
 }
 
-/// A client's requests on their way in.
+/// Reads a client's requests.
 struct RequestReader<'a> {
     decoder: FrameDecoder,
     connection: ConnectionId,
@@ -250,8 +255,8 @@ impl RequestReader<'_> {
     async fn receive(&self, read: &Stream, buffer: &mut BytesMut) -> Result<(), End> {
         let Self { connection, outbox, .. } = *self;
         loop {
-            while let Some(frame) = self.decoder.decode(buffer).map_err(|error| End::CutOff(why(error)))? {
-                if !outbox.room().await {
+            while let Some(frame) = self.decoder.decode(buffer).map_err(|error| End::Rejected(why(error)))? {
+                if !outbox.wait_for_capacity().await {
                     return Ok(());
                 }
                 let permit = tokio::select! {
@@ -260,10 +265,10 @@ impl RequestReader<'_> {
                     () = outbox.ended() => return Ok(()),
                 };
                 let (header, request) =
-                    Request::decode(frame).map_err(|_| End::CutOff(Reason::Unreadable))?;
+                    Request::decode(frame).map_err(|_| End::Rejected(Reason::Unreadable))?;
                 let lane = if matches!(request, Ok(Request::Ping)) { self.pings } else { self.driver };
                 let arrival = Arrival { header, request, at: Instant::now(), permit };
-                outbox.began();
+                outbox.begin_request();
                 if lane.send(Input::Request { connection, arrival }).await.is_err() {
                     return Ok(());
                 }
@@ -284,7 +289,7 @@ impl RequestReader<'_> {
     }
 }
 
-/// Of a length that no request may have.
+/// The reason for an invalid frame length.
 const fn why(error: FrameError) -> Reason {
     match error {
         FrameError::Oversize { length, limit } => Reason::TooLong { bytes: length, most: limit },
@@ -303,23 +308,23 @@ async fn send(stream: Arc<Stream>, outbox: Arc<Outbox>) {
             }
         }
     }
-    // Also when it fails: the reader learns of the end by the outbox.
+    // Even if this fails, the reader learns of the end through the outbox.
     let _ = timeout(WORD_DEADLINE, (&*stream).shutdown()).await;
     outbox.abort();
 }
 
-async fn answer_word(word: Word, stream: &Stream, trust: &Trust, driver: &mpsc::Sender<Input>) {
+async fn respond_to_word(word: Word, stream: &Stream, trust: &Trust, driver: &mpsc::Sender<Input>) {
     // Probes need these two. The others show paths, sessions and addresses.
     let is_public = trust.mode() != Mode::Required || matches!(word, Word::Ruok | Word::Isro);
     if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
         return send_text(stream, WORD_REFUSED).await;
     }
-    let (answer, report) = oneshot::channel();
-    let text = match driver.send(Input::Ask { word, answer }).await {
+    let (response, report) = oneshot::channel();
+    let text = match driver.send(Input::Word { word, response }).await {
         Ok(()) => timeout(WORD_DEADLINE, report).await.ok().and_then(Result::ok),
         Err(_) => None,
     }
-    .map_or_else(|| four_letter::NOT_SERVING.to_owned(), |report| four_letter::answer(word, &report));
+    .map_or_else(|| four_letter::NOT_SERVING.to_owned(), |report| four_letter::respond(word, &report));
     send_text(stream, &text).await;
 }
 
@@ -329,7 +334,7 @@ pub(super) async fn send_text(mut stream: &Stream, text: &str) {
     let _ = timeout(WORD_DEADLINE, async {
         stream.send(text.as_bytes()).await?;
         stream.shutdown().await?;
-        // Closing with unread bytes would reset the connection, and the answer could be lost with it.
+        // Closing with unread bytes would reset the connection, which could lose the response.
         let mut rest = [0; 64];
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())

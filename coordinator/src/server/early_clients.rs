@@ -1,8 +1,9 @@
-//! Clients that come before the server belongs to a cell, or has read what it keeps: that can take as long as another
-//! machine takes to start.
+//! Clients that connect before the server belongs to an ensemble or has read its ledger. That can take as
+//! long as another machine takes to start.
 //!
-//! Four-letter words are answered at once, as in ZooKeeper. Otherwise an orchestrator's health check would kill the
-//! server, and the cell would never form. All others wait, and are served then. Used by `start`.
+//! Four-letter words get their response at once, as in ZooKeeper. Otherwise an orchestrator's health check
+//! would kill the server, and the ensemble would never form. All other clients wait until the server is
+//! ready.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::connection::send_text;
 use crate::wire::four_letter::{self, Report, Word};
 
-/// How often those who wait are looked at.
+/// The interval at which waiting connections are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The clients that wait for the server to become ready.
@@ -25,7 +26,8 @@ pub(crate) struct EarlyClients {
 }
 
 impl EarlyClients {
-    /// Minds the clients for as long as it's polled. At `most` so many wait; the kernel keeps some more.
+    /// Accepts clients for as long as it is polled. At `most` that many wait here, and more in the kernel's
+    /// backlog.
     pub async fn accept(&mut self, listener: &TcpListener, most: usize) -> Infallible {
         let mut polls = tokio::time::interval(POLL_INTERVAL);
         loop {
@@ -37,7 +39,7 @@ impl EarlyClients {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 },
-                _ = polls.tick() => self.answer_words(),
+                _ = polls.tick() => self.respond_to_words(),
             }
         }
     }
@@ -47,14 +49,14 @@ impl EarlyClients {
         self.waiting
     }
 
-    fn answer_words(&mut self) {
+    fn respond_to_words(&mut self) {
         for (stream, peer) in std::mem::take(&mut self.waiting) {
             let mut begins = [0; 4];
-            // Nobody is woken by it: they are looked at often enough.
-            let mut nobody = Context::from_waker(Waker::noop());
-            let sent = stream.poll_peek(&mut nobody, &mut ReadBuf::new(&mut begins));
+            // No waker is needed, because the connections are polled.
+            let mut context = Context::from_waker(Waker::noop());
+            let sent = stream.poll_peek(&mut context, &mut ReadBuf::new(&mut begins));
             if matches!(sent, Poll::Ready(Ok(0) | Err(_))) {
-                // Gone again.
+                // The client has closed the connection.
                 continue;
             }
             // Bytes that haven't arrived are zero, and match no word.
@@ -62,7 +64,7 @@ impl EarlyClients {
                 self.waiting.push((stream, peer));
                 continue;
             };
-            let text = four_letter::answer(word, &Report { mode: "looking", ..Report::default() });
+            let text = four_letter::respond(word, &Report { mode: "looking", ..Report::default() });
             tokio::spawn(async move {
                 send_text(&stream.into(), &text).await;
             });

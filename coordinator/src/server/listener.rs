@@ -1,4 +1,4 @@
-//! Accepts clients, up to a limit, and gives each connection a task of its own. Called by `Coordinator::start`.
+//! Accepts clients, up to a limit, and gives each connection a task.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,16 +18,16 @@ use crate::error::CoordinatorError;
 use crate::watches::ConnectionId;
 use crate::wire::BACKLOG;
 
-/// Out of descriptors or memory, accepting rests for this long.
+/// The pause after a failed accept, such as for lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// At the end, connections may take this long to send what is queued.
-const GOODBYE_DEADLINE: Duration = Duration::from_millis(500);
+/// At shutdown, connections have this long to send what is queued.
+const DRAIN_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Listens on `address`, which `option` names in an error.
 pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListener, CoordinatorError> {
     let listen = || -> io::Result<TcpListener> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // A restart shall not wait for the old connections' TIME_WAIT; two servers still can't share a port.
+        // A restart must not wait for the old connections' TIME_WAIT. Two servers still can't share a port.
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
@@ -38,7 +38,7 @@ pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListe
     })
 }
 
-/// How many clients may be connected: in all, and from one address (0: as many as in all).
+/// The limits on all connections, and on those from one address (0 is no limit).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
     pub all: Capacity,
@@ -49,7 +49,7 @@ pub(crate) struct ConnectionLimits {
 #[derive(Debug, Default)]
 struct ByAddress(Mutex<HashMap<IpAddr, usize>>);
 
-/// One client's place among those of its address.
+/// One connection's share of its address's limit.
 struct AddressPermit {
     of: Arc<ByAddress>,
     address: IpAddr,
@@ -79,8 +79,8 @@ impl Drop for AddressPermit {
     }
 }
 
-/// Serves those who wait already, and accepts until `stop` is told or dropped; then the connections, which the driver has
-/// closed, have a moment to send what is queued for them.
+/// Serves the waiting clients, and accepts until `stop` fires or is dropped. The connections, which the
+/// driver has closed by then, get a moment to send what is queued.
 pub(crate) async fn accept(
     (listener, waiting): (TcpListener, Vec<(TcpStream, SocketAddr)>),
     driver: Lanes,
@@ -126,7 +126,7 @@ pub(crate) async fn accept(
         });
     }
     let all = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(GOODBYE_DEADLINE, all).await.is_err() {
+    if tokio::time::timeout(DRAIN_DEADLINE, all).await.is_err() {
         tracing::debug!("some clients didn't take their last replies");
     }
 }

@@ -3,11 +3,9 @@
 //! | file | job |
 //! |---|---|
 //! | `listener` | accepting, and the limit per address |
-//! | `admission` | the limit on all connections, and the room for brokers |
+//! | `admission` | the limit on all connections, and the reserve for brokers |
 //! | `connection` | one socket: a four-letter word or frames in, the outbox out |
 //! | `early_clients` | clients that connect before the server is ready |
-//!
-//! Called by `Coordinator::start`; feeds `driver` through a bounded channel.
 
 pub(crate) mod admission;
 pub(crate) mod connection;

@@ -1,5 +1,5 @@
-//! Access control: ZooKeeper's schemes `world`, `ip`, `digest`, `sasl`, `x509`, `auth` and `super` (section 2.4 of its programmer's
-//! guide, as 3.9 implements it).
+//! Access control: ZooKeeper's schemes `world`, `ip`, `digest`, `sasl`, `x509`, `auth` and `super` (section
+//! 2.4 of its programmer's guide, as 3.9 implements it).
 
 use core::net::IpAddr;
 use std::sync::Arc;
@@ -12,24 +12,25 @@ use sha1::{Digest as _, Sha1};
 /// An ACL as nodes share it: a thin pointer, as there is one in every node.
 pub(super) type SharedAcl = Arc<Vec<Acl>>;
 
-/// Stands among the identities of a write whose ACLs may use `sasl` and `x509`. An older version refuses these schemes,
-/// so a server adds the mark only when no such version can be in its cell. Entries without it apply as they always did.
+/// A pseudo-identity that marks a write whose ACLs may use `sasl` and `x509`. An older version rejects these
+/// schemes, so a server adds it only when no such version can be in its ensemble. Entries without it apply as
+/// they always did.
 pub(crate) fn login_schemes_mark() -> Id {
     Id { scheme: "ip".to_owned(), id: "level-1".to_owned() }
 }
 
-/// Whether someone with these identities has the permission.
+/// Whether a client with these identities has the permission.
 pub(super) fn allows(acl: &[Acl], perm: i32, ids: &[Id]) -> bool {
     acl.is_empty()
         || ids.iter().any(|id| id.scheme == "super")
         || acl.iter().any(|entry| entry.perms & perm != 0 && is_one_of(&entry.id, ids))
 }
 
-fn is_one_of(wanted: &Id, ids: &[Id]) -> bool {
-    match wanted.scheme.as_str() {
-        "world" => wanted.id == "anyone",
-        "ip" => ids.iter().any(|id| id.scheme == "ip" && address_matches(&wanted.id, &id.id)),
-        _ => ids.contains(wanted),
+fn is_one_of(required: &Id, ids: &[Id]) -> bool {
+    match required.scheme.as_str() {
+        "world" => required.id == "anyone",
+        "ip" => ids.iter().any(|id| id.scheme == "ip" && address_matches(&required.id, &id.id)),
+        _ => ids.contains(required),
     }
 }
 
@@ -51,8 +52,8 @@ fn address_matches(pattern: &str, address: &str) -> bool {
     (0..bits).all(|bit| (network[bit / 8] ^ address[bit / 8]) & (0x80 >> (bit % 8)) == 0)
 }
 
-/// The ACL that is kept for one that was given: `auth` becomes the caller's identities, doubles collapse; `None`
-/// for one that can't be.
+/// The ACL to store for a requested one: `auth` becomes the caller's identities, and duplicates are dropped.
+/// `None` if it is invalid.
 pub(super) fn resolve(given: &[Acl], ids: &[Id]) -> Option<Vec<Acl>> {
     let mut kept: Vec<Acl> = Vec::new();
     let mut add = |acl: Acl| {
@@ -86,7 +87,7 @@ fn is_network(text: &str) -> bool {
     bits.parse::<u8>().is_ok_and(|bits| bits <= all)
 }
 
-/// A user and a hash; as Java splits, colons at the end are nothing.
+/// Whether it is `user:hash`. Trailing colons are ignored, as by Java's `split`.
 fn is_digest(text: &str) -> bool {
     text.trim_end_matches(':').split(':').count() == 2
 }
@@ -97,7 +98,7 @@ pub fn digest_id(user_and_password: &str) -> String {
     format!("{user}:{}", STANDARD.encode(Sha1::digest(user_and_password)))
 }
 
-/// The ACL as it's shown to someone who may not change it: users without their digests.
+/// The ACL as a client sees it. Without the admin permission, the digests are masked.
 pub(super) fn shown(acl: &[Acl], may_admin: bool) -> Vec<Acl> {
     let mut shown = acl.to_vec();
     if !may_admin {
@@ -129,7 +130,7 @@ mod tests {
 
     #[test]
     fn what_can_be_an_id() {
-        // As a server of ZooKeeper 3.8 answered.
+        // As ZooKeeper 3.8 responded.
         for good in ["10.0.0.0/32", "10.0.0.0", "::1/128", "::1"] {
             assert!(is_network(good), "{good}");
         }
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn auth_stands_for_who_is_authenticated() {
+    fn auth_stands_for_the_authenticated_identities() {
         let auth = [Acl { perms: 31, id: id("auth", "") }];
         assert_eq!(resolve(&auth, &[id("ip", "1.2.3.4")]), None);
         let me = id("digest", "me:hash");

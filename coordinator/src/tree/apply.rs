@@ -1,7 +1,5 @@
-//! One entry → what it came to, what watchers are told, whose session ended. The order of the checks is
-//! ZooKeeper's, as its clients and test suites observe which error wins.
-//!
-//! Called by the driver through [`Tree::apply`] alone.
+//! Applies one entry, and returns its outcome, its watch events and the sessions that it ended. The checks
+//! are in ZooKeeper's order, because its clients and test suites observe which error wins.
 
 use std::sync::Arc;
 
@@ -15,9 +13,9 @@ use super::node::{Node, Owner};
 use super::quota::Usage;
 use super::{Applied, NodeEvent, Outcome, Part, Setting, Tree, acl, path};
 
-/// Nodes that are always there.
+/// The nodes that always exist.
 const ROOTS: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
-/// Shows the membership.
+/// The node that shows the membership.
 pub const CONFIG: &str = "/zookeeper/config";
 
 /// The author of a change.
@@ -88,23 +86,23 @@ impl Tree {
         }
     }
 
-    /// A new leader's first word: what older leaders decided by themselves has no effect from now on.
+    /// Applies a `LeaderStart`. Session expiries proposed by earlier leaders have no effect from now on.
     pub fn lead(&mut self, epoch: u64, time_ms: i64) {
         self.time_ms = self.time_ms.max(time_ms);
         self.epoch = epoch;
     }
 
-    /// A change of the membership, as `/zookeeper/config` shows it. It takes a zxid; `text` makes the node's
-    /// data of it.
+    /// Applies a membership change to `/zookeeper/config`. It takes a zxid, from which `text` makes the
+    /// node's data.
     pub fn configure(&mut self, time_ms: i64, text: impl FnOnce(Zxid) -> Bytes) -> Applied {
         self.time_ms = self.time_ms.max(time_ms);
         self.zxid = Zxid::new(self.zxid.raw() + 1);
         let (zxid, time_ms, data) = (self.zxid, self.time_ms, text(self.zxid));
         let mut events = Vec::new();
-        if let Some(node) = Self::for_change(&mut self.nodes, CONFIG) {
+        if let Some(node) = Self::node_mut(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + data.len() - node.data_len();
-            // Its version says nothing, in ZooKeeper as here: clients go by the one in the text, which is the
-            // mzxid.
+            // As in ZooKeeper, the node's version is meaningless: clients use the one in the text, which is
+            // the mzxid.
             (node.data, node.version) = (Some(Arc::from(&data[..])), -1);
             (node.mzxid, node.mtime_ms) = (zxid, time_ms);
             events.push(event(EventType::NodeDataChanged, CONFIG, &node.acl));
@@ -112,9 +110,9 @@ impl Tree {
         Applied { zxid, outcome: Ok(Outcome::Done), events, ended: vec![], skipped: false, over_quota: None }
     }
 
-    /// The first membership, which stands in the tree before any entry is applied.
-    pub fn found(&mut self, text: Bytes) {
-        if let Some(node) = Self::for_change(&mut self.nodes, CONFIG) {
+    /// Sets the first membership, before any entry is applied.
+    pub fn set_initial_config(&mut self, text: Bytes) {
+        if let Some(node) = Self::node_mut(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + text.len() - node.data_len();
             node.version = if text.is_empty() { 0 } else { -1 };
             node.data = Some(Arc::from(&text[..]));
@@ -146,7 +144,7 @@ impl Tree {
         }
     }
 
-    /// All parts or none; each sees what the ones before it did.
+    /// Applies all parts or none. Each sees the effects of those before it.
     fn multi(&mut self, caller: &Caller<'_>, parts: &[Write], events: &mut Vec<NodeEvent>) -> Vec<Part> {
         // A clone shares its structure, but while it lives each change copies its branch.
         let before = self.may_need_rollback(caller, parts).then(|| self.clone());
@@ -249,13 +247,13 @@ impl Tree {
         Ok((path, stat))
     }
 
-    /// Adds a node without asking; its parent is there.
+    /// Adds a node without checks. Its parent must exist.
     fn insert_node(&mut self, path: &str, node: Node, events: &mut Vec<NodeEvent>) {
         events.push(event(EventType::NodeCreated, path, &node.acl));
         let zxid = self.zxid;
         let key: Arc<str> = path.into();
         let (parent_path, _) = path::split(path).expect("the root is never created");
-        let parent = Self::for_change(&mut self.nodes, parent_path).expect("a new node has a parent");
+        let parent = Self::node_mut(&mut self.nodes, parent_path).expect("a new node has a parent");
         assert!(!parent.owner.is_ephemeral(), "an ephemeral node gets no children");
         parent.creates = parent.creates.wrapping_add(1);
         parent.pzxid = zxid;
@@ -270,7 +268,7 @@ impl Tree {
             Owner::Container | Owner::Ttl(_) => {
                 self.expirable.insert(Arc::clone(&key));
             }
-            // A node is made by a session that lives.
+            // A new node never lingers.
             Owner::None | Owner::Lingering { .. } => {}
         }
         let bytes = node.data_len();
@@ -309,7 +307,7 @@ impl Tree {
             return Err(ErrorCode::BAD_ARGUMENTS);
         }
         let parent = self.nodes.get(parent_of(path)?).ok_or(ErrorCode::NO_NODE)?;
-        // Before the node is looked for: who may not remove doesn't learn what is there.
+        // Checked first, so that a client without the permission doesn't learn which nodes exist.
         if !acl::allows(&parent.acl, perms::DELETE, caller.ids) {
             return Err(ErrorCode::NO_AUTH);
         }
@@ -322,7 +320,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Removes a node without asking.
+    /// Removes a node without checks.
     pub(super) fn remove_node(&mut self, path: &str, events: &mut Vec<NodeEvent>) {
         let Some(node) = self.nodes.remove(path) else { return };
         self.data_bytes = self.data_bytes.saturating_sub(path.len() + node.data_len());
@@ -345,7 +343,7 @@ impl Tree {
         events.push(event(EventType::NodeDeleted, path, &node.acl));
         let Some((parent_path, _)) = path::split(path) else { return };
         let zxid = self.zxid;
-        if let Some(parent) = Self::for_change(&mut self.nodes, parent_path) {
+        if let Some(parent) = Self::node_mut(&mut self.nodes, parent_path) {
             parent.children = parent.children.saturating_sub(1);
             parent.pzxid = zxid;
             events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
@@ -366,10 +364,10 @@ impl Tree {
         let (zxid, time_ms) = (self.zxid, self.time_ms);
         let holds = data.map_or(0, Bytes::len);
         let change = Usage::new(0, holds).since(Usage::new(0, held));
-        // Before the version: that is the error which ZooKeeper gives.
+        // The quota is checked before the version, as in ZooKeeper.
         self.check_quota(caller.ids, path, change)?;
         check_version(version, found)?;
-        let node = Self::for_change(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
+        let node = Self::node_mut(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
         node.data = data.map(|data| Arc::from(&data[..]));
         node.version = next_version(node.version);
         (node.mzxid, node.mtime_ms) = (zxid, time_ms);
@@ -394,7 +392,7 @@ impl Tree {
         let node = self.permitted(caller, path, perms::ADMIN)?;
         check_version(version, node.aversion)?;
         let resolved = self.shared(resolved);
-        let node = Self::for_change(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
+        let node = Self::node_mut(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
         node.acl = resolved;
         node.aversion = next_version(node.aversion);
         Ok(node.stat())
@@ -418,8 +416,8 @@ const fn owner_of(kind: CreateKind, session: SessionId) -> Owner {
     }
 }
 
-const fn check_version(wanted: i32, found: i32) -> Result<(), ErrorCode> {
-    if wanted == -1 || wanted == found { Ok(()) } else { Err(ErrorCode::BAD_VERSION) }
+const fn check_version(expected: i32, found: i32) -> Result<(), ErrorCode> {
+    if expected == -1 || expected == found { Ok(()) } else { Err(ErrorCode::BAD_VERSION) }
 }
 
 /// -1 means "any" in requests: no node ever has it (ZOOKEEPER-4743).
@@ -430,8 +428,7 @@ const fn next_version(version: i32) -> i32 {
     }
 }
 
-/// The parent of a path that may still be malformed, as ZooKeeper finds it: that the path can be a node's is
-/// found out later, and other errors win.
+/// The parent of a path that may be malformed. ZooKeeper validates the path later, so other errors win.
 fn parent_of(path: &str) -> Result<&str, ErrorCode> {
     let (parent, _) =
         path.rsplit_once('/').filter(|_| !path.contains('\0')).ok_or(ErrorCode::BAD_ARGUMENTS)?;

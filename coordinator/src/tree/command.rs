@@ -1,7 +1,6 @@
 //! The entries of the log: a request, which is evaluated when it is applied, and its proposer's timestamp.
 //!
-//! The bytes are our own: a version, the kind, then fixed-width numbers and length-prefixed strings,
-//! big-endian. Called by the driver, which makes commands, and by the ledger's replay.
+//! The encoding is a version, the kind, and then fixed-width numbers and length-prefixed strings, big-endian.
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_protocol::ids::SessionId;
@@ -10,25 +9,25 @@ use loggos_protocol::zookeeper::{Acl, ErrorCode, Id};
 use super::{Fence, Stamp, TreeError};
 
 const VERSION: u8 = 2;
-/// Multis hold no multis.
+/// Multis don't nest.
 const DEPTH_MAX: usize = 2;
 
-/// The kind of node that a create makes.
+/// ZooKeeper's create mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CreateKind {
-    /// Stays.
+    /// Exists until it is deleted.
     Persistent,
-    /// Goes with its session.
+    /// Deleted when its session ends.
     Ephemeral,
-    /// Stays; its name gets the parent's next number.
+    /// Persistent, with the parent's next sequence number appended to its name.
     PersistentSequential,
-    /// Goes with its session; its name gets the parent's next number.
+    /// Ephemeral, with the parent's next sequence number appended to its name.
     EphemeralSequential,
-    /// Goes when its last child has gone.
+    /// Deleted when its last child is.
     Container,
-    /// Goes when it has been left alone for so many milliseconds.
+    /// Deleted after this many milliseconds without changes or children.
     Ttl(i64),
-    /// As `Ttl`, with the parent's next number.
+    /// As `Ttl`, with the parent's next sequence number.
     TtlSequential(i64),
 }
 
@@ -51,12 +50,12 @@ impl CreateKind {
         ttl_ms >= 1 && ttl_ms < 1 << 40
     }
 
-    /// Whether the name gets a number.
+    /// Whether a sequence number is appended to the name.
     pub const fn is_sequential(self) -> bool {
         matches!(self, Self::PersistentSequential | Self::EphemeralSequential | Self::TtlSequential(_))
     }
 
-    /// Whether it goes with its session.
+    /// Whether it is deleted when its session ends.
     pub const fn is_ephemeral(self) -> bool {
         matches!(self, Self::Ephemeral | Self::EphemeralSequential)
     }
@@ -77,9 +76,9 @@ impl CreateKind {
 /// One client's write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Make a node.
+    /// Creates a node.
     Create {
-        /// Where.
+        /// The node's path.
         path: String,
         /// Its data; null differs from empty.
         data: Option<Bytes>,
@@ -88,97 +87,98 @@ pub enum Write {
         /// The kind of node.
         kind: CreateKind,
     },
-    /// Remove a node.
+    /// Deletes a node.
     Delete {
-        /// Which.
+        /// The node's path.
         path: String,
-        /// The version that it must have, or -1.
+        /// The expected version, or -1.
         version: i32,
     },
-    /// Replace a node's data.
+    /// Replaces a node's data.
     SetData {
-        /// Which.
+        /// The node's path.
         path: String,
         /// The new data.
         data: Option<Bytes>,
-        /// The version that it must have, or -1.
+        /// The expected version, or -1.
         version: i32,
     },
-    /// Replace a node's ACL.
+    /// Replaces a node's ACL.
     SetAcl {
-        /// Which.
+        /// The node's path.
         path: String,
         /// The new ACL.
         acl: Vec<Acl>,
-        /// The ACL version that it must have, or -1.
+        /// The expected ACL version, or -1.
         version: i32,
     },
-    /// Check a node's version; only inside a multi.
+    /// Checks a node's version, inside a multi.
     Check {
-        /// Which.
+        /// The node's path.
         path: String,
-        /// The version that it must have, or -1.
+        /// The expected version, or -1.
         version: i32,
     },
-    /// Arguments that were found wrong before: it takes its place in the order, and fails.
+    /// A request that was found invalid before it was logged. It fails in its turn, which keeps the order of
+    /// replies.
     Rejected(ErrorCode),
-    /// All or nothing.
+    /// Applies all parts or none.
     Multi(Vec<Self>),
 }
 
 /// A command of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A session begins; its id comes of the zxid.
+    /// Creates a session, whose id derives from the zxid.
     CreateSession {
-        /// How long it lives without a sign, in milliseconds.
+        /// The session timeout in milliseconds.
         timeout_ms: u32,
-        /// The password with which the client resumes the session. Proposed twice with one password, it is
-        /// one session.
+        /// The password with which the client resumes the session. Two entries with one password create one
+        /// session.
         password: [u8; 16],
-        /// The connection that it is for.
+        /// The fence of its first connection.
         fence: Fence,
     },
-    /// A session's client has come back, and showed its password.
+    /// Moves a session to a new connection, whose client has shown the password.
     Attach {
-        /// Which.
+        /// The session.
         session: SessionId,
-        /// The attachment that it had; it has no effect if the session has moved on from there.
+        /// The expected fence. The entry has no effect if the session has moved since.
         before: Fence,
-        /// The attachment that it gets.
+        /// The new fence.
         fence: Fence,
     },
-    /// A client ends its session.
+    /// Closes a session at its client's request.
     Close {
-        /// Which.
+        /// The session.
         session: SessionId,
-        /// Its place among the session's entries.
+        /// The entry's position among those of the session.
         stamp: Stamp,
     },
-    /// A session has given no sign for too long.
+    /// Expires a session.
     Expire {
-        /// Which.
+        /// The session.
         session: SessionId,
-        /// The leadership that found it silent.
+        /// The ballot of the leader that has timed it out.
         epoch: u64,
     },
     /// A client's write.
     Write {
         /// The client's session.
         session: SessionId,
-        /// Its place among the session's entries.
+        /// The entry's position among those of the session.
         stamp: Stamp,
         /// The client's authenticated identities.
         ids: Vec<Id>,
         /// The write.
         write: Write,
     },
-    /// A container or a node with a time to live is to go, if it's still unused.
+    /// Deletes a container, TTL or lingering node, if it is still unused.
     Remove {
-        /// Which.
+        /// The node's path.
         path: String,
     },
-    /// Nothing.
+    /// Does nothing.
     Noop,
 }
 
@@ -234,10 +234,10 @@ impl Command {
         out.into()
     }
 
-    /// Reads it back.
+    /// Decodes a command.
     ///
     /// # Errors
-    /// `Malformed` for bytes that `encode` didn't give.
+    /// `Malformed`.
     pub fn decode(bytes: &[u8]) -> Result<Self, TreeError> {
         let mut reader = Reader(bytes);
         if reader.u8()? != VERSION {
@@ -275,10 +275,10 @@ impl Entry {
         out.into()
     }
 
-    /// Reads it back.
+    /// Decodes an entry.
     ///
     /// # Errors
-    /// `Malformed` for bytes that `encode` didn't give.
+    /// `Malformed`.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, TreeError> {
         let time_ms = bytes.try_get_i64().map_err(|_| TreeError::Malformed)?;
         Ok(Self { time_ms, command: Command::decode(bytes)? })
@@ -370,7 +370,7 @@ fn put_write(out: &mut Vec<u8>, write: &Write) {
     }
 }
 
-/// Reads with checks; also used for snapshots.
+/// A bounds-checked reader of entries and snapshots.
 pub(super) struct Reader<'a>(pub &'a [u8]);
 
 impl Reader<'_> {
@@ -441,7 +441,7 @@ impl Reader<'_> {
         mut item: impl FnMut(&mut Self) -> Result<T, TreeError>,
     ) -> Result<Vec<T>, TreeError> {
         let count = self.u32()? as usize;
-        // Each item takes a byte at least: a false count costs no memory.
+        // Each item takes at least a byte, so a false count allocates nothing.
         if count > self.0.len() {
             return Err(TreeError::Malformed);
         }

@@ -13,7 +13,7 @@
 //! | `snapshot` | all of it as bytes, and the digest that compares two trees |
 //! | `setting` | per-session settings |
 //!
-//! A clone shares its structure, so that a snapshot is written while the tree goes on. Called by `driver`.
+//! A clone shares its structure, so that a snapshot is written while the tree goes on.
 
 mod acl;
 mod apply;
@@ -50,81 +50,81 @@ use acl::SharedAcl;
 use node::{Node, Owner};
 use sessions::Session;
 
-/// The upper byte of our session ids: positive, and none of ZooKeeper's marks for containers and times to
-/// live.
+/// The upper byte of our session ids. It is positive, and differs from ZooKeeper's markers of containers and
+/// TTL nodes.
 const SESSION_TAG: i64 = 0x4c;
-/// ACLs that are kept to be shared.
+/// The size of the cache of shared ACLs.
 const SHARED_ACLS: usize = 1024;
 /// Nodes below a child that are stepped over one by one before the child's subtree is skipped as a whole.
 const STEPS: usize = 8;
-/// The character after the slash: no path has it right behind a child's, so that what begins with it comes
-/// next.
+/// The character after the slash. A child's path followed by it sorts right after all its descendants.
 const AFTER_SLASH: char = '0';
-/// A container that never had children is left alone for so long, in milliseconds.
+/// A container that never had children is kept for this many milliseconds.
 const UNUSED_CONTAINER_MS: i64 = 300_000;
 
-/// Bytes that are no entry and no snapshot of ours.
+/// Why an entry or a snapshot can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TreeError {
-    /// They end too early, or hold what can't be.
+    /// The bytes are truncated or invalid.
     #[error("malformed bytes of the tree")]
     Malformed,
-    /// Their checksum doesn't fit.
-    #[error("a snapshot of the tree is damaged")]
+    /// The checksum is wrong.
+    #[error("a snapshot of the tree is corrupt")]
     Corrupt,
 }
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A session began or came back.
+    /// A session was created or moved.
     Session(SessionId),
-    /// A node was made.
+    /// A node was created.
     Created {
-        /// Its path, with its number.
+        /// Its path, including a sequence number.
         path: String,
         /// Its stat.
         stat: Stat,
     },
     /// A node was changed.
     Changed(Stat),
-    /// Something went, was checked, or ended.
+    /// A node was deleted or checked, or a session ended.
     Done,
-    /// Each part of a multi: all done, or none and each with its code.
+    /// The result of each part of a multi. All have succeeded, or all have an error code.
     Parts(Vec<Part>),
 }
 
 /// The result of one part of a multi.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// A node was made.
+    /// A node was created.
     Created {
-        /// Its path, with its number.
+        /// Its path, including a sequence number.
         path: String,
         /// Its stat.
         stat: Stat,
     },
     /// A node was changed.
     Changed(Stat),
-    /// A node was removed.
+    /// A node was deleted.
     Deleted,
-    /// A version was as it should be.
+    /// A version check has passed.
     Checked,
-    /// The multi failed: OK before the part that failed, its code, and RUNTIME_INCONSISTENCY behind it.
+    /// The multi failed: OK for the parts before the failed one, its code, and RUNTIME_INCONSISTENCY for
+    /// those after it.
     Failed(ErrorCode),
 }
 
-/// A change of a node, for those who watch it.
+/// A change of a node, for its watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEvent {
     /// The event's type and path.
     pub event: WatchEvent,
-    /// The node's ACL then: who may not read it is not told.
+    /// The node's ACL at that time. Only clients that may read the node are notified.
     acl: SharedAcl,
 }
 
 impl NodeEvent {
-    /// Whether someone with these identities may be told.
+    /// Whether a client with these identities may be notified.
     pub fn readable_by(&self, ids: &[Id]) -> bool {
         acl::allows(&self.acl, perms::READ, ids)
     }
@@ -133,7 +133,7 @@ impl NodeEvent {
 /// The effects of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The entry's own zxid, or the last one if it isn't counted.
+    /// The entry's zxid, or the last one if the entry takes none.
     pub zxid: Zxid,
     /// The result.
     pub outcome: Result<Outcome, ErrorCode>,
@@ -141,14 +141,14 @@ pub struct Applied {
     pub events: Vec<NodeEvent>,
     /// Sessions that ended with it.
     pub ended: Vec<SessionId>,
-    /// It had taken effect before, or may not take effect: nothing has changed, nobody is answered.
+    /// The entry is a duplicate or stale: nothing has changed, and no reply is due.
     pub skipped: bool,
-    /// A node whose quota it exceeds, and was let.
+    /// A node whose unenforced quota the entry exceeds.
     pub over_quota: Option<String>,
 }
 
 impl Applied {
-    /// The session that began or came back.
+    /// The session that was created or moved.
     pub fn session(&self) -> Option<SessionId> {
         match &self.outcome {
             Ok(Outcome::Session(session)) => Some(*session),
@@ -161,21 +161,21 @@ impl Applied {
 #[derive(Clone, Debug)]
 pub struct Tree {
     nodes: OrdMap<Arc<str>, Arc<Node>>,
-    /// ACLs that nodes have: most have one of a few.
+    /// A cache of ACLs, because most nodes have one of a few.
     acls: OrdSet<SharedAcl>,
     sessions: OrdMap<SessionId, Session>,
-    /// Which session was begun with which password: what its opener knows it by.
+    /// The sessions by password, by which a duplicate `CreateSession` is recognised.
     passwords: OrdMap<[u8; 16], SessionId>,
-    /// The ballot of the latest leader whose first word was applied.
+    /// The ballot of the latest applied `LeaderStart`.
     epoch: u64,
     /// Containers and nodes with a time to live.
     expirable: OrdSet<Arc<str>>,
-    /// Ephemeral nodes of expired sessions, by the time at which they go.
+    /// Ephemeral nodes of expired sessions, by the end of their lock-delay.
     lingering: OrdSet<(i64, Arc<str>)>,
     zxid: Zxid,
     time_ms: i64,
     data_bytes: usize,
-    /// Of the entry that is being applied.
+    /// The quota that the current entry exceeds.
     over_quota: Option<String>,
 }
 
@@ -196,7 +196,8 @@ impl Default for Tree {
             mtime_ms: 0,
             version: 0,
             aversion: 0,
-            // ZooKeeper doesn't count its own: the root's cversion begins at -1, its numbers at 0.
+            // As in ZooKeeper, built-in nodes are not counted: the root's cversion begins at -1, its sequence
+            // numbers at 0.
             creates: 0,
             owner: Owner::None,
             children,
@@ -205,7 +206,7 @@ impl Default for Tree {
         insert("/", made(&anyone, 1));
         insert("/zookeeper", made(&anyone, 2));
         insert("/zookeeper/quota", made(&anyone, 0));
-        // Its ACL counts as set once less than never, as ZooKeeper's own.
+        // Its aversion is -1, as in ZooKeeper.
         let config = Node { aversion: -1, ..made(&readers, 0) };
         insert("/zookeeper/config", config);
         let data_bytes =
@@ -232,12 +233,12 @@ impl Tree {
         }
     }
 
-    /// The last counted entry's zxid.
+    /// The last zxid.
     pub const fn zxid(&self) -> Zxid {
         self.zxid
     }
 
-    /// The leadership that entries of a leader's own must name to take effect.
+    /// The ballot that an `Expire` must name to take effect.
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -252,17 +253,17 @@ impl Tree {
         self.data_bytes
     }
 
-    /// How many nodes go with a session.
+    /// The number of ephemeral nodes.
     pub fn ephemeral_count(&self) -> usize {
         self.sessions.values().map(|session| session.ephemerals.len()).sum()
     }
 
-    /// How many sessions live.
+    /// The number of sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// All sessions with their time-outs.
+    /// All sessions with their timeouts.
     pub fn sessions(&self) -> Vec<(SessionId, u32)> {
         self.sessions.iter().map(|(id, session)| (*id, session.timeout_ms)).collect()
     }
@@ -272,7 +273,7 @@ impl Tree {
         self.sessions.get(&session).map(|session| session.password)
     }
 
-    /// How long the session lives without a sign.
+    /// The session's negotiated timeout.
     pub fn session_timeout_ms(&self, session: SessionId) -> Option<u32> {
         self.sessions.get(&session).map(|session| session.timeout_ms)
     }
@@ -294,7 +295,7 @@ impl Tree {
         self.readable(path, ids).map(Node::stat)
     }
 
-    /// Whether someone with these identities may set the node's data.
+    /// Checks that a client with these identities may set the node's data.
     ///
     /// # Errors
     /// `NO_NODE`, `NO_AUTH`.
@@ -303,8 +304,8 @@ impl Tree {
         if acl::allows(&node.acl, perms::WRITE, ids) { Ok(()) } else { Err(ErrorCode::NO_AUTH) }
     }
 
-    /// The membership as clients are shown it.
-    pub fn shown_config(&self) -> (Option<Bytes>, Stat) {
+    /// The data and stat of the config node.
+    pub fn config_node(&self) -> (Option<Bytes>, Stat) {
         self.find(CONFIG).map_or_else(Default::default, |node| (node.bytes(), node.stat()))
     }
 
@@ -327,8 +328,8 @@ impl Tree {
         Ok((self.names_below(path, node), node.stat()))
     }
 
-    /// The names of a node's children. No node holds them: they stand in the tree in their order, among what
-    /// is below them, which is stepped over.
+    /// The names of a node's children. Nodes hold no list of them: they are found in the sorted map, skipping
+    /// their descendants.
     fn names_below(&self, path: &str, node: &Node) -> Vec<String> {
         let count = usize::try_from(node.children).unwrap_or(0);
         let mut names = Vec::with_capacity(count);
@@ -364,7 +365,7 @@ impl Tree {
         names
     }
 
-    /// A node's ACL and stat; digests are shown to those alone who may change it.
+    /// A node's ACL and stat. Digests are shown only to clients with the admin permission.
     ///
     /// # Errors
     /// `NO_NODE`, `NO_AUTH`.
@@ -407,14 +408,14 @@ impl Tree {
             .filter(move |(other, _)| &***other != path)
     }
 
-    /// At most `limit` containers and nodes with a time to live that nobody uses any more.
+    /// At most `limit` unused containers and TTL nodes.
     pub fn removable(&self, now_ms: i64, limit: usize) -> Vec<String> {
         let unused = |path: &&Arc<str>| self.is_unused(path, now_ms) && !self.is_data(path, now_ms);
         self.expirable.iter().filter(unused).take(limit).map(|path| path.to_string()).collect()
     }
 
-    /// Whether a container that never had children is a place for data, or may become one. Entries that were
-    /// logged don't ask for it: those of before it must come to what they came to.
+    /// Whether a container that never had children holds data, or may soon. `Remove` entries don't check
+    /// this, because those logged by earlier versions must replay with the same outcome.
     fn is_data(&self, path: &str, now_ms: i64) -> bool {
         self.nodes.get(path).is_some_and(|node| {
             node.owner == Owner::Container
@@ -440,12 +441,12 @@ impl Tree {
         if acl::allows(&node.acl, perms::READ, ids) { Ok(node) } else { Err(ErrorCode::NO_AUTH) }
     }
 
-    /// A node to be changed: nobody who holds an older tree sees it.
-    fn for_change<'a>(nodes: &'a mut OrdMap<Arc<str>, Arc<Node>>, path: &str) -> Option<&'a mut Node> {
+    /// A mutable node, copied first if a clone of the tree shares it.
+    fn node_mut<'a>(nodes: &'a mut OrdMap<Arc<str>, Arc<Node>>, path: &str) -> Option<&'a mut Node> {
         nodes.get_mut(path).map(Arc::make_mut)
     }
 
-    /// The same ACL, as other nodes have it.
+    /// Interns an ACL.
     fn shared(&mut self, acl: Vec<Acl>) -> SharedAcl {
         if let Some(known) = self.acls.get(&acl) {
             return Arc::clone(known);
@@ -459,7 +460,7 @@ impl Tree {
         acl
     }
 
-    /// A node to be read; the empty path is the root's second name, as in ZooKeeper.
+    /// Looks up a node. The empty path also names the root, as in ZooKeeper.
     fn find(&self, path: &str) -> Option<&Node> {
         self.nodes.get(if path.is_empty() { "/" } else { path }).map(Arc::as_ref)
     }

@@ -8,31 +8,31 @@ use loggos_protocol::zookeeper::Stat;
 
 use super::acl::SharedAcl;
 
-/// Data from this length on are shared with replies, not copied.
+/// Data of at least this length is shared with replies, not copied.
 const COPIED: usize = 1024;
 
-/// Why a node goes by itself.
+/// What deletes a node automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// It doesn't.
+    /// Nothing.
     None,
-    /// With its session.
+    /// The end of its session.
     Ephemeral(SessionId),
-    /// With its last child.
+    /// The deletion of its last child.
     Container,
-    /// After so many milliseconds without children or changes.
+    /// This many milliseconds without children or changes.
     Ttl(i64),
-    /// At this time: its session has expired, and wished that others wait.
+    /// The end of the lock-delay of its expired session.
     Lingering {
-        /// The session that it went with.
+        /// The expired session.
         session: SessionId,
-        /// The tree's time from which on it goes.
+        /// The tree's time from which it may be deleted.
         until_ms: i64,
     },
 }
 
 impl Owner {
-    /// Whether it goes with a session, or would if the session weren't gone: it has no children.
+    /// Whether it is or was owned by a session, and so can have no children.
     pub const fn is_ephemeral(self) -> bool {
         matches!(self, Self::Ephemeral(_) | Self::Lingering { .. })
     }
@@ -54,7 +54,7 @@ pub(super) struct Node {
     /// Children ever created: the next sequential child's number.
     pub creates: i32,
     pub owner: Owner,
-    /// How many children it has; the tree knows which.
+    /// The number of its children.
     pub children: i32,
 }
 

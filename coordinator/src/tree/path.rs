@@ -1,6 +1,5 @@
-//! Which paths can be, and whose child a path is (coordination of names as ZooKeeper 3.9's `PathUtils`).
+//! Validates and splits paths, as ZooKeeper 3.9's `PathUtils` does.
 
-/// Whether `path` can be a node's.
 pub(super) fn is_valid(path: &str) -> bool {
     if path == "/" {
         return true;
@@ -10,12 +9,12 @@ pub(super) fn is_valid(path: &str) -> bool {
         .all(|part| !part.is_empty() && part != "." && part != ".." && part.chars().all(is_allowed))
 }
 
-/// Java's surrogates, private use and control characters are not.
+/// Excludes Java's surrogates, private use and control characters.
 const fn is_allowed(c: char) -> bool {
     !matches!(c as u32, 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..)
 }
 
-/// The parent's path, and the name under it; `None` for the root and what has no slash.
+/// The parent's path and the node's name; `None` for the root, or without a slash.
 pub(super) fn split(path: &str) -> Option<(&str, &str)> {
     let (parent, name) = path.rsplit_once('/')?;
     if path == "/" {

@@ -1,16 +1,14 @@
-//! Quotas: how many nodes and bytes the subtree of a node may hold, itself included.
+//! Quotas on the nodes and bytes of a subtree, including its root.
 //!
-//! A client limits P by making `/zookeeper/quota/P/zookeeper_limits` and `zookeeper_stats` with plain creates; the tree
-//! keeps the second one's numbers right. Texts and the order of checks are those of ZooKeeper 3.8 and 3.9. Soft limits
-//! bind nobody, and hard ones only where the server that took the write enforces them (ZooKeeper's `enforceQuota`): all
-//! servers must come to the same, so each write says whether they do. A write that exceeds a limit and is still allowed
-//! is logged. The nearest limited ancestor alone counts. As in ZooKeeper, a number is written without a new version,
-//! and nobody who watches it is told.
+//! A client limits P by creating `/zookeeper/quota/P/zookeeper_limits` and `zookeeper_stats`, and the tree
+//! keeps the latter up to date. The texts and the order of checks are those of ZooKeeper 3.8 and 3.9. Soft
+//! limits are never enforced, and hard ones only if the server that received the write has `enforceQuota`.
+//! Each write records that, so that all servers reach the same outcome. An allowed write that exceeds a limit
+//! is logged. Only the nearest limited ancestor counts. As in ZooKeeper, updating the stats changes no
+//! version and fires no watch.
 //!
-//! One difference: the numbers are counted anew when either node is made, and whenever their text makes no sense.
-//! ZooKeeper does so at its next start only, and lets them drift until then.
-//!
-//! Called by `apply`.
+//! One difference: the usage is recounted when either node is created, and whenever the stats are malformed.
+//! ZooKeeper recounts only at its next start.
 
 use bytes::Bytes;
 use loggos_protocol::zookeeper::{ErrorCode, Id};
@@ -24,11 +22,12 @@ const LIMITS: &str = "zookeeper_limits";
 /// The name of the node with a subtree's usage.
 const STATS: &str = "zookeeper_stats";
 
-/// Stands among the identities of a write whom no quota binds. Entries had no room for it, and those of before it, which
-/// were all bound, must come to what they came to: as an address that is none it proves nothing to anybody.
+/// A pseudo-identity that marks a write on which quotas are not enforced. The entry format has no field for
+/// that, and older entries, which were all enforced, must replay alike. It is no valid address, so it grants
+/// nothing.
 const UNBOUND: (&str, &str) = ("ip", "unbound");
 
-/// The identities of a write, and whether hard quotas bind it.
+/// The identities of a write, marked if hard quotas are not enforced on it.
 pub fn with_quotas(ids: &[Id], bind: bool) -> Vec<Id> {
     let mark = (!bind).then(|| Id { scheme: UNBOUND.0.to_owned(), id: UNBOUND.1.to_owned() });
     ids.iter().cloned().chain(mark).collect()
@@ -38,7 +37,7 @@ fn are_bound(ids: &[Id]) -> bool {
     !ids.iter().any(|id| (id.scheme.as_str(), id.id.as_str()) == UNBOUND)
 }
 
-/// Nodes, and bytes of their data: held, or to be added.
+/// A number of nodes and bytes of data: a total, or a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Usage {
     pub count: i64,
@@ -46,13 +45,12 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Of so many nodes with so much data.
     pub fn new(count: usize, bytes: usize) -> Self {
         let clamped = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
         Self { count: clamped(count), bytes: clamped(bytes) }
     }
 
-    /// The change to `self` of what was `before`.
+    /// The change from `before` to `self`.
     pub const fn since(self, before: Self) -> Self {
         Self {
             count: self.count.saturating_sub(before.count),
@@ -76,8 +74,8 @@ impl Usage {
     }
 }
 
-/// A key's number in `count=1,bytes=2=;byteHardLimit=3`. The lone `=` is ZooKeeper's own: it kept older readers from
-/// what follows.
+/// A key's number in `count=1,bytes=2=;byteHardLimit=3`. ZooKeeper writes the lone `=` to hide the rest from
+/// older readers.
 fn number(text: &[u8], key: &str) -> Option<i64> {
     let text = std::str::from_utf8(text).ok()?;
     text.split([',', ';']).find_map(|pair| {
@@ -86,17 +84,17 @@ fn number(text: &[u8], key: &str) -> Option<i64> {
     })
 }
 
-/// Where one of the two nodes of a limited node stands.
-fn kept_at(limited: &str, name: &str) -> String {
+/// The path of the limits or stats node of a limited node.
+fn quota_path(limited: &str, name: &str) -> String {
     format!("{QUOTAS}{limited}/{name}")
 }
 
 impl Tree {
-    /// Whether the quota over `path` allows somebody a change, before it is made. A quantity that the write doesn't
-    /// change isn't checked.
+    /// Checks a change against the quota over `path`, before it is made. A quantity that it doesn't change
+    /// isn't checked.
     pub(super) fn check_quota(&mut self, ids: &[Id], path: &str, change: Usage) -> Result<(), ErrorCode> {
         let Some(limited) = self.limited(path) else { return Ok(()) };
-        let limits = self.nodes.get(kept_at(limited, LIMITS).as_str()).and_then(|node| node.data.clone());
+        let limits = self.nodes.get(quota_path(limited, LIMITS).as_str()).and_then(|node| node.data.clone());
         let limit = |key| number(limits.as_deref().unwrap_or_default(), key).filter(|limit| *limit > -1);
         let (hard, soft) =
             ((limit("countHardLimit"), limit("byteHardLimit")), (limit("count"), limit("bytes")));
@@ -121,7 +119,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Notes a change below a limited node, after it was made.
+    /// Records a change below a limited node, after it was made.
     pub(super) fn note_usage(&mut self, path: &str, change: Usage) {
         let Some(limited) = self.limited(path).map(str::to_owned) else { return };
         let held = self.stated(&limited).map(|held| held.plus(change));
@@ -129,7 +127,7 @@ impl Tree {
         self.write_stats(&limited, held);
     }
 
-    /// Counts what is there already when a node that was just made begins a quota.
+    /// Counts the existing usage if the node just created begins a quota.
     pub(super) fn begin_quota(&mut self, path: &str) {
         let below = path.strip_prefix(QUOTAS).and_then(path::split);
         let Some((limited, LIMITS | STATS)) = below else { return };
@@ -143,25 +141,25 @@ impl Tree {
         self.nodes.get(QUOTAS).is_some_and(|node| node.children != 0)
     }
 
-    /// The nearest of `path` and its ancestors that has limits. The root has none, nor has ZooKeeper's own subtree,
-    /// so that a quota can always be changed.
+    /// The nearest of `path` and its ancestors that has limits. The root has none, nor has ZooKeeper's own
+    /// subtree, so that a quota can always be changed.
     fn limited<'a>(&self, path: &'a str) -> Option<&'a str> {
         if !self.has_quotas() || path == "/zookeeper" || path.starts_with("/zookeeper/") {
             return None;
         }
         std::iter::successors(Some(path), |path| path::split(path).map(|(parent, _)| parent))
             .take_while(|path| *path != "/")
-            .find(|path| self.nodes.contains_key(kept_at(path, LIMITS).as_str()))
+            .find(|path| self.nodes.contains_key(quota_path(path, LIMITS).as_str()))
     }
 
     /// The usage of a subtree with a quota; `None` if it isn't tracked.
     fn held(&self, limited: &str) -> Option<Usage> {
-        self.nodes.get(kept_at(limited, STATS).as_str())?;
+        self.nodes.get(quota_path(limited, STATS).as_str())?;
         Some(self.stated(limited).unwrap_or_else(|| self.counted(limited)))
     }
 
     fn stated(&self, limited: &str) -> Option<Usage> {
-        Usage::parse(self.nodes.get(kept_at(limited, STATS).as_str())?.data.as_deref()?)
+        Usage::parse(self.nodes.get(quota_path(limited, STATS).as_str())?.data.as_deref()?)
     }
 
     fn counted(&self, limited: &str) -> Usage {
@@ -172,7 +170,7 @@ impl Tree {
     }
 
     fn write_stats(&mut self, limited: &str, held: Usage) {
-        let Some(node) = Self::for_change(&mut self.nodes, kept_at(limited, STATS).as_str()) else { return };
+        let Some(node) = Self::node_mut(&mut self.nodes, quota_path(limited, STATS).as_str()) else { return };
         let before = node.data_len();
         node.data = Some(std::sync::Arc::from(&held.text()[..]));
         self.data_bytes = self.data_bytes + node.data_len() - before;

@@ -1,4 +1,4 @@
-//! Offline changes of a tree that may have lost its latest entries. No log entry makes them; called by `recovery`.
+//! Offline changes to a tree that may have lost its latest entries. No log entry makes them.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::Tree;
 const ZXID_GAP: i64 = 1 << 32;
 
 impl Tree {
-    /// Skips the zxids that lost entries may have had, and ends all sessions. Broker epochs, fencing tokens and session
-    /// ids are zxids, so none of them is issued twice.
+    /// Skips the zxids that lost entries may have had, and ends all sessions. Broker epochs, fencing tokens
+    /// and session ids are zxids, so none of them is issued twice.
     pub(crate) fn skip_lost_entries(&mut self) {
         self.zxid = Zxid::new(self.zxid.raw() + ZXID_GAP);
         for (session, _) in self.sessions() {
@@ -31,7 +31,7 @@ impl Tree {
 
     /// Replaces a node's data as if it had been written so many times.
     pub(crate) fn overwrite(&mut self, path: &str, data: &[u8], writes: i32) {
-        let Some(node) = Self::for_change(&mut self.nodes, path) else { return };
+        let Some(node) = Self::node_mut(&mut self.nodes, path) else { return };
         self.data_bytes = self.data_bytes + data.len() - node.data_len();
         node.data = Some(Arc::from(data));
         (node.version, node.mzxid) = (node.version.saturating_add(writes), self.zxid);

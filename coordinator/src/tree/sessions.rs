@@ -1,9 +1,8 @@
-//! Sessions as the log sees them: who holds one, and which of its entries is the next.
+//! The replicated state of sessions: their connection, and the number of their next entry.
 //!
-//! A session is attached to one connection at a time, named by a *fence* that the serving server draws. Each entry
-//! of the session carries the fence and its place in that attachment. So an entry may be proposed twice, late, or
-//! by a server from which the session has moved away, and still takes effect once, in order, or never. Called by
-//! `apply`.
+//! A session is attached to one connection at a time, identified by a random *fence* from that connection's
+//! server. Each entry of the session carries the fence and a sequence number. So an entry may be proposed
+//! twice, late, or by a server that the session has left, and still takes effect at most once, in order.
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use super::{NodeEvent, Outcome, SESSION_TAG, Tree};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fence(pub u64);
 
-/// An entry's place among those of its session.
+/// An entry's position among those of its session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// The attachment that it was sent in.
@@ -38,7 +37,7 @@ pub(super) struct Session {
     pub next_number: u64,
     /// How long its ephemeral nodes stay when it expires.
     pub linger_ms: u32,
-    /// The number of the server whose process its client is a part of, or 0.
+    /// The id of the server in whose process its client runs, or 0.
     pub beside: u16,
     /// Paths of its ephemeral nodes.
     pub ephemerals: OrdSet<Arc<str>>,
@@ -63,7 +62,7 @@ impl Tree {
         self.sessions.get(&session).map_or(0, |session| session.ephemerals.len())
     }
 
-    /// The session that was begun with this password, if it lives.
+    /// The live session that was created with this password.
     pub(super) fn begun_with(&self, password: &[u8; 16]) -> Option<SessionId> {
         self.passwords.get(password).copied()
     }
@@ -88,7 +87,7 @@ impl Tree {
     ) -> Result<Outcome, ErrorCode> {
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::SESSION_EXPIRED)?;
         if session.fence == fence {
-            // Proposed twice: it is where it shall be.
+            // A duplicate entry.
             return Ok(Outcome::Session(id));
         }
         if session.fence != before {
@@ -98,7 +97,7 @@ impl Tree {
         Ok(Outcome::Session(id))
     }
 
-    /// Whether the session's entry with this stamp takes effect now; its number is used up then.
+    /// Whether the entry with this stamp is the session's next. If so, its number is consumed.
     pub(super) fn admit(&mut self, id: SessionId, stamp: Stamp) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         let next = session.fence == stamp.fence && session.next_number == stamp.number;
@@ -108,7 +107,8 @@ impl Tree {
         next
     }
 
-    /// All its ephemeral nodes go with this one zxid, or begin to linger if it has expired and wished so.
+    /// Ends a session. Its ephemeral nodes are deleted in this zxid, or linger if it has expired with a
+    /// lock-delay.
     pub(super) fn end_session(
         &mut self,
         session: SessionId,

@@ -1,5 +1,5 @@
-//! Per-session settings, which a client changes by writing a number to a virtual node. Such a node is nobody's, stands
-//! in no list and shows each session its own setting. Called by `apply`, `wire::request` and the driver.
+//! Per-session settings, which a client changes by writing a number to a virtual node. Such a node is in no
+//! list of children, and shows each session its own setting.
 
 use bytes::Bytes;
 use loggos_protocol::ids::SessionId;
@@ -13,11 +13,11 @@ const LINGER_MAX_MS: u32 = 60_000;
 /// Something that a session can set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// Its ephemeral nodes stay for so many milliseconds when it expires (see `linger`).
+    /// The lock-delay: its ephemeral nodes stay for this many milliseconds when it expires (see `linger`).
     Linger,
-    /// It lives in the process of the server of this number, as the broker of a combined server does; 0 takes it back.
-    /// Client and server fail together, so the successor of a silent leader may expire such a session sooner. It
-    /// promises to act on an answered `sync` for no longer than three quarters of its time-out after it was sent.
+    /// The id of the server in whose process it runs, as a combined server's broker does, or 0. Client and
+    /// server fail together, so the successor of a silent leader may expire such a session sooner. The client
+    /// promises to rely on a `sync` for at most three quarters of its timeout from when it was sent.
     Beside,
 }
 
@@ -44,7 +44,7 @@ impl Tree {
         (text.into(), Stat { data_length, ..Stat::default() })
     }
 
-    /// The number of the server that the session lives beside, or 0.
+    /// The id of the server in whose process the session's client runs, or 0.
     pub fn server_beside(&self, session: SessionId) -> u16 {
         self.sessions.get(&session).map_or(0, |session| session.beside)
     }

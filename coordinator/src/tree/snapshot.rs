@@ -3,7 +3,7 @@
 //! ```text
 //! magic u32 | version u8 | zxid i64 | time i64 | epoch u64 | sessions | nodes | crc32 of all before u32
 //! ```
-//! Called by the driver's snapshots and by its start.
+//!
 
 use std::sync::Arc;
 
@@ -20,11 +20,11 @@ use super::{Tree, TreeError, path};
 
 const MAGIC: u32 = 0x4c47_5452;
 const VERSION: u8 = 4;
-/// The last version in which no session said beside which server it lives.
+/// The last version without `Session::beside`.
 const WITHOUT_BESIDE: u8 = 3;
 
 impl Tree {
-    /// All of it.
+    /// Serialises the tree.
     pub fn snapshot(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.data_bytes + self.nodes.len() * 128);
         out.put_u32(MAGIC);
@@ -45,7 +45,7 @@ impl Tree {
         out
     }
 
-    /// The tree that a snapshot was taken of.
+    /// Restores a tree from a snapshot.
     ///
     /// # Errors
     /// `Corrupt` and `Malformed`.
@@ -71,7 +71,7 @@ impl Tree {
         let passwords = sessions.iter().map(|(id, session)| (session.password, *id)).collect();
         let sessions = sessions.into_iter().collect();
         let mut tree = Self { sessions, passwords, epoch, zxid, time_ms, ..Self::empty() };
-        // Each at once: what a million nodes were read into would leave its holes between them.
+        // Each node is inserted at once, because a temporary list of a million nodes would fragment the heap.
         reader.list(|reader| {
             let (path, node) = take_node(reader)?;
             tree.restore_node(path, node)
@@ -86,7 +86,7 @@ impl Tree {
     fn restore_node(&mut self, path: String, node: Node) -> Result<(), TreeError> {
         let key: Arc<str> = path.as_str().into();
         if let Some((parent, _)) = path::split(&path) {
-            let parent = Self::for_change(&mut self.nodes, parent).ok_or(TreeError::Malformed)?;
+            let parent = Self::node_mut(&mut self.nodes, parent).ok_or(TreeError::Malformed)?;
             parent.children = parent.children.saturating_add(1);
             self.data_bytes += path.len();
         }
@@ -125,7 +125,7 @@ impl Tree {
     }
 }
 
-/// Eight bytes of a SHA-1: two checksums of one polynomial would tell no more than one.
+/// Eight bytes of a SHA-1, because two CRCs with one polynomial would detect no more than one.
 fn hash(bytes: &[u8]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 20]>::from(Sha1::digest(bytes));
     u64::from_be_bytes([a, b, c, d, e, f, g, h])

@@ -152,10 +152,10 @@ fn ephemerals_go_with_their_session_in_one_zxid() {
     bench.create("/a/one", Ephemeral).expect("new");
     bench.create("/a/two", Ephemeral).expect("new");
     let applied = bench.apply(Command::Expire { session: bench.session, epoch: 0 });
-    let told: Vec<_> =
+    let events: Vec<_> =
         applied.events.iter().map(|event| (event.event.event, event.event.path.as_str())).collect();
     let (deleted, children) = (EventType::NodeDeleted, EventType::NodeChildrenChanged);
-    assert_eq!(told, [(deleted, "/a/one"), (children, "/a"), (deleted, "/a/two"), (children, "/a")]);
+    assert_eq!(events, [(deleted, "/a/one"), (children, "/a"), (deleted, "/a/two"), (children, "/a")]);
     assert_eq!(applied.ended, [bench.session]);
     assert_eq!(bench.create("/late", Persistent), Err(ErrorCode::SESSION_EXPIRED));
     let again = bench.apply(Command::Expire { session: bench.session, epoch: 0 });
@@ -163,7 +163,7 @@ fn ephemerals_go_with_their_session_in_one_zxid() {
 }
 
 #[test]
-fn only_who_may_does_and_is_told() {
+fn acls_guard_reads_writes_and_events() {
     let mut bench = Bench::new();
     let me = Id { scheme: "digest".to_owned(), id: "me:hash".to_owned() };
     let acl = vec![Acl { perms: perms::ALL, id: me.clone() }];
@@ -176,7 +176,7 @@ fn only_who_may_does_and_is_told() {
 }
 
 #[test]
-fn containers_and_the_forgotten_are_found_and_go() {
+fn unused_containers_and_ttl_nodes_are_found_and_removed() {
     let mut bench = Bench::new();
     bench.create("/c", Container).expect("new");
     bench.create("/t", Ttl(5000)).expect("new");
@@ -194,20 +194,20 @@ fn a_container_that_holds_data_or_was_written_just_now_is_used() {
     let mut bench = Bench::new();
     let empty =
         |path: &str| Write::Create { path: path.to_owned(), data: None, acl: Acl::open(), kind: Container };
-    for path in ["/forgotten", "/new"] {
+    for path in ["/unused", "/new"] {
         bench.write(empty(path)).expect("new");
     }
     bench.create("/data", Container).expect("new");
     bench.time_ms += 299_000;
     bench.write(Write::SetData { path: "/new".to_owned(), data: None, version: -1 }).expect("there");
-    assert_eq!(bench.tree.removable(bench.time_ms + 2000, 10), ["/forgotten"]);
-    // Entries of before this was asked for come to what they came to.
+    assert_eq!(bench.tree.removable(bench.time_ms + 2000, 10), ["/unused"]);
+    // Entries logged by earlier versions replay with the same outcome.
     bench.time_ms += 2000;
     bench.apply(Command::Remove { path: "/data".to_owned() }).outcome.expect("older than five minutes");
 }
 
 #[test]
-fn who_is_not_bound_by_quotas_is_told_of_them() {
+fn an_unenforced_quota_is_reported() {
     let mut bench = Bench::new();
     let data = |text: &'static str| Some(Bytes::from_static(text.as_bytes()));
     for (path, text) in [
@@ -356,7 +356,7 @@ proptest! {
 }
 
 #[test]
-fn a_damaged_snapshot_is_refused() {
+fn a_corrupt_snapshot_is_rejected() {
     let mut bytes = Bench::new().tree.snapshot();
     assert_eq!(Tree::restore(&bytes).map(|tree| tree.zxid()), Ok(Zxid::new(1)));
     bytes[9] ^= 1;
@@ -364,19 +364,19 @@ fn a_damaged_snapshot_is_refused() {
 }
 
 #[test]
-fn ephemeral_nodes_linger_when_their_session_expires_and_asked_for_it() {
+fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     let mut bench = Bench::new();
     let other = bench.session;
     bench.session = bench.begin();
-    let wish = |data: &'static [u8]| Write::SetData {
+    let set_linger = |data: &'static [u8]| Write::SetData {
         path: "/zookeeper/loggos/linger".to_owned(),
         data: Some(Bytes::from_static(data)),
         version: -1,
     };
     for wrong in [&b"60001"[..], b"-1", b"", b"soon"] {
-        assert_eq!(bench.write(wish(wrong)), Err(ErrorCode::BAD_ARGUMENTS));
+        assert_eq!(bench.write(set_linger(wrong)), Err(ErrorCode::BAD_ARGUMENTS));
     }
-    bench.write(wish(b"500")).expect("a wish");
+    bench.write(set_linger(b"500")).expect("a valid setting");
     assert_eq!(bench.tree.setting(bench.session, super::Setting::Linger).0, "500");
     assert_eq!(bench.tree.setting(other, super::Setting::Linger).0, "0");
     for path in ["/a", "/b"] {
@@ -403,12 +403,12 @@ fn ephemeral_nodes_linger_when_their_session_expires_and_asked_for_it() {
 }
 
 #[test]
-fn a_session_that_says_goodbye_leaves_nothing_to_linger() {
+fn a_closed_session_leaves_nothing_to_linger() {
     let mut bench = Bench::new();
     let data = Some(Bytes::from_static(b"500"));
     bench
         .write(Write::SetData { path: "/zookeeper/loggos/linger".to_owned(), data, version: -1 })
-        .expect("a wish");
+        .expect("a valid setting");
     bench.create("/a", CreateKind::Ephemeral).expect("a node");
     let stamp = bench.tree.attachment(bench.session).expect("a session");
     bench.apply(Command::Close { session: bench.session, stamp }).outcome.expect("closed");

@@ -1,7 +1,7 @@
 //! Which requests a client may send in mode `required`. The nodes' own ACLs apply in addition. Pure.
 //!
-//! The server that receives a request decides this, before the request enters the log. Nothing in the tree changes with
-//! the mode, and replicas can't disagree about it.
+//! The server that receives a request decides this, before the request enters the log. Nothing in the tree
+//! changes with the mode, and replicas can't disagree about it.
 
 use loggos_protocol::registry::policy_path::is_within;
 use loggos_protocol::zookeeper::Request;
@@ -33,7 +33,7 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
         | Request::GetEphemerals { .. }
         | Request::CheckWatches { .. }
         | Request::RemoveWatches { .. } => true,
-        // A number is appended to the name, so only the parent says where the node will be.
+        // A number is appended to the name, so only the parent's path is known.
         Request::Create(create)
             if CreateKind::from_flags(create.flags, create.ttl_ms).is_none_or(CreateKind::is_sequential) =>
         {
@@ -63,8 +63,8 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
     }
 }
 
-/// Drops the watches that a reconnecting user may no longer have. Clients ignore a refusal of the whole request, and would
-/// lose their other watches with it.
+/// Drops the watches that a reconnecting user may no longer have. Clients ignore an error for the whole
+/// request, and would lose their other watches with it.
 pub(crate) fn drop_forbidden_watches(user: &RegistryUser, request: &mut Request) {
     if let Request::SetWatches(watches) | Request::SetWatches2(watches) = request {
         let SetWatches { relative_zxid: _, data, exist, child, persistent, recursive } = watches;

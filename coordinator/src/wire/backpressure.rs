@@ -1,8 +1,8 @@
-//! The memory budget for unanswered requests, per client and in total.
+//! The memory budget for outstanding requests, per client and in total.
 //!
-//! A request takes a permit before it is decoded, and returns it when it is answered. Small frames are exempt:
-//! [`super::outbox`] and the driver's channel bound their number. This is like ZooKeeper's `largeRequestThreshold`,
-//! except that a client waits instead of being refused.
+//! A request takes a permit before it is decoded, and returns it with its response. Small frames are exempt:
+//! [`super::outbox`] and the driver's channel bound their number. This is like ZooKeeper's
+//! `largeRequestThreshold`, except that a client waits instead of being rejected.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Frames up to this length don't count.
 const SMALL: usize = 4 << 10;
 /// Bytes of one client's requests.
-const OF_ONE: usize = 4 << 20;
+const CONNECTION_BYTES: usize = 4 << 20;
 /// Bytes of all clients' requests.
-const OF_ALL: usize = 128 << 20;
+const TOTAL_BYTES: usize = 128 << 20;
 
-/// Holds requests back.
+/// The budget of one connection, and that of all.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestBudget {
     all: Arc<Semaphore>,
@@ -31,23 +31,23 @@ pub(crate) struct Permit {
 
 impl Default for RequestBudget {
     fn default() -> Self {
-        Self { all: Arc::new(Semaphore::new(OF_ALL)), one: Arc::new(Semaphore::new(OF_ONE)) }
+        Self { all: Arc::new(Semaphore::new(TOTAL_BYTES)), one: Arc::new(Semaphore::new(CONNECTION_BYTES)) }
     }
 }
 
 impl RequestBudget {
-    /// The same for all, another one's own share.
+    /// A new connection's budget, which shares the total.
     pub fn for_connection(&self) -> Self {
-        Self { all: Arc::clone(&self.all), one: Arc::new(Semaphore::new(OF_ONE)) }
+        Self { all: Arc::clone(&self.all), one: Arc::new(Semaphore::new(CONNECTION_BYTES)) }
     }
 
-    /// Waits until there is room for a frame of so many bytes.
+    /// Waits until the budget allows a frame of this size.
     pub async fn acquire(&self, bytes: usize) -> Option<Permit> {
         if bytes <= SMALL {
             return None;
         }
-        // A frame that is longer than all that one may have comes alone.
-        let share = u32::try_from(bytes.min(OF_ONE)).unwrap_or(u32::MAX);
+        // A frame larger than a connection's budget takes all of it.
+        let share = u32::try_from(bytes.min(CONNECTION_BYTES)).unwrap_or(u32::MAX);
         // Neither is ever closed.
         let one = Arc::clone(&self.one).acquire_many_owned(share).await.ok()?;
         let all = Arc::clone(&self.all).acquire_many_owned(share).await.ok()?;
@@ -62,31 +62,31 @@ mod tests {
     use super::*;
 
     /// The permit, if it is available without waiting.
-    fn soon(budget: &RequestBudget, bytes: usize) -> Option<Option<Permit>> {
+    fn try_acquire(budget: &RequestBudget, bytes: usize) -> Option<Option<Permit>> {
         budget.acquire(bytes).now_or_never()
     }
 
     #[test]
-    fn whoever_sends_too_much_waits_and_nobody_else_does() {
+    fn only_a_client_that_sends_too_much_waits() {
         let budget = RequestBudget::default();
         let (greedy, other) = (budget.for_connection(), budget.for_connection());
         let mut held = Vec::new();
-        while let Some(room) = soon(&greedy, 1 << 20) {
-            held.push(room.expect("a large frame"));
+        while let Some(permit) = try_acquire(&greedy, 1 << 20) {
+            held.push(permit.expect("a large frame"));
         }
-        assert_eq!(held.len(), OF_ONE >> 20);
-        assert!(soon(&greedy, SMALL).is_some_and(|room| room.is_none()), "small ones pass");
-        let theirs = soon(&other, 1 << 20).expect("others have their own");
+        assert_eq!(held.len(), CONNECTION_BYTES >> 20);
+        assert!(try_acquire(&greedy, SMALL).is_some_and(|permit| permit.is_none()), "small ones pass");
+        let theirs = try_acquire(&other, 1 << 20).expect("others have their own");
         held.pop();
-        assert!(soon(&greedy, 1 << 20).is_some());
+        assert!(try_acquire(&greedy, 1 << 20).is_some());
         drop((held, theirs));
         let mut all = Vec::new();
-        for _ in 0..OF_ALL / OF_ONE {
+        for _ in 0..TOTAL_BYTES / CONNECTION_BYTES {
             let one = budget.for_connection();
-            all.push(soon(&one, usize::MAX).expect("room for it"));
+            all.push(try_acquire(&one, usize::MAX).expect("within the total"));
         }
-        assert!(soon(&other, 1 << 20).is_none(), "all is taken");
+        assert!(try_acquire(&other, 1 << 20).is_none(), "all is taken");
         all.pop();
-        assert!(soon(&other, 1 << 20).is_some());
+        assert!(try_acquire(&other, 1 << 20).is_some());
     }
 }

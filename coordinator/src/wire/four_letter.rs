@@ -1,8 +1,8 @@
-//! Four-letter words: what operators and some clients send as the first four bytes, and the texts that they get.
+//! Four-letter words: the commands that operators and some clients send as their first four bytes, and their
+//! output.
 //!
-//! Source: ZooKeeper 3.9's `server/command`; kazoo compares `ruok` and reads the version out of `envi` and `srvr`,
-//! go-zookeeper takes `srvr` and `cons` to pieces, exporters parse `mntr`. Called by `connection`; the numbers come from
-//! `driver`.
+//! Source: ZooKeeper 3.9's `server/command`. kazoo compares `ruok` and reads the version from `envi` and
+//! `srvr`, go-zookeeper parses `srvr` and `cons`, and exporters parse `mntr`.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use loggos_protocol::zookeeper::code::op;
 
-/// The version that clients parse: what we speak, and who we are. go-zookeeper wants the day in this form, and reads
-/// nothing at all where there is another one; it is a fixed one, as equal sources make equal binaries.
+/// The version that clients parse. go-zookeeper fails unless the date has this form. The date is fixed, so
+/// that builds are reproducible.
 pub(crate) const VERSION: &str =
     concat!("3.9.3-loggos-", env!("CARGO_PKG_VERSION"), ", built on 12/01/2026 00:00 UTC");
-/// The answer of a server that isn't serving.
+/// The response of a server that isn't serving.
 pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
-/// A word.
+/// A four-letter word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the words are their own names")]
 pub(crate) enum Word {
@@ -42,12 +42,12 @@ pub(crate) enum Word {
     Stmk(i64),
 }
 
-/// ZooKeeper's mask of what is traced, where nobody has set another. It's kept and told, and changes nothing here: `--log`
-/// says what is logged.
+/// ZooKeeper's default trace mask. It is stored and reported, and has no effect: `--log` selects what is
+/// logged.
 pub(crate) const TRACE_MASK: i64 = 0b1_0011_0010;
 
 impl Word {
-    /// The word that these bytes are, if they are one.
+    /// Parses a word.
     pub fn of_bytes(bytes: &[u8; 4]) -> Option<Self> {
         Some(match bytes {
             b"ruok" => Self::Ruok,
@@ -73,10 +73,10 @@ impl Word {
     }
 }
 
-/// Everything that the words tell. Lists are filled for the words that show them.
+/// The figures for all words. Lists are filled only for the words that show them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// ZooKeeper's word for what the server is: `leader`, `follower`, `standalone` and so on.
+    /// The server's mode in ZooKeeper's terms: `leader`, `follower`, `standalone` and so on.
     pub mode: &'static str,
     pub uptime: Duration,
     /// Shortest, mean and longest time from a request's arrival to its reply.
@@ -98,25 +98,25 @@ pub(crate) struct Report {
     pub clients: Vec<Client>,
     /// Each session that has any, with its ephemeral nodes.
     pub owners: Vec<(i64, Vec<String>)>,
-    /// Sessions by when they end unless they are heard of, in milliseconds since 1970; on a leader.
+    /// The sessions by deadline, in milliseconds since 1970. Only on a leader.
     pub expiries: Vec<(i64, Vec<i64>)>,
-    /// All sessions with their time-outs.
+    /// All sessions with their timeouts.
     pub session_ids: Vec<(i64, Duration)>,
     /// Each watched path with its watchers' sessions.
     pub watched: Vec<(String, Vec<i64>)>,
     /// Key and value of `conf`.
     pub settings: Vec<(&'static str, String)>,
-    /// The servers of a cell, a line each, and the version.
+    /// The servers of an ensemble, a line each, and the version.
     pub membership: String,
     pub trace_mask: i64,
-    pub refused_identities: u64,
+    pub auth_failures: u64,
     /// Bytes of the replies to clients.
     pub replies: Sizes,
     /// Bytes of the files of snapshots, and of those of votes.
     pub file_bytes: (u64, u64),
     /// The leader's ballot.
     pub ballot: String,
-    /// Slots that are known to be chosen, and those applied here: the rest is on its way.
+    /// The chosen prefix as known here. The slots after `applied` are still being fetched.
     pub chosen_upto: u64,
     pub applied: u64,
     /// The rest of a leader's lease.
@@ -131,7 +131,7 @@ pub(crate) struct Report {
 pub(crate) struct Following {
     /// How long it has led.
     pub since: Duration,
-    /// Those that answer, and of these the ones that have nearly all.
+    /// The members that respond. The `synced` ones have nearly caught up.
     pub learners: usize,
     pub synced_followers: usize,
     pub synced_observers: usize,
@@ -155,7 +155,7 @@ impl Default for Sizes {
 }
 
 impl Sizes {
-    /// Another one.
+    /// Records a size.
     pub fn note(&mut self, bytes: usize) {
         self.last = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.least = if self.least < 0 { self.last } else { self.least.min(self.last) };
@@ -181,9 +181,9 @@ pub(crate) struct Client {
 /// The last reply to a client, and how long all of them took.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Last {
-    /// ZooKeeper's word for the operation.
+    /// ZooKeeper's abbreviation of the operation.
     pub operation: &'static str,
-    /// The client's number for its last request that has one; -1 before.
+    /// The last non-negative xid, or -1.
     pub xid: i64,
     pub zxid: i64,
     /// When, in milliseconds since 1970.
@@ -212,10 +212,10 @@ impl Default for Last {
 }
 
 impl Last {
-    /// Another reply.
+    /// Records a reply.
     pub fn note(&mut self, (op, xid, zxid): (i32, i32, i64), at_ms: i64, took: Duration) {
         self.operation = operation(op);
-        // Pings and their like have numbers of their own, which say nothing.
+        // Pings and the like have fixed negative xids.
         if xid >= 0 {
             self.xid = xid.into();
         }
@@ -227,7 +227,7 @@ impl Last {
     }
 }
 
-/// ZooKeeper's word for an operation, as `cons` shows it.
+/// ZooKeeper's abbreviation of an operation, as `cons` shows it.
 const fn operation(code: i32) -> &'static str {
     match code {
         op::CREATE_SESSION => "SESS",
@@ -259,11 +259,10 @@ const fn operation(code: i32) -> &'static str {
     }
 }
 
-/// The text that answers `word`. A server that can't serve clients says so, and nothing else: whatever asks for its
-/// health goes by that.
-pub(crate) fn answer(word: Word, report: &Report) -> String {
+/// The response to `word`. A server that can't serve clients says only that, which health checks rely on.
+pub(crate) fn respond(word: Word, report: &Report) -> String {
     let always = matches!(word, Word::Ruok | Word::Isro | Word::Envi | Word::Gtmk | Word::Stmk(_));
-    if !always && !report.serves() { NOT_SERVING.to_owned() } else { tell(word, report) }
+    if !always && !report.serves() { NOT_SERVING.to_owned() } else { render(word, report) }
 }
 
 impl Report {
@@ -273,8 +272,8 @@ impl Report {
     }
 }
 
-/// The same, whether the server serves clients or not.
-pub(crate) fn tell(word: Word, report: &Report) -> String {
+/// The output of `word`, even if the server doesn't serve clients.
+pub(crate) fn render(word: Word, report: &Report) -> String {
     match word {
         Word::Ruok => "imok".to_owned(),
         Word::Isro => match report.mode {
@@ -292,7 +291,7 @@ pub(crate) fn tell(word: Word, report: &Report) -> String {
         Word::Mntr => monitor(report),
         Word::Conf => {
             let settings = lines(report.settings.iter().map(|(key, value)| format!("{key}={value}")));
-            // Nothing for a server of its own.
+            // A standalone server shows no membership.
             if report.membership.is_empty() {
                 settings
             } else {
@@ -351,7 +350,7 @@ fn server(report: &Report) -> String {
 
 fn client_line(client: &Client, full: bool) -> String {
     let counts = format!("queued={},recved={},sent={}", client.queued, client.received, client.sent);
-    // One that has no session yet has nothing else to tell either.
+    // A connection without a session has no details.
     let rest = if full && client.session != 0 { details(client) } else { String::new() };
     format!(" /{}[1]({counts}{rest})\n", client.peer)
 }
@@ -393,7 +392,7 @@ fn monitor(report: &Report) -> String {
         ("global_sessions", report.sessions.to_string()),
         ("local_sessions", "0".to_owned()),
         ("connection_drop_probability", "0.0".to_owned()),
-        ("auth_failed_count", report.refused_identities.to_string()),
+        ("auth_failed_count", report.auth_failures.to_string()),
         ("last_client_response_size", report.replies.last.to_string()),
         ("min_client_response_size", report.replies.least.to_string()),
         ("max_client_response_size", report.replies.most.to_string()),
@@ -404,7 +403,7 @@ fn monitor(report: &Report) -> String {
     if let Some(left) = report.lease_left {
         pairs.push(("loggos_lease_left_ms", left.as_millis().to_string()));
     }
-    // A ZooKeeper that stands alone has none of these.
+    // A standalone ZooKeeper has none of these.
     if report.mode != "standalone" {
         pairs.push(("quorum_size", report.voters.to_string()));
         let standing = match report.mode {
@@ -516,13 +515,13 @@ mod tests {
     #[test]
     fn clients_that_compare_texts_find_theirs() {
         let report = Report { mode: "standalone", zxid: 31, nodes: 5, ..Report::default() };
-        assert_eq!(answer(Word::Ruok, &report), "imok");
-        assert_eq!(answer(Word::Isro, &report), "rw");
-        let srvr = answer(Word::Srvr, &report);
+        assert_eq!(respond(Word::Ruok, &report), "imok");
+        assert_eq!(respond(Word::Isro, &report), "rw");
+        let srvr = respond(Word::Srvr, &report);
         assert!(srvr.starts_with("Zookeeper version: 3.9.3-loggos-"), "{srvr}");
         assert!(srvr.contains("\nZxid: 0x1f\nMode: standalone\nNode count: 5\n"), "{srvr}");
-        assert!(answer(Word::Mntr, &report).contains("\nzk_znode_count\t5\n"));
-        assert!(answer(Word::Envi, &report).starts_with("Environment:\nzookeeper.version=3.9.3"));
+        assert!(respond(Word::Mntr, &report).contains("\nzk_znode_count\t5\n"));
+        assert!(respond(Word::Envi, &report).starts_with("Environment:\nzookeeper.version=3.9.3"));
     }
 
     #[test]
@@ -530,13 +529,10 @@ mod tests {
         for mode in ["looking", "removed"] {
             let report = Report { mode, ..Report::default() };
             for word in [Word::Srvr, Word::Stat, Word::Mntr, Word::Conf, Word::Cons, Word::Dump, Word::Wchs] {
-                assert_eq!(answer(word, &report), NOT_SERVING, "{word:?}");
+                assert_eq!(respond(word, &report), NOT_SERVING, "{word:?}");
             }
-            assert_eq!([answer(Word::Ruok, &report), answer(Word::Isro, &report)], ["imok", "null"]);
-            assert!(
-                tell(Word::Mntr, &report).contains("zk_server_state"),
-                "operators are told more over HTTP"
-            );
+            assert_eq!([respond(Word::Ruok, &report), respond(Word::Isro, &report)], ["imok", "null"]);
+            assert!(render(Word::Mntr, &report).contains("zk_server_state"), "operators get more over HTTP");
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `request` | turns writes into commands of the tree, and answers reads |
+//! | `request` | turns writes into commands of the tree, and evaluates reads |
 //! | `access` | what a client may request in mode `required` |
 //! | `outbox` | the bounded queue of frames for one client |
 //! | `backpressure` | the memory budget of unanswered requests |

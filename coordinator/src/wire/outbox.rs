@@ -1,8 +1,8 @@
 //! The frames that wait to be sent to one client, in the order in which the driver queued them.
 //!
-//! The driver never waits for a client. A client that reads slowly is not read from ([`Outbox::room`]). It is
-//! disconnected, and its session lives on, when its backlog exceeds [`BYTES_MAX`], or when it is large and all backlogs
-//! together exceed [`BYTES_ALL`]. Filled by `driver`, emptied by `connection`.
+//! The driver never waits for a client. A client that reads slowly is not read from
+//! ([`Outbox::wait_for_capacity`]). It is disconnected, and its session survives, when its backlog exceeds
+//! [`BYTES_MAX`], or when it is large and all backlogs together exceed [`BYTES_ALL`].
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,13 +11,13 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Requests of one client that are under way; beyond it its socket isn't read.
+/// With this many outstanding requests, the client's socket isn't read.
 const OUTSTANDING_MAX: usize = 1000;
-/// Unsent bytes from which on the client's socket isn't read.
-const BYTES_CROWDED: usize = 1 << 20;
-/// Unsent bytes from which on the client is cut off.
+/// With this many unsent bytes, the client's socket isn't read.
+const BYTES_THROTTLE: usize = 1 << 20;
+/// With more unsent bytes, the client is disconnected.
 const BYTES_MAX: usize = 64 << 20;
-/// Unsent bytes of all clients from which on those are cut off whose sockets aren't read any more.
+/// With more unsent bytes in total, clients above [`BYTES_THROTTLE`] are disconnected.
 const BYTES_ALL: usize = 1 << 30;
 /// The most bytes that the driver writes to a socket itself.
 const BYTES_DIRECT: usize = 4 << 10;
@@ -27,7 +27,8 @@ pub(crate) trait Socket: Send + Sync {
     /// Writes a prefix of `frames`, possibly empty, and returns its length.
     fn try_send(&self, frames: &[u8]) -> usize;
 
-    /// Sends TCP's acknowledgement now. Until then, a client with Nagle's algorithm holds its next request back.
+    /// Sends TCP's acknowledgement now. Until then, a client with Nagle's algorithm holds its next request
+    /// back.
     fn acknowledge(&self);
 }
 
@@ -41,27 +42,27 @@ pub(crate) struct Outbox {
     socket: Option<Weak<dyn Socket>>,
     all: Unsent,
     outstanding: AtomicUsize,
-    /// Wakes the one who sends.
+    /// Wakes the sending task.
     sender: Notify,
-    /// Wakes the one who reads.
+    /// Wakes the reading task.
     reader: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     frames: BytesMut,
-    /// Bytes that were taken, and may not be on their way yet.
+    /// Bytes that the sending task has taken, and may not have written yet.
     sending: usize,
-    /// Nothing is queued any more; the end comes when all is sent.
+    /// Nothing more is queued, and the connection ends when all is sent.
     closing: bool,
-    /// The connection is over,
+    /// The connection has ended.
     ended: bool,
-    /// because the client didn't read.
+    /// It has ended because the client didn't read.
     unread: bool,
 }
 
 impl Outbox {
-    /// One of those that share a count of unsent bytes.
+    /// An outbox that counts its unsent bytes in `all`.
     pub fn new(all: Unsent) -> Self {
         Self {
             state: Mutex::default(),
@@ -89,8 +90,8 @@ impl Outbox {
         write(&mut state.frames);
         let grown = state.frames.len() - before;
         let all = self.all.fetch_add(grown, Ordering::Relaxed) + grown;
-        let hoards = state.frames.len() > BYTES_CROWDED && all > BYTES_ALL;
-        if hoards || state.frames.len() > BYTES_MAX {
+        let exceeds_total = state.frames.len() > BYTES_THROTTLE && all > BYTES_ALL;
+        if exceeds_total || state.frames.len() > BYTES_MAX {
             self.all.fetch_sub(state.frames.len(), Ordering::Relaxed);
             state.frames = BytesMut::new();
             (state.ended, state.unread) = (true, true);
@@ -99,7 +100,7 @@ impl Outbox {
         }
     }
 
-    /// Has what is queued sent.
+    /// Wakes the sending task.
     pub fn flush(&self) {
         self.sender.notify_one();
     }
@@ -141,7 +142,7 @@ impl Outbox {
         self.wake_both();
     }
 
-    /// The client takes nothing: ends the connection.
+    /// Ends the connection because the client doesn't read.
     pub fn give_up(&self) {
         self.state.lock().unread = true;
         self.abort();
@@ -152,19 +153,18 @@ impl Outbox {
         self.state.lock().unread
     }
 
-    /// A request came in.
-    pub fn began(&self) {
+    /// Counts a request as outstanding.
+    pub fn begin_request(&self) {
         self.outstanding.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A request was answered.
-    pub fn answered(&self) {
+    /// Counts a request as completed.
+    pub fn complete_request(&self) {
         if self.outstanding.fetch_sub(1, Ordering::Relaxed) == OUTSTANDING_MAX {
             self.reader.notify_one();
         }
     }
 
-    /// Requests under way.
     pub fn outstanding(&self) -> usize {
         self.outstanding.load(Ordering::Relaxed)
     }
@@ -183,7 +183,7 @@ impl Outbox {
                     let frames = std::mem::take(&mut state.frames);
                     state.sending = frames.len();
                     drop(state);
-                    if frames.len() >= BYTES_CROWDED {
+                    if frames.len() >= BYTES_THROTTLE {
                         self.reader.notify_one();
                     }
                     return Some(frames);
@@ -196,15 +196,15 @@ impl Outbox {
         }
     }
 
-    /// Waits until another request may be read; false at the end.
-    pub async fn room(&self) -> bool {
+    /// Waits until another request may be read; false if the connection has ended.
+    pub async fn wait_for_capacity(&self) -> bool {
         loop {
             {
                 let state = self.state.lock();
                 if state.ended {
                     return false;
                 }
-                if state.frames.len() < BYTES_CROWDED && self.outstanding() < OUTSTANDING_MAX {
+                if state.frames.len() < BYTES_THROTTLE && self.outstanding() < OUTSTANDING_MAX {
                     return true;
                 }
             }
@@ -286,27 +286,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_waits_for_answers_and_a_hoarder_is_cut_off() {
+    async fn a_reader_waits_for_responses_and_a_large_backlog_disconnects() {
         let outbox = Outbox::default();
-        (0..OUTSTANDING_MAX).for_each(|_| outbox.began());
-        let (room, ()) = tokio::join!(outbox.room(), async { outbox.answered() });
-        assert!(room);
+        (0..OUTSTANDING_MAX).for_each(|_| outbox.begin_request());
+        let (has_capacity, ()) =
+            tokio::join!(outbox.wait_for_capacity(), async { outbox.complete_request() });
+        assert!(has_capacity);
         outbox.queue(|out| out.resize(BYTES_MAX + 1, 0));
-        assert!(!outbox.room().await);
+        assert!(!outbox.wait_for_capacity().await);
         assert_eq!(outbox.next().await, None);
     }
 
     #[tokio::test]
-    async fn hoards_are_bounded_together_and_whoever_keeps_up_is_left_alone() {
+    async fn backlogs_are_bounded_in_total_and_a_client_that_keeps_up_stays() {
         let all = Unsent::default();
         all.store(BYTES_ALL, Ordering::Relaxed);
         let (modest, greedy) = (Outbox::new(Arc::clone(&all)), Outbox::new(Arc::clone(&all)));
         for _ in 0..4 {
-            modest.queue(|out| out.resize(BYTES_CROWDED, 0));
-            assert_eq!(modest.next().await.map(|frames| frames.len()), Some(BYTES_CROWDED));
+            modest.queue(|out| out.resize(BYTES_THROTTLE, 0));
+            assert_eq!(modest.next().await.map(|frames| frames.len()), Some(BYTES_THROTTLE));
         }
-        greedy.queue(|out| out.resize(BYTES_CROWDED + 1, 0));
-        assert!(!greedy.room().await);
+        greedy.queue(|out| out.resize(BYTES_THROTTLE + 1, 0));
+        assert!(!greedy.wait_for_capacity().await);
         drop((modest, greedy));
         assert_eq!(all.load(Ordering::Relaxed), BYTES_ALL, "all is given back");
     }

@@ -1,7 +1,7 @@
-//! Which requests are commands of the tree, and the answers to those that aren't. No socket, no order:
-//! `driver` decides when; here is only what. Pure.
+//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure: the driver decides
+//! when.
 //!
-//! Source: ZooKeeper 3.9's `FinalRequestProcessor`. Called by `driver/clients`.
+//! Source: ZooKeeper 3.9's `FinalRequestProcessor`.
 
 use core::net::SocketAddr;
 use std::time::Instant;
@@ -28,15 +28,15 @@ use crate::watches::{ConnectionId, TooManyWatches, WatchKind, Watches};
 const MODE_PERSISTENT: i32 = 0;
 /// addWatch's mode of a persistent watch of a whole subtree.
 const MODE_RECURSIVE: i32 = 1;
-/// Identities that one connection may have.
+/// The most identities of one connection.
 const IDENTITIES_MAX: usize = 64;
-/// Their bytes. All of them go into each of its writes: no small request shall become a large entry.
+/// The most bytes of them. All go into each of its writes, and a small request must not become a large entry.
 const IDENTITIES_BYTES_MAX: usize = 4 << 10;
-/// Bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client never
-/// took more than this by default, and a short request can ask for a large node thousands of times.
+/// The most bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client
+/// never accepted more by default, and a short request can name a large node thousands of times.
 const MULTI_READ_BYTES_MAX: usize = 4 << 20;
 
-/// What a connection says about its client.
+/// What the connection shows about its client.
 #[derive(Debug)]
 pub(crate) struct Transport {
     pub peer: SocketAddr,
@@ -52,7 +52,7 @@ pub(crate) struct Transport {
 /// The server's settings that travel with a write, so that all replicas apply it alike.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteRules {
-    /// Whether hard quotas bind it.
+    /// Whether hard quotas are enforced on it.
     pub quotas_bind: bool,
     /// Whether its ACLs may use the schemes `sasl` and `x509`.
     pub login_schemes: bool,
@@ -64,27 +64,27 @@ pub(crate) struct Arrival {
     pub header: RequestHeader,
     pub request: Result<Request, JuteError>,
     pub at: Instant,
-    /// Its share of the memory budget, returned when it is answered.
+    /// Its share of the memory budget, returned with its response.
     pub permit: Option<Permit>,
 }
 
 /// The way a request is handled.
 pub(crate) enum Classified {
-    /// Answered at once, ahead of all others.
+    /// Bypasses the order of requests.
     Ping,
     /// A command, as an entry to be proposed; `last` ends the connection.
     Command { entry: Bytes, shape: Shape, last: bool },
-    /// An identity to prove.
+    /// An `addauth`.
     Auth { scheme: String, auth: Bytes },
     /// A step of a SASL login.
     Sasl(Bytes),
-    /// Another membership is wanted.
+    /// A membership change.
     Reconfig(ReconfigRequest),
-    /// Answered from the tree as it is.
+    /// Evaluated on the local tree.
     Read(Request),
-    /// Not even answered: the connection ends.
+    /// The connection ends without a response.
     Malformed,
-    /// Refused; `last` ends the connection.
+    /// Fails with this code; `last` ends the connection.
     Rejected { code: ErrorCode, last: bool },
 }
 
@@ -95,8 +95,7 @@ pub(crate) struct Shape {
     parts: Vec<i32>,
 }
 
-/// Says what is to be done with a client's request of an operation; a command gets this stamp and these
-/// rules.
+/// Classifies a request with the operation `code`. A command gets this stamp and these rules.
 pub(crate) fn classify(
     code: i32,
     request: Result<Request, JuteError>,
@@ -110,13 +109,13 @@ pub(crate) fn classify(
         Err(JuteError::UnknownOperation { .. }) => {
             return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
-        // Nobody reads what belongs into a multi.
+        // A check is unimplemented outside a multi, whatever its body.
         Err(_) if code == op::CHECK => {
             return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
         // A malformed authentication ends the connection.
         Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
-        // A multi has its place in the order before it is read.
+        // ZooKeeper orders a multi before it decodes it.
         Err(_) if code == op::MULTI => {
             let write = Write::Rejected(ErrorCode::MARSHALLING_ERROR);
             let entry = Command::Write { session, stamp, ids: ids.to_vec(), write }.encode();
@@ -149,7 +148,7 @@ pub(crate) fn classify(
                 identities,
             });
         }
-        // One part that can't be read leaves none that can.
+        // One unreadable part fails the whole multi.
         Request::Multi(parts) if parts.iter().any(is_unreadable) => {
             Write::Rejected(ErrorCode::MARSHALLING_ERROR)
         }
@@ -167,19 +166,18 @@ pub(crate) fn classify(
     ids.extend(rules.login_schemes.then(login_schemes_mark));
     let entry = Command::Write { session, stamp, ids, write }.encode();
     if entry.len() > ENTRY_BYTES_MAX {
-        // Frames may be longer than what the ledger holds: that is the operator's choice.
+        // The operator may allow frames that are longer than a ledger entry.
         return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false };
     }
     Classified::Command { entry, shape, last: false }
 }
 
-/// Whether ZooKeeper's reader of multis stumbles over this part: flags that no create has, or a time to live
-/// where the operation carries none.
+/// Whether ZooKeeper fails to decode this part of a multi: unknown create flags, or TTL flags without a TTL.
 fn is_unreadable(part: &Request) -> bool {
     matches!(part, Request::Create(create) if create.ttl_ms.is_none() && !(0..=4).contains(&create.flags))
 }
 
-/// A part of a multi as ZooKeeper reads it: of the creates, the flags alone decide which it is.
+/// A part of a multi as ZooKeeper reads it: only the flags decide the kind of a create.
 fn normalized(part: Request) -> Request {
     match part {
         Request::Create(create) => Request::Create(match create.flags {
@@ -192,10 +190,10 @@ fn normalized(part: Request) -> Request {
     }
 }
 
-/// The tree's name for one write; flags that no create has are refused.
+/// The tree's form of one write. Unknown create flags are rejected.
 fn write_of(request: Request) -> Write {
     match request {
-        // A container by its operation, whatever its flags say; a numbered one there isn't.
+        // This operation creates a container whatever its flags, unless they say sequential.
         Request::Create(Create { op: op::CREATE_CONTAINER, path, data, acl, flags: 0 | 1, .. }) => {
             Write::Create { path, data, acl, kind: CreateKind::Container }
         }
@@ -216,7 +214,7 @@ fn write_of(request: Request) -> Write {
     }
 }
 
-/// The reply to a write, as its operation wants it.
+/// The reply to a write, in the form of its operation.
 pub(crate) fn write_reply(shape: &Shape, outcome: Result<Outcome, ErrorCode>) -> Result<Reply, ErrorCode> {
     Ok(match outcome? {
         Outcome::Created { path, stat: _ } if shape.op == op::CREATE => Reply::Path(path),
@@ -240,7 +238,7 @@ pub(crate) fn write_reply(shape: &Shape, outcome: Result<Outcome, ErrorCode>) ->
     })
 }
 
-/// The identities that credentials prove, or that they prove nothing.
+/// The identities that the credentials prove.
 pub(crate) fn prove(scheme: &str, auth: &[u8], super_digest: Option<&str>) -> Result<Vec<Id>, ErrorCode> {
     let id = |scheme: &str, id: String| Id { scheme: scheme.to_owned(), id };
     match scheme {
@@ -256,7 +254,7 @@ pub(crate) fn prove(scheme: &str, auth: &[u8], super_digest: Option<&str>) -> Re
             proved.push(id("digest", digest));
             Ok(proved)
         }
-        // The address is the connection's own: whatever is claimed, nothing is added.
+        // The connection has its address as an identity already, and can't claim another.
         "ip" => Ok(Vec::new()),
         _ => Err(ErrorCode::AUTH_FAILED),
     }
@@ -274,20 +272,20 @@ pub(crate) fn with_proved(own: &[Id], proved: Vec<Id>) -> Result<Vec<Id>, ErrorC
     if fits { Ok(all) } else { Err(ErrorCode::AUTH_FAILED) }
 }
 
-/// Answers requests that change nothing in the tree.
+/// Evaluates requests that don't change the tree.
 pub(crate) struct Reader<'a> {
     pub tree: &'a Tree,
     pub watches: &'a mut Watches,
     pub connection: ConnectionId,
     pub session: SessionId,
     pub ids: &'a [Id],
-    /// Events to be told before the reply.
+    /// Events to be sent before the reply.
     pub missed: Vec<WatchEvent>,
 }
 
 impl Reader<'_> {
-    /// The answer, with the watches set that it asks for.
-    pub fn answer(&mut self, request: Request) -> Result<Reply, ErrorCode> {
+    /// Evaluates a read, and sets the watches that it requests.
+    pub fn read(&mut self, request: Request) -> Result<Reply, ErrorCode> {
         if let Request::GetData { path, .. } | Request::Exists { path, .. } = &request
             && let Some(setting) = Setting::at(path)
         {
@@ -304,7 +302,7 @@ impl Reader<'_> {
             Request::Exists { path, .. } if path.contains('\0') => Err(ErrorCode::BAD_ARGUMENTS),
             Request::Exists { path, watch } => {
                 let found = self.tree.exists(&path, self.ids);
-                // Also where nothing is: the watch tells of the node's creation.
+                // A watch on a missing node fires at its creation.
                 if found.is_ok() || found == Err(ErrorCode::NO_NODE) {
                     self.watch(watch, WatchKind::Data, &path)?;
                 }
@@ -334,17 +332,17 @@ impl Reader<'_> {
                 self.tree.descendants(&path, self.ids).map(|count| Reply::Number(clamped(count)))
             }
             Request::WhoAmI => Ok(Reply::Ids(self.ids.iter().map(shown).collect())),
-            other => self.answer_watches(other),
+            other => self.handle_watches(other),
         }
     }
 
-    fn answer_watches(&mut self, request: Request) -> Result<Reply, ErrorCode> {
+    fn handle_watches(&mut self, request: Request) -> Result<Reply, ErrorCode> {
         match request {
             Request::AddWatch { path, mode } => {
                 let kind = match mode {
                     MODE_PERSISTENT => WatchKind::Persistent,
                     MODE_RECURSIVE => WatchKind::Recursive,
-                    // ZooKeeper finds it out while it reads the request.
+                    // ZooKeeper detects this while it decodes the request.
                     _ => return Err(ErrorCode::MARSHALLING_ERROR),
                 };
                 self.watch(true, kind, &path)?;
@@ -368,15 +366,15 @@ impl Reader<'_> {
         }
     }
 
-    /// Refused as a whole when it grows too long: a part with an error would look as if its node couldn't be
-    /// read.
+    /// A reply that is too long fails as a whole: an error in one part would look as if its node were
+    /// unreadable.
     fn read_parts(&mut self, parts: Vec<Request>) -> Result<Reply, ErrorCode> {
         let mut bytes = 0;
-        let mut answers = Vec::with_capacity(parts.len());
+        let mut replies = Vec::with_capacity(parts.len());
         for part in parts {
-            let answer = self.read_part(part);
+            let reply = self.read_part(part);
             // The other parts of a reply are proportional to the request.
-            bytes += match &answer {
+            bytes += match &reply {
                 PartReply::Data(Some(data), _) => data.len(),
                 PartReply::Names(names) => names.iter().map(String::len).sum(),
                 _ => 0,
@@ -384,19 +382,19 @@ impl Reader<'_> {
             if bytes > MULTI_READ_BYTES_MAX {
                 return Err(ErrorCode::MARSHALLING_ERROR);
             }
-            answers.push(answer);
+            replies.push(reply);
         }
-        Ok(Reply::Parts(answers))
+        Ok(Reply::Parts(replies))
     }
 
-    /// A multiRead sets no watches, whatever its parts ask for.
+    /// A multiRead sets no watches, whatever its parts request.
     fn read_part(&mut self, part: Request) -> PartReply {
         let part = match part {
             Request::GetData { path, .. } => Request::GetData { path, watch: false },
             Request::GetChildren { path, .. } => Request::GetChildren { path, watch: false },
             other => other,
         };
-        match self.answer(part) {
+        match self.read(part) {
             Ok(Reply::Data(data, stat)) => PartReply::Data(data, stat),
             Ok(Reply::Names(names)) => PartReply::Names(names),
             Ok(_) => PartReply::Error(ErrorCode::MARSHALLING_ERROR),
@@ -404,8 +402,8 @@ impl Reader<'_> {
         }
     }
 
-    fn watch(&mut self, wanted: bool, kind: WatchKind, path: &str) -> Result<(), ErrorCode> {
-        if wanted {
+    fn watch(&mut self, is_requested: bool, kind: WatchKind, path: &str) -> Result<(), ErrorCode> {
+        if is_requested {
             self.watches
                 .add(self.connection, kind, path)
                 .map_err(|TooManyWatches| ErrorCode::THROTTLED_OP)?;
@@ -413,7 +411,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Sets a reconnected client's watches again, or tells what it has missed since `relative_zxid`.
+    /// Restores a reconnected client's watches, or queues the events that it has missed since
+    /// `relative_zxid`.
     fn set_watches(&mut self, watches: SetWatches) -> Result<(), ErrorCode> {
         let since = watches.relative_zxid;
         for path in watches.data {
@@ -450,7 +449,7 @@ impl Reader<'_> {
     }
 }
 
-/// How whoAmI shows an identity: of a digest, the user alone.
+/// An identity as whoAmI shows it. A digest is reduced to its user.
 fn shown(id: &Id) -> Id {
     match id.scheme.as_str() {
         "digest" => {

@@ -225,7 +225,7 @@ pub fn promise(ballot: Ballot, items: Vec<(Slot, Report)>) -> Message {
         chosen_upto: Slot::ZERO,
         items,
         certain_below: Slot::MAX,
-        answer: 1,
+        response_id: 1,
         part: 0,
         parts: 1,
     })

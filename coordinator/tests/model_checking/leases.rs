@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
 use loggos_coordinator::paxos::event::Options;
-use loggos_coordinator::paxos::lease::{Grant, Tenure};
+use loggos_coordinator::paxos::lease::{Grant, LeaderLease};
 use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role};
 use loggos_coordinator::paxos::moment::Moment;
 use loggos_coordinator::paxos::mutation::Mutations;
@@ -98,7 +98,7 @@ impl Leases {
 pub struct State {
     ticks: u32,
     grants: Vec<Grant>,
-    tenure: Tenure,
+    tenure: LeaderLease,
     heartbeats: BTreeSet<(u64, u16)>,
     acknowledgements: BTreeSet<(u64, u16)>,
     /// Those who promised the candidate's ballot.
@@ -132,7 +132,7 @@ impl Model for Leases {
         vec![State {
             ticks: 0,
             grants: vec![fresh; 3],
-            tenure: Tenure::new(self.clock(1, 0), self.mutations),
+            tenure: LeaderLease::new(self.clock(1, 0), self.mutations),
             heartbeats: BTreeSet::new(),
             acknowledgements: BTreeSet::new(),
             promised: Tally::new(),

@@ -375,7 +375,7 @@ impl Host {
             expiry.track(session, Duration::from_millis(timeout_ms.into()), monotonic(now));
         }
         for session in &applied.ended {
-            expiry.forget(*session);
+            expiry.untrack(*session);
         }
     }
 

@@ -19,7 +19,7 @@ use crate::wire::four_letter::Last;
 use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Shape, Transport};
 
-/// The answer to a request.
+/// The result of a request.
 pub(super) type Outcome = Result<Reply, ErrorCode>;
 
 /// A connected client.
@@ -32,7 +32,7 @@ pub(super) struct Client {
     /// The fence of this connection, and the number of its next entry.
     pub stamp: Stamp,
     pub login: Login,
-    /// Unanswered requests, oldest first; empty unless a write or a barrier is under way.
+    /// Requests without a response, oldest first; empty unless a write or a barrier is in progress.
     pub pending: VecDeque<Pending>,
     /// When the pings arrived that wait for its login; bounded by its limit on outstanding requests.
     pub early_pings: Vec<Instant>,
@@ -64,7 +64,7 @@ pub(super) enum Stage {
     Closing,
 }
 
-/// A connect request that isn't answered yet.
+/// A connect request that waits for its response.
 pub(super) struct Handshake {
     /// The session to resume, or 0.
     pub session: SessionId,
@@ -84,7 +84,7 @@ pub(super) struct Call {
     pub at: Instant,
 }
 
-/// An unanswered request.
+/// A request that waits for its response.
 pub(super) struct Pending {
     pub call: Call,
     pub state: Progress,
@@ -104,7 +104,7 @@ pub(super) enum Progress {
     },
     /// A read, which is evaluated when its turn comes.
     Read(Request),
-    /// An answer that doesn't depend on the tree.
+    /// A result that doesn't depend on the tree.
     Decided(Outcome),
 }
 
@@ -160,8 +160,8 @@ impl Client {
         self.sent += 1;
     }
 
-    /// Tells the client that its session has expired, and closes.
-    pub fn refuse_session(&mut self) {
+    /// Responds that the session has expired, and closes.
+    pub fn reject_session(&mut self) {
         let response = ConnectResponse::refused(self.has_read_only_flag.then_some(false));
         self.outbox.queue(|out| response.encode(out));
         self.close();
@@ -189,7 +189,7 @@ impl Client {
             encode_reply(out, call.xid, zxid, outcome.as_ref().map_err(|code| *code));
             bytes = out.len() - before;
         });
-        self.outbox.answered();
+        self.outbox.complete_request();
         self.sent += 1;
         self.note_last(call, zxid);
         bytes

@@ -1,7 +1,7 @@
 //! Reports failed logins, and delays what follows them.
 //!
-//! ZooKeeper accepts any digest, so only the next request shows whether a password was right. All later requests of the
-//! connection therefore wait with the response.
+//! ZooKeeper accepts any digest, so only the next request shows whether a password was right. All later
+//! requests of the connection therefore wait with the response.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,11 @@ use crate::client_log::Reason;
 use crate::watches::ConnectionId;
 use crate::wire::request::Arrival;
 
-/// The delay of an address's first failure: the default of Kafka's `connection.failed.authentication.delay.ms`.
+/// The delay of an address's first failure: the default of Kafka's
+/// `connection.failed.authentication.delay.ms`.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 
-/// A failed login that is not answered yet.
+/// A failed login whose response is delayed.
 pub(super) struct Delayed {
     until: Instant,
     response: Pending,
@@ -39,13 +40,18 @@ impl Clients {
         Some(now + self.backoff.failed(client.peer.ip(), FIRST_DELAY, now))
     }
 
-    /// Answers a step of a login, after a delay if it has failed.
-    pub(super) fn answer_login(&mut self, replica: &Replica, connection: ConnectionId, response: Pending) {
+    /// Responds to a step of a login, after a delay if it has failed.
+    pub(super) fn respond_to_login(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+        response: Pending,
+    ) {
         match self.report_failed_login(replica, connection) {
             Some(until) => {
                 drop(self.delayed.insert(connection, Delayed { until, response, later: Vec::new() }))
             }
-            None => self.answer_in_turn(replica, connection, response),
+            None => self.respond_in_turn(replica, connection, response),
         }
     }
 
@@ -54,7 +60,7 @@ impl Clients {
         let now = Instant::now();
         let due: Vec<_> = self.delayed.extract_if(.., |_, delayed| delayed.until <= now).collect();
         for (connection, Delayed { response, later, .. }) in due {
-            self.answer_in_turn(replica, connection, response);
+            self.respond_in_turn(replica, connection, response);
             later.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
         }
     }

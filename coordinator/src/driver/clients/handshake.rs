@@ -2,7 +2,7 @@
 //!
 //! A session moves by an entry of the log. Once that is applied, everything sent on earlier connections has
 //! taken effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of
-//! its time-out, and a session is refused as unknown, or as another cell's, only after a read barrier.
+//! its timeout, and a session is rejected as unknown, or as another ensemble's, only after a read barrier.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::wire::request::Transport;
 
 /// The session id of every read-only client that came without one. It is valid for one connection.
 const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
-/// The most sessions of other cells that a lone server remembers.
+/// The most sessions of other ensembles that a lone server remembers.
 const FOREIGN_MAX: usize = 16 << 10;
 
 impl Clients {
@@ -41,14 +41,14 @@ impl Clients {
         let timeout = replica.options.session_timeout(connect.timeout_ms);
         let login = Login::new(replica, transport, connect.session.raw() != 0);
         self.connections.insert(connection, Client::new(outbox, transport, login, timeout, &connect));
-        // A certificate can't be guessed, so its refusal is not delayed.
+        // A certificate can't be guessed, so its rejection is not delayed.
         self.report_failed_login(replica, connection);
         let read_only =
             replica.leaderless.is_some() && replica.options.read_only && connect.read_only == Some(true);
         let seen = connect.last_zxid_seen;
         let is_ahead = seen > replica.tree.zxid();
         match (read_only, is_ahead) {
-            (true, true) => self.refuse_ahead(replica, connection, seen),
+            (true, true) => self.reject_ahead(replica, connection, seen),
             (true, false) => self.open_read_only(replica, connection, &connect),
             (false, true) => {
                 self.ahead.push((connection, seen, Instant::now() + timeout / 3));
@@ -67,15 +67,16 @@ impl Clients {
         }
     }
 
-    /// A handshake's read barrier has passed. If the client is still ahead, this cell never issued its zxid.
+    /// A handshake's read barrier has passed. If the client is still ahead, this ensemble never issued its
+    /// zxid.
     pub(super) fn on_handshake_synced(&mut self, replica: &Replica, connection: ConnectionId) {
         let Some(&(_, seen, _)) = self.ahead.iter().find(|(id, ..)| *id == connection) else {
             return self.propose_handshake(replica, connection);
         };
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Stage::Opening(Handshake { session, .. }) = client.stage else { return };
-        // A lone server may be a wiped member that was started without its list, while its cell lives on. A
-        // client of that cell finds another server within its timeout, or has expired there too.
+        // A lone server may be a wiped member that was started without its list, while its ensemble lives on.
+        // A client of that ensemble finds another server within its timeout, or has expired there too.
         if replica.config().members.len() == 1 {
             match self.foreign.iter().find(|known| (known.0, known.1) == (session, seen)) {
                 Some((.., since)) if since.elapsed() >= client.timeout => {}
@@ -88,7 +89,7 @@ impl Clients {
         }
         self.ahead.retain(|(id, ..)| *id != connection);
         self.log.report(client.peer, &Reason::OtherEnsemble { seen: seen.raw() });
-        client.refuse_session();
+        client.reject_session();
         self.dirty.insert(connection);
     }
 
@@ -96,7 +97,7 @@ impl Clients {
     pub(super) fn expire_handshakes(&mut self, replica: &Replica) {
         let now = Instant::now();
         let late: Vec<_> = self.ahead.extract_if(.., |(.., until)| *until < now).collect();
-        late.into_iter().for_each(|(connection, seen, _)| self.refuse_ahead(replica, connection, seen));
+        late.into_iter().for_each(|(connection, seen, _)| self.reject_ahead(replica, connection, seen));
     }
 
     /// Proposes the entry that creates or moves the session, under a new fence.
@@ -116,7 +117,7 @@ impl Clients {
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
             Command::Attach { session, before, fence }
         } else if handshake.synced {
-            return self.refuse_session(replica, connection);
+            return self.reject_session(replica, connection);
         } else {
             self.request_barrier(connection);
             return;
@@ -142,7 +143,7 @@ impl Clients {
             None if applied.outcome == Err(ErrorCode::SESSION_MOVED) => {
                 self.propose_handshake(replica, connection)
             }
-            None => self.refuse_session(replica, connection),
+            None => self.reject_session(replica, connection),
         }
     }
 
@@ -152,7 +153,7 @@ impl Clients {
         let (early, at, tree) = (std::mem::take(&mut handshake.early), handshake.at, &replica.tree);
         self.dirty.insert(connection);
         let details = tree.session_password(session).zip(tree.session_timeout_ms(session));
-        let Some((password, timeout_ms)) = details else { return client.refuse_session() };
+        let Some((password, timeout_ms)) = details else { return client.reject_session() };
         client.timeout = Duration::from_millis(timeout_ms.into());
         client.accept_session(session, password, Stage::Open);
         client.note_last(Call { xid: 0, op: op::CREATE_SESSION, at }, tree.zxid());
@@ -170,14 +171,14 @@ impl Clients {
                 client.accept_session(session, known, Stage::ReadOnly)
             }
             None if session.raw() == 0 => client.accept_session(READ_ONLY_SESSION, [0; 16], Stage::ReadOnly),
-            None if session == READ_ONLY_SESSION => client.refuse_session(),
+            None if session == READ_ONLY_SESSION => client.reject_session(),
             // The session may have begun or ended in a slot that isn't applied here.
             _ => client.outbox.abort(),
         }
         self.dirty.insert(connection);
     }
 
-    fn refuse_session(&mut self, replica: &Replica, connection: ConnectionId) {
+    fn reject_session(&mut self, replica: &Replica, connection: ConnectionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if let Stage::Opening(handshake) = &client.stage {
             let session = handshake.session.raw();
@@ -187,11 +188,11 @@ impl Clients {
             };
             self.log.report(client.peer, &reason);
         }
-        client.refuse_session();
+        client.reject_session();
         self.dirty.insert(connection);
     }
 
-    fn refuse_ahead(&mut self, replica: &Replica, connection: ConnectionId, seen: Zxid) {
+    fn reject_ahead(&mut self, replica: &Replica, connection: ConnectionId, seen: Zxid) {
         let Some(client) = self.connections.get(&connection) else { return };
         self.log.report(client.peer, &Reason::Ahead { seen: seen.raw(), here: replica.tree.zxid().raw() });
         self.disconnect(connection);

@@ -1,4 +1,5 @@
-//! Who a client is: a server by its certificate, or a registry user by digest, SASL DIGEST-MD5 or certificate.
+//! Who a client is: a server by its certificate, or a registry user by digest, SASL DIGEST-MD5 or
+//! certificate.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +41,7 @@ pub(super) struct Login {
     pub ids: Vec<Id>,
     is_tls: bool,
     user: Option<User>,
-    /// The nonce of an unanswered SASL challenge.
+    /// The nonce of a pending SASL challenge.
     nonce: Option<String>,
     since: Instant,
     /// Whether all its requests, and so all its watches, were checked.
@@ -86,7 +87,8 @@ impl Login {
         self.is_tls && (self.user.is_some() || self.is_super())
     }
 
-    /// Whether its requests keep its session alive. Without this, a revoked user would hold its locks by reconnecting.
+    /// Whether its requests keep its session alive. Without this, a revoked user would hold its locks by
+    /// reconnecting.
     pub fn keeps_session_alive(&self, replica: &Replica) -> bool {
         !self.has_resumed || replica.trust.mode() != Mode::Required || self.is_authenticated()
     }
@@ -109,12 +111,13 @@ impl Login {
                 let is_permitted = access::permits(Some(&user.record), request);
                 if is_permitted { Ok(()) } else { Err(Reason::Forbidden { user: user.name.clone() }) }
             }
-            // It is refused as malformed.
+            // It is rejected as malformed.
             (Some(_), Err(_)) => Ok(()),
         }
     }
 
-    /// Handles `addauth`. As in ZooKeeper every digest is an identity for ACLs, but only a user's password logs in.
+    /// Handles `addauth`. As in ZooKeeper every digest is an identity for ACLs, but only a user's password
+    /// logs in.
     pub fn add_auth(&mut self, replica: &Replica, scheme: &str, auth: &[u8]) -> Result<Reply, ErrorCode> {
         if scheme == "x509" && self.ids.iter().any(|id| id.scheme == scheme) {
             return Ok(Reply::Empty);

@@ -10,8 +10,8 @@
 //! | `reconfig` | a client's `reconfig` in that order |
 //! | `statistics` | counters for four-letter words |
 //!
-//! A command is kept until it is applied, and is proposed again after a change of leader or a time-out. The session's
-//! fence and the command's number make duplicates harmless.
+//! A command is kept until it is applied, and is proposed again after a change of leader or a timeout. The
+//! session's fence and the command's number make duplicates harmless.
 
 mod client;
 mod failed_logins;
@@ -47,18 +47,19 @@ use statistics::Statistics;
 const UNAPPLIED_MAX: usize = 32 << 10;
 /// A client's commands are proposed again after this long without progress: they may have been lost.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The driver itself writes to at most this many sockets in a turn. A larger fan-out goes to the connections' tasks.
+/// The driver itself writes to at most this many sockets in a turn. A larger fan-out goes to the connections'
+/// tasks.
 const DIRECT_WRITES_MAX: usize = 64;
 
 /// Work for the engine or another owner, which the driver routes.
 pub(super) enum Output {
-    /// A session has shown that it is alive.
+    /// A session was active.
     Touch(SessionId),
-    /// Answered by [`Clients::answer_ping`].
+    /// Completed by [`Clients::respond_to_ping`].
     Ping { connection: ConnectionId, session: SessionId, at: Instant },
-    /// Answered by [`Clients::on_barrier_reached`] or [`Clients::on_barrier_refused`].
+    /// Completed by [`Clients::on_barrier_reached`] or [`Clients::on_barrier_rejected`].
     Barrier(ReadId),
-    /// Answered by [`Clients::on_reconfig_answer`].
+    /// Completed by [`Clients::on_reconfig_response`].
     Reconfig { connection: ConnectionId, leader: String, request: Box<ReconfigRequest> },
 }
 
@@ -71,17 +72,17 @@ pub(super) struct Clients {
     opening: BTreeMap<Fence, ConnectionId>,
     /// Connections that have seen a zxid that isn't applied here, with the end of their wait.
     ahead: Vec<(ConnectionId, Zxid, Instant)>,
-    /// Sessions of another cell with their last zxid, and when they first came here; oldest first.
+    /// Sessions of another ensemble with their last zxid, and when they first came here; oldest first.
     foreign: VecDeque<(SessionId, Zxid, Instant)>,
     reconfigs: BTreeMap<ConnectionId, Reconfig>,
     /// Connections that wait after a failed login.
     delayed: BTreeMap<ConnectionId, Delayed>,
     backoff: Backoff,
     watches: Watches,
-    /// Read barriers under way, for a `sync` or a handshake.
+    /// Read barriers in progress, for a `sync` or a handshake.
     barriers: BTreeMap<ReadId, ConnectionId>,
     /// Barriers to be requested again at the next tick.
-    refused_barriers: Vec<ReadId>,
+    rejected_barriers: Vec<ReadId>,
     last_barrier: ReadId,
     /// The number of unapplied commands of all connections.
     unapplied: usize,
@@ -96,7 +97,7 @@ pub(super) struct Clients {
     dirty: BTreeSet<ConnectionId>,
     /// Connections that have sent a request in this turn.
     heard: BTreeSet<ConnectionId>,
-    /// This server was removed from its cell.
+    /// This server was removed from its ensemble.
     stopped: bool,
     /// The last period without a leader that was logged.
     logged_leaderless: Option<Instant>,
@@ -151,7 +152,8 @@ impl Clients {
         std::mem::take(&mut self.proposals)
     }
 
-    /// Sends the frames that were queued in this turn, and a TCP acknowledgement to clients that must wait for a reply.
+    /// Sends the frames that were queued in this turn, and a TCP acknowledgement to clients that must wait
+    /// for a reply.
     pub fn flush(&mut self) {
         self.turn_ends = None;
         let (dirty, heard) = (std::mem::take(&mut self.dirty), std::mem::take(&mut self.heard));
@@ -173,16 +175,16 @@ impl Clients {
         }
     }
 
-    /// A command is applied: notifies its watchers, then answers its client if that is connected here.
+    /// A command is applied: notifies its watchers, then responds to its client if that is connected here.
     pub fn on_applied(&mut self, replica: &Replica, command: &Command, mut applied: Applied) {
         self.notify_watchers(&applied);
         let ended = std::mem::take(&mut applied.ended);
-        let mut answered = None;
+        let mut responded = None;
         match command {
             Command::Write { session, stamp, .. } | Command::Close { session, stamp } if !applied.skipped => {
-                answered =
+                responded =
                     self.by_session.get(session).copied().filter(|id| self.has_fence(*id, stamp.fence));
-                if let Some(connection) = answered {
+                if let Some(connection) = responded {
                     self.on_write_applied(replica, connection, applied);
                 }
             }
@@ -192,7 +194,7 @@ impl Clients {
             _ => {}
         }
         for session in ended {
-            if let Some(connection) = self.by_session.remove(&session).filter(|id| Some(*id) != answered) {
+            if let Some(connection) = self.by_session.remove(&session).filter(|id| Some(*id) != responded) {
                 self.disconnect(connection);
             }
         }
@@ -223,15 +225,15 @@ impl Clients {
             self.on_handshake_synced(replica, connection);
         } else {
             client.reach_barrier(id);
-            self.answer_ready(replica, connection);
+            self.respond_to_ready(replica, connection);
         }
     }
 
-    pub fn on_barrier_refused(&mut self, id: ReadId) {
-        self.refused_barriers.push(id);
+    pub fn on_barrier_rejected(&mut self, id: ReadId) {
+        self.rejected_barriers.push(id);
     }
 
-    /// Handles time-outs and retries.
+    /// Handles timeouts and retries.
     pub fn tick(&mut self, replica: &Replica) {
         if replica.is_isolated() {
             let clients = self.disconnect_if(|client| !client.is_read_only());
@@ -247,7 +249,7 @@ impl Clients {
         self.resume_delayed(replica);
         self.tick_reconfigs(replica);
         if !replica.view.leader.is_none() {
-            self.outputs.extend(self.refused_barriers.drain(..).map(Output::Barrier));
+            self.outputs.extend(self.rejected_barriers.drain(..).map(Output::Barrier));
             self.propose_again(RETRY_AFTER);
         }
     }
@@ -265,12 +267,16 @@ impl Clients {
         });
     }
 
-    /// The clients that mode `required` would refuse. A combined server's broker changes to TLS by itself.
+    /// The clients that mode `required` would reject. A combined server's broker changes to TLS by itself.
     pub fn unauthenticated(&self, replica: &Replica) -> BTreeSet<IpAddr> {
-        let is_refused = |client: &&Client| {
+        let is_unauthenticated = |client: &&Client| {
             !client.login.is_authenticated() && replica.tree.server_beside(client.session) == 0
         };
-        self.connections.values().filter(is_refused).map(|client| client.peer.ip().to_canonical()).collect()
+        self.connections
+            .values()
+            .filter(is_unauthenticated)
+            .map(|client| client.peer.ip().to_canonical())
+            .collect()
     }
 
     pub fn disconnect_all(&mut self) {
@@ -282,7 +288,7 @@ impl Clients {
         self.disconnect_if(Client::is_read_only);
     }
 
-    /// Disconnects and refuses all clients. One with a pending `reconfig` gets its reply first.
+    /// Disconnects and rejects all clients. One with a pending `reconfig` gets its reply first.
     pub fn stop_serving(&mut self) {
         if !std::mem::replace(&mut self.stopped, true) {
             self.disconnect_if(|client| !matches!(client.stage, Stage::Reconfiguring));

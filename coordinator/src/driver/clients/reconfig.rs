@@ -1,7 +1,8 @@
 //! A client's `reconfig` in the order of its requests.
 //!
-//! As in ZooKeeper, earlier requests are answered first and later ones wait, except for pings. If the outcome is
-//! unknown, because a leader or a link was lost, the client is disconnected: connection loss means just that to it.
+//! As in ZooKeeper, earlier requests complete first and later ones wait, except for pings. If the outcome is
+//! unknown, because a leader or a link was lost, the client is disconnected: to it, connection loss means
+//! just that.
 
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::{ErrorCode, Reply};
@@ -9,11 +10,11 @@ use loggos_protocol::zookeeper::{ErrorCode, Reply};
 use super::client::{Call, Outcome, Pending, Progress, Stage};
 use super::{Clients, Output, Replica};
 use crate::driver::replica::RECONFIG_DEADLINE;
-use crate::peer::handshake::{Answer, ReconfigRequest};
+use crate::peer::handshake::{PeerResponse, ReconfigRequest};
 use crate::watches::ConnectionId;
 use crate::wire::request::Arrival;
 
-/// A `reconfig` under way.
+/// A `reconfig` in progress.
 pub(super) struct Reconfig {
     call: Call,
     request: ReconfigRequest,
@@ -31,34 +32,34 @@ enum State {
 }
 
 impl Clients {
-    /// Takes the leader's answer; `None` if it was lost.
-    pub fn on_reconfig_answer(
+    /// Handles the leader's response; `None` if it was lost.
+    pub fn on_reconfig_response(
         &mut self,
         replica: &Replica,
         connection: ConnectionId,
-        answer: Option<Answer>,
+        response: Option<PeerResponse>,
     ) {
         let Some(reconfig) = self.reconfigs.get_mut(&connection) else { return };
-        match answer {
-            Some(Answer::Configured(version)) => {
+        match response {
+            Some(PeerResponse::Configured(version)) => {
                 reconfig.state = State::Chosen(Zxid::new(version));
                 self.finish_reconfigs(replica);
             }
-            Some(Answer::Failed(code)) => self.finish(replica, connection, Err(ErrorCode::new(code))),
-            // Nothing was changed. The next tick asks the new leader.
-            Some(Answer::Redirect(_)) => reconfig.state = State::Waiting,
+            Some(PeerResponse::Failed(code)) => self.finish(replica, connection, Err(ErrorCode::new(code))),
+            // Nothing was changed. The next tick sends it to the new leader.
+            Some(PeerResponse::Redirect(_)) => reconfig.state = State::Waiting,
             _ => self.disconnect(connection),
         }
     }
 
-    /// Answers the requests whose change is applied here.
+    /// Responds to the requests whose change is applied here.
     pub fn finish_reconfigs(&mut self, replica: &Replica) {
         let version = replica.config_version();
         let applied = |reconfig: &Reconfig| matches!(reconfig.state, State::Chosen(at) if at <= version);
         let ready: Vec<_> =
             self.reconfigs.iter().filter(|(_, reconfig)| applied(reconfig)).map(|(id, _)| *id).collect();
         for connection in ready {
-            let (data, stat) = replica.tree.shown_config();
+            let (data, stat) = replica.tree.config_node();
             self.finish(replica, connection, Ok(Reply::Data(data, stat)));
         }
     }
@@ -113,7 +114,7 @@ impl Clients {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         client.stage = Stage::Open;
         let state = Progress::Applied(outcome);
-        self.answer(replica, connection, Pending { call, state, last: self.stopped, _permit: None });
+        self.respond(replica, connection, Pending { call, state, last: self.stopped, _permit: None });
         if self.stopped {
             return self.release(connection);
         }

@@ -1,4 +1,4 @@
-//! Each client's requests, answered in the order of their arrival. A read waits for the earlier writes of the
+//! Each client's requests, with responses in the order of arrival. A read waits for the earlier writes of the
 //! same client, and for no others. Pings bypass the order.
 
 use std::time::Instant;
@@ -55,7 +55,7 @@ impl Clients {
         if !matches!(request, Classified::Ping) && !read_only && keeps_alive {
             self.outputs.push_back(Output::Touch(session));
         }
-        let refuse = |code| (Progress::Decided(Err(code)), false);
+        let reject = |code| (Progress::Decided(Err(code)), false);
         let (state, last) = match request {
             Classified::Ping if read_only => {
                 client.reply(call, replica.tree.zxid(), &Ok(Reply::Empty));
@@ -71,27 +71,27 @@ impl Clients {
             Classified::Command { .. } | Classified::Reconfig(_) | Classified::Read(Request::Sync { .. })
                 if read_only =>
             {
-                refuse(ErrorCode::NOT_READ_ONLY)
+                reject(ErrorCode::NOT_READ_ONLY)
             }
             Classified::Command { entry, shape, last } => {
                 client.stamp.number += 1;
                 // Deferred reads must not see this write.
                 if client.is_deferred {
-                    while self.answer_next(replica, connection) {}
+                    while self.respond_to_next(replica, connection) {}
                 }
                 self.propose(connection, entry);
                 (Progress::Proposed(shape), last)
             }
-            Classified::Reconfig(_) if !options.reconfig => refuse(ErrorCode::RECONFIG_DISABLED),
-            // A standalone ZooKeeper answers the same.
+            Classified::Reconfig(_) if !options.reconfig => reject(ErrorCode::RECONFIG_DISABLED),
+            // As in a standalone ZooKeeper.
             Classified::Reconfig(_) if replica.config().members.len() <= 1 => {
-                refuse(ErrorCode::UNIMPLEMENTED)
+                reject(ErrorCode::UNIMPLEMENTED)
             }
             Classified::Reconfig(request) => return self.start_reconfig(replica, connection, call, request),
             Classified::Auth { scheme, auth } => {
                 let outcome = client.login.add_auth(replica, &scheme, &auth);
                 let (state, last) = self.after_login(replica, connection, scheme, outcome);
-                return self.answer_login(
+                return self.respond_to_login(
                     replica,
                     connection,
                     Pending { call, state, last, _permit: permit },
@@ -100,7 +100,7 @@ impl Clients {
             Classified::Sasl(token) => {
                 let outcome = client.login.sasl(replica, &token);
                 let (state, last) = self.after_login(replica, connection, "sasl".to_owned(), outcome);
-                return self.answer_login(
+                return self.respond_to_login(
                     replica,
                     connection,
                     Pending { call, state, last, _permit: permit },
@@ -128,13 +128,13 @@ impl Clients {
                 self.log.report(client.peer, &Reason::Unreadable);
                 return self.disconnect(connection);
             }
-            Classified::Rejected { code, last: false } => refuse(code),
+            Classified::Rejected { code, last: false } => reject(code),
             Classified::Rejected { code, last: true } => {
                 self.log.report(client.peer, &Reason::Operation { code: call.op });
                 (Progress::Decided(Err(code)), true)
             }
         };
-        self.answer_in_turn(replica, connection, Pending { call, state, last, _permit: permit });
+        self.respond_in_turn(replica, connection, Pending { call, state, last, _permit: permit });
     }
 
     /// The reply to a step of a login, and whether it closes the connection.
@@ -150,7 +150,7 @@ impl Clients {
             return (Progress::Decided(outcome), has_failed);
         };
         if has_failed {
-            self.statistics.refused_identities += 1;
+            self.statistics.auth_failures += 1;
             self.log.report(client.peer, &Reason::Credentials { scheme });
         } else if !client.is_read_only() && client.login.keeps_session_alive(replica) {
             let session = client.session;
@@ -164,10 +164,10 @@ impl Clients {
         (Progress::Decided(outcome), has_failed)
     }
 
-    /// Answers a ping that the leader has registered.
-    pub fn answer_ping(&mut self, replica: &Replica, connection: ConnectionId, at: Instant) {
+    /// Responds to a ping that the leader has registered.
+    pub fn respond_to_ping(&mut self, replica: &Replica, connection: ConnectionId, at: Instant) {
         let (call, state) = (Call { xid: XID_PING, op: op::PING, at }, Progress::Decided(Ok(Reply::Empty)));
-        self.answer(replica, connection, Pending { call, state, last: false, _permit: None });
+        self.respond(replica, connection, Pending { call, state, last: false, _permit: None });
     }
 
     /// A client's oldest write is applied. Its reply may still have to wait for an earlier `sync`.
@@ -180,31 +180,31 @@ impl Clients {
         for pending in &mut client.pending {
             if let Progress::Proposed(shape) = &pending.state {
                 pending.state = Progress::Applied(request::write_reply(shape, applied.outcome));
-                return self.answer_ready(replica, connection);
+                return self.respond_to_ready(replica, connection);
             }
         }
     }
 
-    /// Answers a client's requests up to the first that must wait, or for which the turn has no time.
-    pub(super) fn answer_ready(&mut self, replica: &Replica, connection: ConnectionId) {
+    /// Responds to a client's requests up to the first that must wait, or for which the turn has no time.
+    pub(super) fn respond_to_ready(&mut self, replica: &Replica, connection: ConnectionId) {
         while let Some(client) = self.connections.get(&connection)
             && let Some(next) = client.pending.front().filter(|next| next.is_ready())
         {
-            // A read cannot wait while a later write of its client is under way: it would see that write.
+            // A read cannot wait while a later write of its client is in progress: it would see that write.
             let may_wait = matches!(next.state, Progress::Read(_)) && client.unapplied.is_empty();
             if may_wait && !client.is_broker && !self.has_time() {
                 return self.defer(connection);
             }
-            self.answer_next(replica, connection);
+            self.respond_to_next(replica, connection);
         }
         self.submit_reconfig(replica, connection);
     }
 
-    /// Answers a client's oldest request, if it is ready.
-    fn answer_next(&mut self, replica: &Replica, connection: ConnectionId) -> bool {
+    /// Responds to a client's oldest request, if it is ready.
+    fn respond_to_next(&mut self, replica: &Replica, connection: ConnectionId) -> bool {
         let client = self.connections.get_mut(&connection);
         let next = client.and_then(|client| client.pending.pop_front_if(|next| next.is_ready()));
-        next.map(|next| self.answer(replica, connection, next)).is_some()
+        next.map(|next| self.respond(replica, connection, next)).is_some()
     }
 
     fn defer(&mut self, connection: ConnectionId) {
@@ -215,29 +215,29 @@ impl Clients {
         }
     }
 
-    /// Goes on with the client whose reads have waited longest.
+    /// Continues with the client whose reads have waited longest.
     pub fn resume_deferred(&mut self, replica: &Replica) {
         let Some(connection) = self.deferred.pop_front() else { return };
         if let Some(client) = self.connections.get_mut(&connection) {
             client.is_deferred = false;
-            self.answer_ready(replica, connection);
+            self.respond_to_ready(replica, connection);
         }
     }
 
-    pub(super) fn answer_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+    pub(super) fn respond_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if pending.last {
             client.stage = Stage::Closing;
         }
         if client.pending.is_empty() && pending.is_ready() {
-            self.answer(replica, connection, pending);
+            self.respond(replica, connection, pending);
         } else {
             client.pending.push_back(pending);
         }
     }
 
     /// Queues the reply to a request that is ready.
-    pub(super) fn answer(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+    pub(super) fn respond(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Pending { call, state, last, _permit } = pending;
         let (is_write, is_read) = (matches!(state, Progress::Applied(_)), matches!(state, Progress::Read(_)));
@@ -247,7 +247,7 @@ impl Clients {
             _ => replica.tree.zxid(),
         };
         let outcome = match state {
-            Progress::Proposed(_) => unreachable!("a write is answered only after it is applied"),
+            Progress::Proposed(_) => unreachable!("a write gets its response only after it is applied"),
             Progress::Applied(outcome) | Progress::Decided(outcome) => outcome,
             Progress::Sync { path, .. } => Ok(Reply::Path(path)),
             Progress::Read(request) => {
@@ -259,7 +259,7 @@ impl Clients {
                     ids: &client.login.ids,
                     missed: Vec::new(),
                 };
-                let outcome = reader.answer(request);
+                let outcome = reader.read(request);
                 metrics::notifications(reader.missed.len());
                 for event in reader.missed {
                     // Events that a client missed while it was disconnected have no zxid.
@@ -269,10 +269,10 @@ impl Clients {
             }
         };
         let bytes = client.reply(call, zxid, &outcome);
-        if is_read && let Some(reason) = Reason::of_answer(bytes) {
+        if is_read && let Some(reason) = Reason::of_response(bytes) {
             self.log.report(client.peer, &reason);
         }
-        self.statistics.answered(is_write, call.at, bytes);
+        self.statistics.record(is_write, call.at, bytes);
         self.dirty.insert(connection);
         if last {
             client.close();

@@ -14,11 +14,11 @@ pub(super) struct Statistics {
     latency_least: Duration,
     latency_most: Duration,
     latency_sum: Duration,
-    answered: u64,
-    /// Packets received and sent, in addition to the counts of connected clients. A reset subtracts those, so it wraps.
+    responses: u64,
+    /// Packets received and sent, in addition to the counts of connected clients. A reset subtracts those, so
+    /// it wraps.
     packets: (u64, u64),
-    /// Failed authentications.
-    pub refused_identities: u64,
+    pub auth_failures: u64,
     replies: Sizes,
     metrics: metrics::Requests,
 }
@@ -30,25 +30,25 @@ impl Statistics {
         self.packets.1 = self.packets.1.wrapping_add(client.sent);
     }
 
-    /// A request that came at `at` is answered, with so many bytes.
-    pub fn answered(&mut self, write: bool, at: Instant, bytes: usize) {
+    /// Counts a response of `bytes` to a request that arrived at `at`.
+    pub fn record(&mut self, write: bool, at: Instant, bytes: usize) {
         self.replies.note(bytes);
         let took = at.elapsed();
-        self.latency_least = if self.answered == 0 { took } else { self.latency_least.min(took) };
+        self.latency_least = if self.responses == 0 { took } else { self.latency_least.min(took) };
         self.latency_most = self.latency_most.max(took);
         self.latency_sum += took;
-        self.answered += 1;
+        self.responses += 1;
         self.metrics.record(write, took);
     }
 
     fn mean(&self) -> Duration {
-        let count = u32::try_from(self.answered).unwrap_or(u32::MAX);
+        let count = u32::try_from(self.responses).unwrap_or(u32::MAX);
         self.latency_sum.checked_div(count).unwrap_or_default()
     }
 }
 
 impl Clients {
-    /// Performs the reset that `word` asks for, and returns a report with the figures of clients and watches.
+    /// Performs the reset that `word` requests, and returns a report with the figures of clients and watches.
     pub fn report(&mut self, word: Word) -> Report {
         match word {
             Word::Srst => {
@@ -74,7 +74,7 @@ impl Clients {
             connections: self.count(),
             watches: self.watches.count(),
             watching_connections: self.watches.connection_count(),
-            refused_identities: statistics.refused_identities,
+            auth_failures: statistics.auth_failures,
             replies: statistics.replies,
             ..Report::default()
         };

@@ -22,9 +22,9 @@ use super::replica::{RECONFIG_DEADLINE, Replica, clocks};
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::{Event, RequestId};
 use crate::paxos::membership::{Change, ChangeError, Config};
-use crate::peer::ask;
-use crate::peer::handshake::{Answer, Question, ReconfigRequest, ServerInfo};
-use crate::peer::listener::PendingQuestion;
+use crate::peer::handshake::{PeerRequest, PeerResponse, ReconfigRequest, ServerInfo};
+use crate::peer::listener::PendingRequest;
+use crate::peer::send_request;
 use crate::tree::CONFIG;
 use crate::watches::ConnectionId;
 pub(crate) use server_list::{config_text, role_name, summary};
@@ -34,18 +34,18 @@ const CHANGES_MAX: usize = 64;
 /// The interval at which a server without a leader polls its peers.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The answer to a question of this server.
+/// The response to a request of this server.
 pub(super) enum PeerReply {
-    /// The leader's answer to a client's `reconfig`; `None` if it was lost.
-    Reconfig(ConnectionId, Option<Answer>),
-    /// A peer's view of the cell.
+    /// The leader's response to a client's `reconfig`; `None` if it was lost.
+    Reconfig(ConnectionId, Option<PeerResponse>),
+    /// A peer's view of the ensemble.
     Info(Box<ServerInfo>),
 }
 
 /// The caller that waits for a change.
 struct Requester {
-    answer: oneshot::Sender<Answer>,
-    /// A ZooKeeper client gets error codes; an operator or a joining server gets sentences.
+    response: oneshot::Sender<PeerResponse>,
+    /// A ZooKeeper client gets error codes; an operator or a joining server gets messages.
     is_client: bool,
 }
 
@@ -71,49 +71,53 @@ impl Membership {
         self.removed
     }
 
-    /// Whether the cell runs without this server, whose engine gets no more events.
+    /// Whether the ensemble runs without this server, whose engine gets no more events.
     pub const fn is_retired(&self) -> bool {
         self.retired
     }
 
-    /// Handles a question of a peer or an operator, and returns the event that the engine needs for it.
-    pub fn on_question(&mut self, replica: &Replica, pending: PendingQuestion) -> Option<Event> {
-        let PendingQuestion { question, answer } = pending;
-        match question {
-            Question::Info => {
+    /// Handles a request of a peer or an operator, and returns the event that the engine needs for it.
+    pub fn on_request(&mut self, replica: &Replica, pending: PendingRequest) -> Option<Event> {
+        let PendingRequest { request, response } = pending;
+        match request {
+            PeerRequest::Info => {
                 let (config, leader) = (Config::clone(replica.config()), replica.view.leader);
                 respond(
-                    answer,
-                    Answer::ServerInfo(Box::new(ServerInfo { config, leader, ..self.info.clone() })),
+                    response,
+                    PeerResponse::ServerInfo(Box::new(ServerInfo { config, leader, ..self.info.clone() })),
                 )
             }
-            // The listener and the driver answer these.
-            Question::Announcement { .. } | Question::Policy { .. } | Question::Unauthenticated => None,
-            _ if self.removed => {
-                respond(answer, Answer::Rejected("this server was removed from its cell".to_owned()))
+            // The listener and the driver handle these.
+            PeerRequest::Announcement { .. } | PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => {
+                None
             }
-            Question::Change(Change::Voters(ids))
+            _ if self.removed => respond(
+                response,
+                PeerResponse::Rejected("this server was removed from its ensemble".to_owned()),
+            ),
+            PeerRequest::Change(Change::Voters(ids))
                 if replica.view.leading && swaps_in_unready(replica, &ids) =>
             {
-                let why =
-                    "the new voter doesn't answer or hasn't caught up; see `loggos coordinator status` there";
-                respond(answer, Answer::Rejected(why.to_owned()))
+                let why = "the new voter doesn't respond or hasn't caught up; see `loggos coordinator status` there";
+                respond(response, PeerResponse::Rejected(why.to_owned()))
             }
-            Question::Change(change) => self.start_change(change, Requester { answer, is_client: false }),
-            _ if !replica.view.leading => respond(answer, redirect(replica)),
-            Question::Reconfig(request) => self.start_reconfig(replica, &request, answer),
-            Question::Transfer(Some(target)) if !replica.config().may_lead(target) => {
+            PeerRequest::Change(change) => {
+                self.start_change(change, Requester { response, is_client: false })
+            }
+            _ if !replica.view.leading => respond(response, redirect(replica)),
+            PeerRequest::Reconfig(request) => self.start_reconfig(replica, &request, response),
+            PeerRequest::Transfer(Some(target)) if !replica.config().may_lead(target) => {
                 let why = format!("server {target} can't lead: only a voter that holds the tree can");
-                respond(answer, Answer::Rejected(why))
+                respond(response, PeerResponse::Rejected(why))
             }
-            Question::Transfer(target) => {
-                respond(answer, Answer::Done);
+            PeerRequest::Transfer(target) => {
+                respond(response, PeerResponse::Done);
                 Some(Event::Transfer(target))
             }
         }
     }
 
-    /// Takes a client's `reconfig` to the leader, which may be this server. The answer comes as a
+    /// Sends a client's `reconfig` to the leader, which may be this server. The response comes as a
     /// [`PeerReply`].
     pub fn submit(
         &mut self,
@@ -124,36 +128,36 @@ impl Membership {
     ) -> Option<Event> {
         let (identity, replies) = (replica.identity, self.replies.clone());
         // Sending fails only after the driver has ended.
-        let reply = async move |answer| drop(replies.send(PeerReply::Reconfig(connection, answer)).await);
+        let reply = async move |response| drop(replies.send(PeerReply::Reconfig(connection, response)).await);
         if replica.view.leading {
-            let (answer, answered) = oneshot::channel();
+            let (response, receiver) = oneshot::channel();
             tokio::spawn(async move {
-                reply(timeout(RECONFIG_DEADLINE, answered).await.ok().and_then(Result::ok)).await;
+                reply(timeout(RECONFIG_DEADLINE, receiver).await.ok().and_then(Result::ok)).await;
             });
-            return self.start_reconfig(replica, &request, answer);
+            return self.start_reconfig(replica, &request, response);
         }
         let trust = replica.trust.clone();
         tokio::spawn(async move {
-            let asked = ask(&trust, &leader, Some(identity), &Question::Reconfig(request)).await;
-            reply(asked.ok().map(|(answer, _)| answer)).await;
+            let result = send_request(&trust, &leader, Some(identity), &PeerRequest::Reconfig(request)).await;
+            reply(result.ok().map(|(response, _)| response)).await;
         });
         None
     }
 
-    /// The engine has finished or refused a change.
+    /// The engine has finished or rejected a change.
     pub fn on_outcome(&mut self, replica: &Replica, id: RequestId, outcome: Result<(), ChangeError>) {
-        let Some(Requester { answer, is_client }) = self.changes.remove(&id) else { return };
-        let failed = |code: ErrorCode| Answer::Failed(code.raw());
+        let Some(Requester { response, is_client }) = self.changes.remove(&id) else { return };
+        let failed = |code: ErrorCode| PeerResponse::Failed(code.raw());
         let result = match outcome {
-            Ok(()) if is_client => Answer::Configured(replica.config_version().raw()),
-            Ok(()) => Answer::Done,
+            Ok(()) if is_client => PeerResponse::Configured(replica.config_version().raw()),
+            Ok(()) => PeerResponse::Done,
             Err(ChangeError::NotLeader { .. }) => redirect(replica),
             Err(ChangeError::InProgress) if is_client => failed(ErrorCode::RECONFIG_IN_PROGRESS),
             Err(ChangeError::NoQuorum) if is_client => failed(ErrorCode::NEW_CONFIG_NO_QUORUM),
             Err(ChangeError::Invalid(why)) if is_client => failed(server_list::invalid(why)),
-            Err(error) => Answer::Rejected(error.to_string()),
+            Err(error) => PeerResponse::Rejected(error.to_string()),
         };
-        respond(answer, result);
+        respond(response, result);
     }
 
     /// Looks for this server in the latest membership. True if it was removed.
@@ -175,8 +179,8 @@ impl Membership {
         for member in replica.config().members.iter().filter(|member| member.id != identity.server) {
             let (trust, peer, replies) = (replica.trust.clone(), member.peer.clone(), self.replies.clone());
             tokio::spawn(async move {
-                if let Ok((Answer::ServerInfo(info), _)) =
-                    ask(&trust, &peer, Some(identity), &Question::Info).await
+                if let Ok((PeerResponse::ServerInfo(info), _)) =
+                    send_request(&trust, &peer, Some(identity), &PeerRequest::Info).await
                 {
                     drop(replies.send(PeerReply::Info(info)).await);
                 }
@@ -201,7 +205,7 @@ impl Membership {
         if !std::mem::replace(&mut self.removed, true) {
             tracing::error!(
                 server = %self.info.server,
-                "this server was removed from its cell and serves no more clients. Stop it; to join again, start it on \
+                "this server was removed from its ensemble and serves no more clients. Stop it; to join again, start it on \
                  an empty directory"
             );
         }
@@ -211,17 +215,20 @@ impl Membership {
         &mut self,
         replica: &Replica,
         request: &ReconfigRequest,
-        answer: oneshot::Sender<Answer>,
+        response: oneshot::Sender<PeerResponse>,
     ) -> Option<Event> {
         match validate(replica, request) {
-            Ok(change) => self.start_change(change, Requester { answer, is_client: true }),
-            Err(code) => respond(answer, Answer::Failed(code.raw())),
+            Ok(change) => self.start_change(change, Requester { response, is_client: true }),
+            Err(code) => respond(response, PeerResponse::Failed(code.raw())),
         }
     }
 
     fn start_change(&mut self, change: Change, requester: Requester) -> Option<Event> {
         if self.changes.len() >= CHANGES_MAX {
-            return respond(requester.answer, Answer::Rejected("too many changes are under way".to_owned()));
+            return respond(
+                requester.response,
+                PeerResponse::Rejected("too many changes are under way".to_owned()),
+            );
         }
         self.last_id.0 += 1;
         self.changes.insert(self.last_id, requester);
@@ -229,17 +236,17 @@ impl Membership {
     }
 }
 
-/// Answers without involving the engine. The caller may have stopped waiting.
-fn respond(to: oneshot::Sender<Answer>, answer: Answer) -> Option<Event> {
-    drop(to.send(answer));
+/// Responds without involving the engine. The caller may have stopped waiting.
+fn respond(to: oneshot::Sender<PeerResponse>, response: PeerResponse) -> Option<Event> {
+    drop(to.send(response));
     None
 }
 
-fn redirect(replica: &Replica) -> Answer {
-    Answer::Redirect(replica.leader().map(|member| member.peer.clone()).unwrap_or_default())
+fn redirect(replica: &Replica) -> PeerResponse {
+    PeerResponse::Redirect(replica.leader().map(|member| member.peer.clone()).unwrap_or_default())
 }
 
-/// The change that a `reconfig` asks for. The checks are in ZooKeeper's order.
+/// The change that a `reconfig` requests. The checks are in ZooKeeper's order.
 fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, ErrorCode> {
     if replica.engine.is_changing() {
         return Err(ErrorCode::RECONFIG_IN_PROGRESS);
@@ -253,7 +260,7 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
     Ok(Change::Roles(roles))
 }
 
-/// Whether a voter that works would give its vote to a server that doesn't.
+/// Whether a live voter would be replaced by a server that is not live.
 fn swaps_in_unready(replica: &Replica, voters: &BTreeSet<ServerId>) -> bool {
     let (config, live) = (replica.config(), replica.engine.live_members(clocks().at));
     let is_unready = |id: &ServerId| config.role(*id).is_some_and(|role| !role.votes()) && !live.contains(id);

@@ -1,11 +1,10 @@
 //! Memberships as text: renders ZooKeeper's server lines, and parses those of a `reconfig`. Pure.
 //!
-//! A line names a server and where it is: `server.4=host:2888:3888:participant;host:2181`. ZooKeeper takes
-//! anybody by that name. Here a number stands for one memory and is given out when its server joins, so that
-//! a line can give a server that has joined another role, and nothing else: its addresses are the ones that
-//! it told. Source: `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and
-//! `QuorumPeerConfig.parseDynamicConfig` of ZooKeeper 3.9, which error comes of what included. Called by
-//! `reconfig`.
+//! A line has a server's id and addresses: `server.4=host:2888:3888:participant;host:2181`. ZooKeeper accepts
+//! any server with that id. Here an id belongs to one data directory and is assigned when it joins, so a line
+//! can only change the role of a server that has joined, at the addresses that it announced. The error codes
+//! follow `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and `QuorumPeerConfig.parseDynamicConfig` of
+//! ZooKeeper 3.9.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +16,8 @@ use crate::paxos::ballot::ServerId;
 use crate::paxos::membership::{Config, Member, Role};
 use crate::peer::handshake::ReconfigRequest;
 
-/// ZooKeeper's ensembles have so many voters at least, unless they are told that one is enough.
-const VOTERS_LEAST: usize = 2;
+/// The fewest voters, as in ZooKeeper with `standaloneEnabled`.
+const VOTERS_MIN: usize = 2;
 
 /// The name of a role in the status and in the log.
 pub(crate) fn role_name(role: Role) -> &'static str {
@@ -36,10 +35,9 @@ pub(crate) fn summary(config: &Config) -> String {
     config.members.iter().map(member).collect::<Vec<_>>().join(", ")
 }
 
-/// The data of `/zookeeper/config`: a line per server, and the version. A server of its own shows nothing, as
-/// ZooKeeper's does: its clients keep to the addresses that they know. A witness stands there without a
-/// client address, as ZooKeeper's own configurations may have it: no client comes to think of it. Aspirants
-/// aren't shown.
+/// The data of `/zookeeper/config`: a line per server, and the version. It is empty for a standalone server,
+/// as in ZooKeeper, so that clients keep the addresses that they know. A witness has no client address, which
+/// ZooKeeper allows too, so no client connects to it. Aspirants aren't shown.
 pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     if config.members.len() <= 1 {
         return Bytes::new();
@@ -61,7 +59,7 @@ pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     text.into()
 }
 
-/// A server as a line names it.
+/// A parsed server line.
 #[derive(Debug, PartialEq, Eq)]
 struct Line {
     host: String,
@@ -79,7 +77,7 @@ struct Line {
 pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(ServerId, Role)>, ErrorCode> {
     let mut next: BTreeMap<i64, Option<Line>> = BTreeMap::new();
     if let Some(members) = &request.members {
-        next = whole(members)?.into_iter().map(|(id, line)| (id, Some(line))).collect();
+        next = parse_members(members)?.into_iter().map(|(id, line)| (id, Some(line))).collect();
     } else {
         next.extend(now.members.iter().map(|member| (i64::from(member.id.raw()), None)));
         for leaving in request.leaving.iter().flat_map(|text| pieces(text, ',')) {
@@ -88,7 +86,7 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
         for joining in request.joining.iter().flat_map(|text| pieces(text, ',')) {
             let (id, line) = entry(joining)?;
             if line.client.is_none() {
-                return refused("a joining server needs three ports");
+                return reject("a joining server needs three ports");
             }
             next.insert(id, Some(line));
         }
@@ -106,31 +104,31 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
         Some(line) => line.votes,
         None => known(now, **id).is_some_and(|member| member.role.votes()),
     });
-    if voters.count() < VOTERS_LEAST {
-        return refused("fewer than two voters would be left");
+    if voters.count() < VOTERS_MIN {
+        return reject("fewer than two voters would be left");
     }
     next.into_iter()
         .map(|(id, line)| {
             let Some(member) = known(now, id) else {
                 tracing::warn!(
                     server = id,
-                    "a reconfig names an unknown server and is refused; start it with --join first"
+                    "a reconfig names an unknown server and is rejected; start it with --join first"
                 );
                 return Err(ErrorCode::NEW_CONFIG_NO_QUORUM);
             };
             let Some(line) = line else { return Ok((member.id, member.role)) };
             if !line.is_at(member) {
-                return refused("a server's addresses are the ones that it told when it joined");
+                return reject("a server's addresses are the ones that it announced when it joined");
             }
             let role = match (member.role.holds_state(), line.votes) {
                 (true, true) => Role::Voter,
                 (true, false) => Role::Learner,
                 (false, true) => Role::Witness,
-                (false, false) => return refused("a witness votes, or leaves"),
+                (false, false) => return reject("a witness votes, or leaves"),
             };
             Ok((member.id, role))
         })
-        // Clients don't see them: they stay.
+        // Clients don't see aspirants, so these stay.
         .chain(aspirants.into_iter().map(Ok))
         .collect()
 }
@@ -141,7 +139,7 @@ pub(super) fn invalid(why: &str) -> ErrorCode {
     ErrorCode::BAD_ARGUMENTS
 }
 
-fn refused<T>(why: &str) -> Result<T, ErrorCode> {
+fn reject<T>(why: &str) -> Result<T, ErrorCode> {
     Err(invalid(why))
 }
 
@@ -158,16 +156,16 @@ fn number(text: &str) -> Result<i64, ErrorCode> {
     text.parse().map_err(|_| ErrorCode::MARSHALLING_ERROR)
 }
 
-/// `server.NUMBER=…`, as one that joins is named: of the name, what follows the last dot counts.
+/// Parses `server.NUMBER=…` of a joining server. The id is what follows the name's last dot.
 fn entry(text: &str) -> Result<(i64, Line), ErrorCode> {
     let parts: Vec<&str> = pieces(text, '=').collect();
-    let [name, address] = parts[..] else { return refused("not server.NUMBER=host:port:port;port") };
+    let [name, address] = parts[..] else { return reject("not server.NUMBER=host:port:port;port") };
     let id = number(name.rsplit('.').next().unwrap_or_default())?;
     Ok((id, Line::parse(address)?))
 }
 
-/// A whole membership: lines apart by newlines or commas, in a property file's manner.
-fn whole(text: &str) -> Result<BTreeMap<i64, Line>, ErrorCode> {
+/// Parses a whole membership: a properties file whose lines are separated by newlines or commas.
+fn parse_members(text: &str) -> Result<BTreeMap<i64, Line>, ErrorCode> {
     let mut servers = BTreeMap::new();
     for line in text.split(['\n', ',']).map(str::trim).filter(|line| !line.is_empty()) {
         if line.starts_with(['#', '!']) {
@@ -175,11 +173,11 @@ fn whole(text: &str) -> Result<BTreeMap<i64, Line>, ErrorCode> {
         }
         let (key, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
         match key.trim() {
-            // The server gives the version itself.
+            // The server assigns the version itself.
             "version" => {}
             key => match key.strip_prefix("server.") {
                 Some(id) => drop(servers.insert(number(id)?, Line::parse(value.trim())?)),
-                None => return refused("a membership consists of server.NUMBER=… lines"),
+                None => return reject("a membership consists of server.NUMBER=… lines"),
             },
         }
     }
@@ -190,7 +188,7 @@ impl Line {
     /// `host:port:port[:role][;[host:]port]`.
     fn parse(text: &str) -> Result<Self, ErrorCode> {
         let (servers, client) = match text.split_once(';') {
-            Some((_, client)) if client.contains(';') => return refused("two semicolons in one server"),
+            Some((_, client)) if client.contains(';') => return reject("two semicolons in one server"),
             Some((servers, client)) => (servers, Some(client)),
             None => (text, None),
         };
@@ -198,27 +196,27 @@ impl Line {
         let (host, peer_port, bulk_port, role) = match parts[..] {
             [host, peer, bulk] => (host, port(peer)?, port(bulk)?, "participant"),
             [host, peer, bulk, role] => (host, port(peer)?, port(bulk)?, role),
-            _ => return refused("a server is host:port:port, with or without its role"),
+            _ => return reject("a server is host:port:port, with or without its role"),
         };
         let votes = match role.to_ascii_lowercase().as_str() {
             "participant" => true,
             "observer" => false,
-            _ => return refused("a server's role is participant or observer"),
+            _ => return reject("a server's role is participant or observer"),
         };
         let client = match client.map(host_and_rest).as_deref() {
             None => None,
             Some([only]) => Some((None, port(only)?)),
             Some([host, own]) => Some((Some((*host).to_owned()), port(own)?)),
-            Some(_) => return refused("clients' address is [host:]port"),
+            Some(_) => return reject("clients' address is [host:]port"),
         };
         Ok(Self { host: host.to_owned(), peer_port, bulk_port, votes, client })
     }
 
-    /// Whether this is where the member is.
+    /// Whether the line has the member's addresses.
     fn is_at(&self, member: &Member) -> bool {
-        let same = |host: &str, at: u16, told: &str| {
-            matches!(host_and_rest(told)[..], [told, own]
-                if told.eq_ignore_ascii_case(host) && own.parse() == Ok(at))
+        let same = |host: &str, at: u16, announced: &str| {
+            matches!(host_and_rest(announced)[..], [announced, own]
+                if announced.eq_ignore_ascii_case(host) && own.parse() == Ok(at))
         };
         let client = match &self.client {
             None => true,
@@ -232,7 +230,7 @@ impl Line {
     }
 }
 
-/// The parts between colons; brackets hold the first one together.
+/// The parts between colons. The first may be an IPv6 address in brackets.
 fn host_and_rest(text: &str) -> Vec<&str> {
     match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, rest)) => std::iter::once(host)
@@ -243,7 +241,7 @@ fn host_and_rest(text: &str) -> Vec<&str> {
 }
 
 fn port(text: &str) -> Result<u16, ErrorCode> {
-    text.trim().parse().map_or_else(|_| refused("a port is a number up to 65535"), Ok)
+    text.trim().parse().map_or_else(|_| reject("a port is a number up to 65535"), Ok)
 }
 
 #[cfg(test)]
@@ -268,7 +266,7 @@ mod tests {
         Config::founding(vec![a, b, c, member(7, Role::Learner)])
     }
 
-    fn asked(joining: &str, leaving: &str, members: &str) -> Result<Vec<(u16, Role)>, ErrorCode> {
+    fn reconfig(joining: &str, leaving: &str, members: &str) -> Result<Vec<(u16, Role)>, ErrorCode> {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let request = ReconfigRequest {
             joining: some(joining),
@@ -285,11 +283,11 @@ mod tests {
     fn servers_come_and_go_one_by_one() {
         use Role::{Learner, Voter};
         let all = [(1, Voter), (2, Voter), (3, Voter), (7, Learner)];
-        assert_eq!(asked("", "9", "").as_deref(), Ok(&all[..]), "who isn't there may leave");
-        assert_eq!(asked("", "3, 7", "").as_deref(), Ok(&all[..2]));
-        let joined = asked("server.7=host7:2888:3888;2181", "1", "");
+        assert_eq!(reconfig("", "9", "").as_deref(), Ok(&all[..]), "removing a non-member is no error");
+        assert_eq!(reconfig("", "3, 7", "").as_deref(), Ok(&all[..2]));
+        let joined = reconfig("server.7=host7:2888:3888;2181", "1", "");
         assert_eq!(joined.as_deref(), Ok(&[(2, Voter), (3, Voter), (7, Voter)][..]));
-        let observer = asked("server.3=HOST3:2888:3888:observer;10.0.0.3:2181", "", "");
+        let observer = reconfig("server.3=HOST3:2888:3888:observer;10.0.0.3:2181", "", "");
         assert_eq!(observer.as_deref(), Ok(&[(1, Voter), (2, Voter), (3, Learner), (7, Learner)][..]));
     }
 
@@ -300,11 +298,11 @@ mod tests {
                     server.7=host7:2888:3888:participant;0.0.0.0:2181,server.2=host2:2888:3888:observer\n\
                     version=100000000";
         let expected = [(1, Voter), (2, Learner), (7, Voter)];
-        assert_eq!(asked("", "", text).as_deref(), Ok(&expected[..]));
+        assert_eq!(reconfig("", "", text).as_deref(), Ok(&expected[..]));
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_as_zookeeper_does() {
+    fn invalid_requests_get_zookeepers_errors() {
         for (joining, leaving, members) in [
             ("some thing", "", ""),
             ("server.7=host7:2888:3888", "", ""),
@@ -317,19 +315,19 @@ mod tests {
             ("", "", "weight.1=3"),
             ("", "", "server.1=host1:2888:3888:participant;2181"),
         ] {
-            let found = asked(joining, leaving, members);
+            let found = reconfig(joining, leaving, members);
             assert_eq!(found, Err(ErrorCode::BAD_ARGUMENTS), "{joining} {leaving} {members}");
         }
-        assert_eq!(asked("server.x=a:1:2;3", "", ""), Err(ErrorCode::MARSHALLING_ERROR));
-        assert_eq!(asked("", "one", ""), Err(ErrorCode::MARSHALLING_ERROR));
-        let stranger = asked("server.9=host9:2888:3888;2181", "", "");
-        assert_eq!(stranger, Err(ErrorCode::NEW_CONFIG_NO_QUORUM), "it must join first");
+        assert_eq!(reconfig("server.x=a:1:2;3", "", ""), Err(ErrorCode::MARSHALLING_ERROR));
+        assert_eq!(reconfig("", "one", ""), Err(ErrorCode::MARSHALLING_ERROR));
+        let unknown = reconfig("server.9=host9:2888:3888;2181", "", "");
+        assert_eq!(unknown, Err(ErrorCode::NEW_CONFIG_NO_QUORUM), "it must join first");
     }
 
     proptest! {
         #[test]
         fn any_text_is_read_without_harm(joining in ".{0,60}", leaving in ".{0,20}", members in ".{0,80}") {
-            let _ = asked(&joining, &leaving, &members);
+            let _ = reconfig(&joining, &leaving, &members);
         }
 
         #[test]

@@ -1,6 +1,4 @@
-//! Envelopes as frames: version, addresses, the message's kind and fields, CRC-32 of all that.
-//!
-//! Called by `peer`, for both channels.
+//! Envelopes as frames: version, addresses, the message's kind and fields, and a CRC-32 of all that.
 
 use std::time::Duration;
 
@@ -12,13 +10,14 @@ use super::super::message::{Envelope, Heartbeat, HeartbeatAck, Message, Promise,
 use super::super::moment::Moment;
 use super::{CodecError, Reader, VERSION, put_bytes, put_list, put_value, take_entries, take_value};
 
-/// Bytes around a message: version, cell, two addresses, the membership's slot, the checksum.
-const AROUND: usize = 1 + 16 + 2 * (2 + 8) + 8 + 4;
+/// A frame's bytes besides the message: version, ensemble id, two addresses, the membership's slot, the
+/// checksum.
+const OVERHEAD: usize = 1 + 16 + 2 * (2 + 8) + 8 + 4;
 
 /// Appends the frame of an envelope, without a length in front.
 pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     let start = out.len();
-    out.reserve(AROUND + weight(&envelope.message));
+    out.reserve(OVERHEAD + weight(&envelope.message));
     out.put_u8(VERSION);
     out.put_u128(envelope.ensemble.raw());
     out.put_u16(envelope.from.raw());
@@ -31,12 +30,12 @@ pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     out.put_u32(crc);
 }
 
-/// Reads a frame.
+/// Decodes a frame.
 ///
 /// # Errors
-/// For bytes that `encode_envelope` didn't give, changed ones among them.
+/// If it is malformed or fails its checksum.
 pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
-    if frame.len() < AROUND {
+    if frame.len() < OVERHEAD {
         return Err(CodecError::Short);
     }
     let crc = frame.split_off(frame.len() - 4);
@@ -144,15 +143,15 @@ fn put_message(out: &mut BytesMut, message: &Message) {
     }
 }
 
-/// A kind and its fields of eight bytes.
+/// Appends a kind and its 8-byte fields.
 fn put(out: &mut BytesMut, kind: u8, fields: &[u64]) {
     out.put_u8(kind);
     fields.iter().for_each(|field| out.put_u64(*field));
 }
 
 fn put_promise(out: &mut BytesMut, promise: &Promise) {
-    let Promise { ballot, from_slot, chosen_upto, items, certain_below, answer, part, parts } = promise;
-    put(out, 5, &[ballot.raw(), from_slot.raw(), chosen_upto.raw(), certain_below.raw(), *answer]);
+    let Promise { ballot, from_slot, chosen_upto, items, certain_below, response_id, part, parts } = promise;
+    put(out, 5, &[ballot.raw(), from_slot.raw(), chosen_upto.raw(), certain_below.raw(), *response_id]);
     out.put_u32(*part);
     out.put_u32(*parts);
     put_list(out, items.iter(), |out, (slot, report)| {
@@ -253,7 +252,7 @@ fn take_promise(reader: &mut Reader) -> Result<Promise, CodecError> {
         from_slot: reader.slot()?,
         chosen_upto: reader.slot()?,
         certain_below: reader.slot()?,
-        answer: reader.u64()?,
+        response_id: reader.u64()?,
         part: reader.u32()?,
         parts: reader.u32()?,
         items: reader.list(usize::MAX, |reader| {
@@ -293,14 +292,14 @@ mod tests {
     fn promise() -> impl Strategy<Value = Message> {
         let items = prop::collection::vec((slot(), report()), 0..4);
         (ballot(), slot(), slot(), items, slot(), any::<(u64, u32, u32)>()).prop_map(
-            |(ballot, from_slot, chosen_upto, items, certain_below, (answer, part, parts))| {
+            |(ballot, from_slot, chosen_upto, items, certain_below, (response_id, part, parts))| {
                 Message::Promise(Promise {
                     ballot,
                     from_slot,
                     chosen_upto,
                     items,
                     certain_below,
-                    answer,
+                    response_id,
                     part,
                     parts,
                 })
@@ -423,7 +422,7 @@ mod tests {
         fn any_body_is_read_without_harm(kind in 0..30u8, body in prop::collection::vec(any::<u8>(), 0..120)) {
             let mut frame = BytesMut::new();
             frame.put_u8(VERSION);
-            frame.put_bytes(0, AROUND - 5);
+            frame.put_bytes(0, OVERHEAD - 5);
             frame.put_u8(kind);
             frame.put_slice(&body);
             let crc = crc32fast::hash(&frame);

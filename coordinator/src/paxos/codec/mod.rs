@@ -1,11 +1,12 @@
-//! Bytes of everything that leaves a server's memory: peers' frames, the ledger's records, memberships, and the
-//! engine's part of a snapshot. Versioned, big-endian; whatever is malformed is an error, never a panic.
+//! Bytes of everything that leaves a server's memory: peers' frames, the ledger's records, memberships, and
+//! the engine's part of a snapshot. Versioned, big-endian; whatever is malformed is an error, never a panic.
 //!
 //! | file | job |
 //! |---|---|
 //! | `message` | envelopes and messages, with their checksum |
 //!
-//! Called by `engine` (snapshot heads), `ledger` (records) and `peer` (frames). docs/reference/formats.md has the tables.
+//! docs/reference/formats.md has
+//! the tables.
 
 mod message;
 
@@ -23,37 +24,37 @@ pub use message::{decode_envelope, encode_envelope};
 
 /// The version of all these formats.
 const VERSION: u8 = 2;
-/// The longest `host:port` that is taken.
+/// The longest valid `host:port`.
 const ADDRESS_LIMIT: usize = 300;
 /// The most memberships that a history holds: one per window, and few windows are open.
 const HISTORY_LIMIT: usize = 1024;
 
-/// Bytes that nobody of us wrote.
+/// Why bytes can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// They end too early.
     #[error("the bytes end too early")]
     Short,
-    /// They go on behind the end.
-    #[error("there are bytes behind the end")]
+    /// Bytes remain after the end.
+    #[error("there are bytes after the end")]
     Long,
-    /// Their checksum doesn't fit.
-    #[error("the checksum doesn't fit")]
+    /// The checksum is wrong.
+    #[error("the checksum is wrong")]
     Checksum,
     /// They are of another version.
     #[error("version {0} is not known here")]
     Version(u8),
-    /// A field holds what it can't.
+    /// A field has an invalid value.
     #[error("{0} is out of range")]
     Range(&'static str),
 }
 
-/// Reads with checks. Byte strings are shared with the input, not copied.
+/// A bounds-checked reader. Byte strings are shared with the input, not copied.
 #[derive(Debug)]
 pub(crate) struct Reader(Bytes);
 
 impl Reader {
-    /// Begins at the front.
+    /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Self {
         Self(bytes)
     }
@@ -102,12 +103,12 @@ impl Reader {
         self.u64().map(Ballot::from_raw)
     }
 
-    /// A server's number.
+    /// A server id.
     pub fn server(&mut self) -> Result<ServerId, CodecError> {
         self.u16().map(ServerId::new)
     }
 
-    /// A length and so many bytes.
+    /// A length-prefixed byte string.
     pub fn bytes(&mut self) -> Result<Bytes, CodecError> {
         let len = self.u32()? as usize;
         if len > self.0.len() {
@@ -128,14 +129,14 @@ impl Reader {
         String::from_utf8(self.bytes()?.into()).map_err(|_| CodecError::Range("a text"))
     }
 
-    /// A count and so many items.
+    /// A count-prefixed list.
     pub fn list<T>(
         &mut self,
         limit: usize,
         mut item: impl FnMut(&mut Self) -> Result<T, CodecError>,
     ) -> Result<Vec<T>, CodecError> {
         let count = self.u32()? as usize;
-        // Each item takes a byte at least: a false count costs no memory.
+        // Each item takes at least a byte, so a false count allocates nothing.
         if count > self.0.len().min(limit) {
             return Err(CodecError::Range("a count"));
         }
@@ -232,7 +233,7 @@ pub(crate) fn take_config(reader: &mut Reader) -> Result<Config, CodecError> {
     Ok(Config { members, next_id })
 }
 
-/// Appends what a member does.
+/// Appends a role.
 pub(crate) fn put_role(out: &mut BytesMut, role: Role) {
     out.put_u8(match role {
         Role::Voter => 0,
@@ -242,7 +243,7 @@ pub(crate) fn put_role(out: &mut BytesMut, role: Role) {
     });
 }
 
-/// Reads it back.
+/// Reads a role back.
 pub(crate) fn take_role(reader: &mut Reader) -> Result<Role, CodecError> {
     match reader.u8()? {
         0 => Ok(Role::Voter),
@@ -293,7 +294,7 @@ pub fn encode_record(record: &Record) -> Bytes {
 /// Reads a record back.
 ///
 /// # Errors
-/// For bytes that `encode_record` didn't give.
+/// If it is malformed.
 pub fn decode_record(bytes: Bytes) -> Result<Record, CodecError> {
     let mut reader = Reader::new(bytes);
     reader.version()?;
@@ -317,7 +318,7 @@ pub fn encode_config(config: &Config) -> Bytes {
 /// Reads a membership back.
 ///
 /// # Errors
-/// For bytes that `encode_config` didn't give.
+/// If it is malformed.
 pub fn decode_config(bytes: Bytes) -> Result<Config, CodecError> {
     let mut reader = Reader::new(bytes);
     reader.version()?;
@@ -336,10 +337,10 @@ pub fn encode_history(history: &ConfigHistory) -> Bytes {
     out.freeze()
 }
 
-/// Reads the memberships back; `alpha` is the window of the cell.
+/// Reads the memberships back; `alpha` is the ensemble's.
 ///
 /// # Errors
-/// For bytes that `encode_history` didn't give.
+/// If they are malformed.
 pub fn decode_history(bytes: Bytes, alpha: u64) -> Result<ConfigHistory, CodecError> {
     let mut reader = Reader::new(bytes);
     reader.version()?;
@@ -351,7 +352,7 @@ pub fn decode_history(bytes: Bytes, alpha: u64) -> Result<ConfigHistory, CodecEr
 
 #[cfg(test)]
 pub(super) mod strategies {
-    //! Anything that can be said, for the round trips.
+    //! Arbitrary values for the round-trip tests.
 
     use super::*;
     use proptest::prelude::*;
@@ -448,9 +449,9 @@ mod tests {
         }
 
         #[test]
-        fn what_is_cut_short_is_refused(record in strategies::record(), cut in 1..20usize) {
+        fn a_truncated_record_is_rejected(record in strategies::record(), missing in 1..20usize) {
             let whole = encode_record(&record);
-            let kept = whole.len().saturating_sub(cut);
+            let kept = whole.len().saturating_sub(missing);
             prop_assert!(decode_record(whole.slice(..kept)).is_err());
         }
     }

@@ -1,4 +1,4 @@
-//! Addresses on what leaves, and the check of those on what arrives: cell, addressee, and lives.
+//! Addresses outgoing messages, and checks the ensemble, recipient and incarnations of incoming ones.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use crate::paxos::message::{Envelope, Message};
 /// The result of checking an envelope's addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// Not for this server, or from or to a life that is over.
+    /// Not for this server, or from or to an earlier incarnation.
     Rejected,
-    /// A request to a former life of this server: not to be read, but its sender must hear of the present
-    /// one.
+    /// A request to an earlier incarnation of this server. It is dropped, but its sender must learn the
+    /// current one.
     StaleIncarnation,
-    /// To be read.
+    /// Valid.
     Admitted,
-    /// To be read, and it is the first of a new life of its sender.
+    /// Valid, and the first message from a new incarnation of its sender.
     NewIncarnation,
 }
 
@@ -30,19 +30,19 @@ pub(super) struct Addressing {
 }
 
 impl Addressing {
-    /// Knows no other life yet.
+    /// Starts without knowing any peer's incarnation.
     pub fn new(identity: Identity, config_slot: Slot) -> Self {
         Self { identity, incarnations: BTreeMap::new(), config_slot }
     }
 
-    /// Checks an envelope and remembers its sender's life.
+    /// Checks an envelope, and records its sender's incarnation.
     pub fn admit(&mut self, envelope: &Envelope) -> Admission {
         let me = &self.identity;
         let mine = envelope.ensemble == me.ensemble && envelope.to == me.server && envelope.from != me.server;
         let unaddressed = envelope.to_incarnation == Incarnation::UNKNOWN && !envelope.message.is_reply();
         let present = envelope.to_incarnation == me.incarnation || unaddressed;
         let known = self.incarnations.get(&envelope.from).copied();
-        if !mine || known.is_some_and(|life| envelope.from_incarnation < life) {
+        if !mine || known.is_some_and(|latest| envelope.from_incarnation < latest) {
             return Admission::Rejected;
         }
         if !present {
@@ -51,7 +51,7 @@ impl Addressing {
         }
         self.incarnations.insert(envelope.from, envelope.from_incarnation);
         match known {
-            Some(life) if life < envelope.from_incarnation => Admission::NewIncarnation,
+            Some(latest) if latest < envelope.from_incarnation => Admission::NewIncarnation,
             _ => Admission::Admitted,
         }
     }
@@ -90,25 +90,29 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_and_to_former_lives_are_dropped() {
+    fn messages_from_and_to_earlier_incarnations_are_dropped() {
         let (mut one, mut two) = (addressing(1, 4), addressing(2, 9));
         let request = || Message::FetchChosen { from: Slot::FIRST };
-        let answer = || Message::CanvassOk { ballot: Ballot::NONE };
+        let response = || Message::CanvassOk { ballot: Ballot::NONE };
         let unaddressed = one.envelope(ServerId::new(2), request());
         assert_eq!(two.admit(&unaddressed), Admission::Admitted);
         assert_eq!(
-            two.admit(&one.envelope(ServerId::new(2), answer())),
+            two.admit(&one.envelope(ServerId::new(2), response())),
             Admission::Rejected,
-            "a reply to nobody"
+            "a reply to no incarnation"
         );
-        let reply = two.envelope(ServerId::new(1), answer());
+        let reply = two.envelope(ServerId::new(1), response());
         assert_eq!(one.admit(&reply), Admission::Admitted);
-        let mut reborn = addressing(1, 5);
-        assert_eq!(reborn.admit(&reply), Admission::Rejected, "meant for the former life");
+        let mut restarted = addressing(1, 5);
+        assert_eq!(restarted.admit(&reply), Admission::Rejected, "meant for the earlier incarnation");
         let late = two.envelope(ServerId::new(1), request());
-        assert_eq!(reborn.admit(&late), Admission::StaleIncarnation, "its sender must hear of the new life");
-        assert_eq!(two.admit(&reborn.envelope(ServerId::new(2), request())), Admission::NewIncarnation);
-        assert_eq!(two.admit(&unaddressed), Admission::Rejected, "from the former life");
+        assert_eq!(
+            restarted.admit(&late),
+            Admission::StaleIncarnation,
+            "its sender must hear of the new incarnation"
+        );
+        assert_eq!(two.admit(&restarted.envelope(ServerId::new(2), request())), Admission::NewIncarnation);
+        assert_eq!(two.admit(&unaddressed), Admission::Rejected, "from the earlier incarnation");
         assert_eq!(two.admit(&two.envelope(ServerId::new(2), request())), Admission::Rejected, "from itself");
     }
 }

@@ -8,14 +8,14 @@ use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
 use crate::paxos::value::Value;
 
-/// About how many bytes of values go into one answer.
-const ANSWER_BYTES: usize = 1 << 20;
-/// An answer may take this many times `Options::resend` before another server is asked.
-const PATIENCE: u32 = 4;
-/// How many servers are asked in vain before the next word of a leader is waited for.
+/// The approximate bytes of values in one response.
+const RESPONSE_BYTES: usize = 1 << 20;
+/// The fetch timeout in multiples of `Options::resend`. After it another server is tried.
+const TIMEOUT_RESENDS: u32 = 4;
+/// After this many failed attempts, the fetch waits for the leader's next message.
 const TRIES_LIMIT: u32 = 6;
 
-/// A fetch under way.
+/// A fetch in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Fetch {
     source: ServerId,
@@ -26,8 +26,8 @@ pub(super) struct Fetch {
 }
 
 impl Engine {
-    /// The slots up to `upto` are chosen, `source` knows them, and some of them are missing here.
-    pub(super) fn want_chosen(&mut self, step: &mut Step<'_>, source: ServerId, upto: Slot) {
+    /// Fetches the missing values up to `upto`, which are chosen and known to `source`.
+    pub(super) fn fetch_chosen(&mut self, step: &mut Step<'_>, source: ServerId, upto: Slot) {
         if self.is_witness() || self.download.is_some() {
             return;
         }
@@ -46,17 +46,17 @@ impl Engine {
         self.addressing.send(step.actions, source, Message::FetchChosen { from });
     }
 
-    /// A member other than the leader, which has enough to do, if there is one.
+    /// A member other than the leader, which is busy enough, or else `fallback`.
     fn another_source(&mut self, fallback: ServerId) -> ServerId {
         let everyone = self.sources();
-        let holds = |id: ServerId| self.peers_told.role(id).is_none_or(Role::holds_state);
+        let holds = |id: ServerId| self.reported_peers.role(id).is_none_or(Role::holds_state);
         let fits = |id: &ServerId| *id != self.identity.server && *id != self.view.leader && holds(*id);
         let others: Vec<ServerId> = everyone.into_iter().filter(fits).collect();
         let drawn = self.rng.below(others.len() as u64) as usize;
         others.get(drawn).copied().unwrap_or(fallback)
     }
 
-    /// Tells everybody that this life has begun, or that no leader is heard here, by asking for what is new.
+    /// Sends a fetch to every member, which announces this incarnation and finds newly chosen values.
     pub(super) fn probe_all(&mut self, step: &mut Step<'_>) {
         for member in self.sources() {
             if member != self.identity.server {
@@ -65,9 +65,9 @@ impl Engine {
         }
     }
 
-    /// Tells one server that this life has begun.
+    /// Sends a fetch to one server, which announces this incarnation.
     pub(super) fn probe(&self, step: &mut Step<'_>, server: ServerId) {
-        // A witness wants no values: it asks beyond all of them.
+        // A witness needs no values, so it fetches beyond all of them.
         let from = if self.is_witness() { Slot::MAX } else { self.learner.chosen_upto().next() };
         self.addressing.send(step.actions, server, Message::FetchChosen { from });
     }
@@ -81,11 +81,11 @@ impl Engine {
         if first <= self.learner.floor() {
             return self.offer_snapshot(step, from);
         }
-        let values = self.learner.values_from(first, ANSWER_BYTES);
+        let values = self.learner.values_from(first, RESPONSE_BYTES);
         self.addressing.send(step.actions, from, Message::Chosen { first, values, chosen_upto });
     }
 
-    /// Values that are chosen.
+    /// Handles the response to a fetch.
     pub(super) fn on_chosen(
         &mut self,
         step: &mut Step<'_>,
@@ -113,12 +113,12 @@ impl Engine {
     }
 
     fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: Value) -> Outcome {
-        let news = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
-        // A vote for this value says as much, unless it may be an earlier one than the last that was cast here: that
-        // one is lost, and others may count on it.
+        let is_new = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
+        // A vote for this value is record enough, unless a later vote in the slot may have been lost here:
+        // other servers may rely on that one.
         let certain = slot < self.acceptor.certain_below();
         let voted = certain && self.acceptor.accepted(slot).is_some_and(|(_, known)| *known == value);
-        if news && !voted {
+        if is_new && !voted {
             self.outbox.record(Record::Learned { slot, value: value.clone() });
         }
         if let State::Leader(leading) = &mut self.state
@@ -129,7 +129,7 @@ impl Engine {
         self.learner.learn(slot, value, Ballot::NONE)
     }
 
-    /// A witness looks for memberships alone.
+    /// A witness learns only memberships.
     fn learn_memberships(&mut self, step: &mut Step<'_>, first: Slot, values: &[Value]) {
         let mut slot = first;
         for value in values {
@@ -138,18 +138,18 @@ impl Engine {
             {
                 self.configs.push(slot, config.clone());
                 self.addressing.config_slot = slot;
-                self.tell_peers(step);
+                self.report_peers(step);
             }
             slot = slot.next();
         }
     }
 
-    /// Goes on fetching, or ends it.
+    /// Continues or ends the fetch after a response.
     fn fetched(&mut self, step: &mut Step<'_>, from: ServerId, before: Slot, theirs: Slot) {
         let (now_at, leads) = (self.learner.chosen_upto(), self.is_leader());
         let Some(fetch) = &mut self.fetch else {
             if theirs > now_at {
-                self.want_chosen(step, from, theirs);
+                self.fetch_chosen(step, from, theirs);
             }
             return;
         };
@@ -162,7 +162,7 @@ impl Engine {
         }
     }
 
-    /// Time has passed: the answer may be lost, or its sender dead.
+    /// Retries an overdue fetch: the response may be lost, or its sender dead.
     pub(super) fn retry_fetch(&mut self, step: &mut Step<'_>) {
         if self.fetch_deadline() > step.at() {
             return;
@@ -181,6 +181,8 @@ impl Engine {
     }
 
     pub(super) fn fetch_deadline(&self) -> Moment {
-        self.fetch.as_ref().map_or(Moment::NEVER, |fetch| fetch.sent.after(self.options.resend * PATIENCE))
+        self.fetch
+            .as_ref()
+            .map_or(Moment::NEVER, |fetch| fetch.sent.after(self.options.resend * TIMEOUT_RESENDS))
     }
 }

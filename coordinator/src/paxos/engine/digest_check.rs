@@ -1,5 +1,5 @@
-//! Comparison of states: members send their digests to the leader, which returns the majority's (see `digests`).
-//! A server that differs from the majority stops.
+//! Comparison of states: members send their digests to the leader, which returns the majority's (see
+//! `digests`). A server that differs from the majority stops.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +10,15 @@ use crate::paxos::event::{Action, Violation};
 use crate::paxos::membership::Role;
 
 impl Engine {
-    /// The shell has worked out what the state was like after a slot.
+    /// The driver has computed this server's digest after a slot.
     pub(super) fn on_digest(&mut self, step: &mut Step<'_>, digest: Digest) -> Outcome {
         self.digests.note(digest);
         self.on_digest_of(step, self.identity.server, digest)
     }
 
-    /// A member says what its state was like. Only a leader compares.
+    /// Records a member's digest. Only a leader compares.
     pub(super) fn on_digest_of(&mut self, step: &mut Step<'_>, from: ServerId, digest: Digest) -> Outcome {
-        self.digests.tell(from, digest);
+        self.digests.record(from, digest);
         if !self.is_leader() {
             return Ok(());
         }
@@ -32,7 +32,7 @@ impl Engine {
     /// Compares this server's digest with the majority's.
     ///
     /// # Errors
-    /// This server's was another.
+    /// If they differ.
     pub(super) fn on_verdict(&mut self, verdict: Digest) -> Outcome {
         if self.digests.contradicts(verdict) {
             return Err(Violation::StateDiffers { slot: verdict.slot });

@@ -1,8 +1,8 @@
-//! Leader election: pre-vote ("canvass"), phase 1a, and back-off.
+//! Leader election: pre-vote (`Canvass`), phase 1a, and backoff.
 //!
-//! `Follower -> PreCandidate -> Candidate -> Leader`. Time-outs, canvasses and back-off serve liveness alone; safety
-//! rests on ballots, promises and P2c. A candidate's own promise is durable before its prepare leaves, so that no
-//! ballot is used twice with different values, whatever it forgets.
+//! `Follower -> PreCandidate -> Candidate -> Leader`. Timeouts, pre-votes and backoff serve only liveness;
+//! safety rests on ballots, promises and P2c. A candidate's own promise is durable before its prepare is
+//! sent, so that no ballot is used with two values, even across a crash.
 
 use std::time::Duration;
 
@@ -17,21 +17,21 @@ use crate::paxos::outbox::Held;
 use crate::paxos::quorum::Tally;
 use crate::paxos::value_choice::Promises;
 
-/// After the first failed candidacy, wait at most this long; twice as long after each further one.
-const BACK_OFF: Duration = Duration::from_millis(50);
-/// But never longer than this.
-const BACK_OFF_LIMIT: Duration = Duration::from_secs(2);
-/// Doublings after which the limit is surely reached.
+/// The base of the random backoff, which doubles with each failed candidacy.
+const BACKOFF: Duration = Duration::from_millis(50);
+/// The longest backoff.
+const BACKOFF_LIMIT: Duration = Duration::from_secs(2);
+/// This many doublings reach the limit.
 const DOUBLINGS_LIMIT: u32 = 6;
 
 /// An election waits for writes that take up to this long.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A phase 1 under way.
+/// A phase 1 in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Candidacy {
     promises: Promises,
-    /// The ballot of a leader that asked for this candidacy, or none.
+    /// The ballot of a leader that requested this candidacy, or none.
     released: Ballot,
     resend_at: Moment,
     until: Moment,
@@ -61,36 +61,37 @@ impl Engine {
         self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(self.identity.server))
     }
 
-    /// Gives the leader, or the next one, a random time to be heard.
+    /// Restarts the election timer with a random timeout.
     pub(super) fn await_leader(&mut self, step: &Step<'_>) {
-        let patience = self.rng.span(self.options.election_min, self.options.election_max);
-        self.election_at = step.at().after(patience + self.stalls.stretch(step.at(), &self.options));
-        self.graced = false;
+        let timeout = self.rng.span(self.options.election_min, self.options.election_max);
+        self.election_at = step.at().after(timeout + self.stalls.stretch(step.at(), &self.options));
+        self.stall_postponed = false;
     }
 
-    /// Another server was told that it may stand: it gets time for it before this one stands itself, or both would only
-    /// stop each other while they wait for their disks. Once only, until this one has stood or heard a leader: the
-    /// other may not hear the answer.
+    /// After granting a pre-vote, postpones this server's own candidacy, or the two would block each other
+    /// while they wait for their disks. This happens once until it runs itself or hears a leader, because the
+    /// other server may not get the response.
     pub(super) fn defer(&mut self, step: &Step<'_>) {
         if matches!(self.state, State::Follower) && !self.deferred {
-            let patience = self.rng.span(self.options.election_min, self.options.election_max);
-            self.election_at = self.election_at.max(step.at().after(patience));
+            let timeout = self.rng.span(self.options.election_min, self.options.election_max);
+            self.election_at = self.election_at.max(step.at().after(timeout));
             self.deferred = true;
         }
     }
 
-    /// This process stood still. Heartbeats may be waiting unread, so the election is postponed. Once only: a machine
-    /// that always stalls must still come to stand.
+    /// This process was stalled. Heartbeats may be waiting unread, so the election is postponed. This happens
+    /// once, because a machine that always stalls must still run for election.
     pub(super) fn stalled(&mut self, step: &Step<'_>, span: Duration) {
         self.stalls.note(step.at(), span);
         let soon = step.at().after(self.options.heartbeat);
-        if matches!(self.state, State::Follower) && self.election_at < soon && !self.graced {
+        if matches!(self.state, State::Follower) && self.election_at < soon && !self.stall_postponed {
             self.election_at = soon;
-            self.graced = true;
+            self.stall_postponed = true;
         }
     }
 
-    /// Writes up to `ticket` are durable. After a slow one in an election, the other servers' promises get as much time.
+    /// Writes up to `ticket` are durable. After a slow one in an election, the other servers' promises get as
+    /// much time.
     pub(super) fn persisted(&mut self, step: &Step<'_>, ticket: Ticket) {
         let took = self.outbox.oldest().map_or(Duration::ZERO, |since| step.at().since(since));
         self.outbox.persisted(ticket);
@@ -98,19 +99,19 @@ impl Engine {
         self.promises_due = if is_slow { step.at().after(took * 3) } else { Moment::ZERO };
     }
 
-    /// Whether an election is waiting for slow disks. Another one would only put more writes in its way.
+    /// Whether an election is waiting for slow disks. Another election would only add writes.
     fn awaits_promises(&self, now: Moment) -> bool {
         let is_writing = self.outbox.oldest().is_some_and(|since| now < since.after(WRITE_TIME_MAX));
         self.view.leader.is_none() && (is_writing || now < self.promises_due)
     }
 
-    /// No leader was heard for too long.
+    /// The election timeout has passed.
     pub(super) fn election_due(&mut self, step: &mut Step<'_>) {
         if self.awaits_promises(step.at()) {
             return self.await_leader(step);
         }
         self.state = State::Follower;
-        self.forget_leader(step);
+        self.clear_leader(step);
         self.await_leader(step);
         self.deferred = false;
         if self.is_eligible() {
@@ -120,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// The connection to a peer broke. If it leads, it may be dead: look sooner, but not before its lease ends.
+    /// The connection to a peer broke. If it is the leader, the election is advanced to the end of its lease.
     pub(super) fn unreachable(&mut self, step: &mut Step<'_>, server: ServerId) {
         let following = matches!(self.state, State::Follower);
         if following && self.view.leader == server && self.is_eligible() {
@@ -132,7 +133,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn forget_leader(&mut self, step: &mut Step<'_>) {
+    pub(super) fn clear_leader(&mut self, step: &mut Step<'_>) {
         self.set_view(step, LeaderView::default());
     }
 
@@ -140,7 +141,7 @@ impl Engine {
         self.seen.max(self.acceptor.promised()).next_for(self.identity.server)
     }
 
-    /// Asks all voters whether they would promise; changes nothing anywhere.
+    /// Sends a pre-vote request to all voters. It changes no acceptor's state.
     fn canvass(&mut self, step: &mut Step<'_>) {
         let ballot = self.next_ballot();
         if self.grant.left(ballot, step.at()) > Duration::ZERO {
@@ -158,9 +159,9 @@ impl Engine {
         self.canvassed(step);
     }
 
-    pub(super) fn on_canvass_ok(&mut self, step: &mut Step<'_>, from: ServerId, answered: Ballot) {
+    pub(super) fn on_canvass_ok(&mut self, step: &mut Step<'_>, from: ServerId, granted: Ballot) {
         if let State::PreCandidate { ballot, pre_votes, since } = &mut self.state
-            && *ballot == answered
+            && *ballot == granted
         {
             pre_votes.add(from);
             let since = *since;
@@ -178,7 +179,7 @@ impl Engine {
     ) {
         self.see(promised);
         if chosen_upto > self.learner.chosen_upto() {
-            self.want_chosen(step, from, chosen_upto);
+            self.fetch_chosen(step, from, chosen_upto);
         }
     }
 
@@ -191,8 +192,8 @@ impl Engine {
         }
     }
 
-    /// Phase 1a, for every slot that is open here and all that follow. `released` is the ballot of a leader that asked
-    /// for it.
+    /// Phase 1a, for every slot that is open here and all that follow. `released` is the ballot of a leader
+    /// that requested it.
     pub(super) fn prepare(&mut self, step: &mut Step<'_>, released: Ballot) {
         let ballot = self.next_ballot();
         let blocked = self.grant.left(ballot, step.at()) > Duration::ZERO;
@@ -201,7 +202,7 @@ impl Engine {
             return;
         }
         self.see(ballot);
-        self.forget_leader(step);
+        self.clear_leader(step);
         self.outbox.promise(ballot);
         let from = self.learner.chosen_upto().next();
         for voter in self.other_voters() {
@@ -209,16 +210,16 @@ impl Engine {
             self.hold_promise(Held::Send(self.addressing.envelope(voter, message)));
         }
         self.outbox.hold(Held::OwnPromise(ballot));
-        let patience = self.rng.span(self.options.election_min, self.options.election_max);
+        let timeout = self.rng.span(self.options.election_min, self.options.election_max);
         self.state = State::Candidate(Candidacy {
             promises: Promises::new(ballot, from, self.mutations),
             released,
             resend_at: step.at().after(self.options.resend),
-            until: step.at().after(patience),
+            until: step.at().after(timeout),
         });
     }
 
-    /// Time has passed in phase 1: ask again, or give up for now.
+    /// Resends the prepare, or gives up the candidacy at its deadline.
     pub(super) fn tick_candidate(&mut self, step: &mut Step<'_>) {
         let (others, awaits_promises) = (self.other_voters(), self.awaits_promises(step.at()));
         let State::Candidate(candidacy) = &mut self.state else { return };
@@ -233,10 +234,10 @@ impl Engine {
         }
         candidacy.resend_at = step.at().after(self.options.resend);
         let promises = &candidacy.promises;
-        // Before its own promise is durable nothing may leave.
-        let asked =
+        // No prepare may be sent before this server's own promise is durable.
+        let missing =
             others.into_iter().filter(|other| promises.has(self.identity.server) && !promises.has(*other));
-        for voter in asked {
+        for voter in missing {
             let (ballot, from_slot) = (promises.ballot(), promises.from());
             let message = Message::Prepare { ballot, from_slot, released: candidacy.released };
             self.addressing.send(step.actions, voter, message);
@@ -254,7 +255,7 @@ impl Engine {
         }
     }
 
-    /// Phase 1b has come in. With a majority, lead.
+    /// Handles phase 1b. With a majority this server leads.
     pub(super) fn on_promise(&mut self, step: &mut Step<'_>, from: ServerId, promise: Promise) {
         match &mut self.state {
             State::Candidate(candidacy) if candidacy.promises.ballot() == promise.ballot => {
@@ -289,7 +290,7 @@ impl Engine {
         self.touch_again(step);
     }
 
-    /// A prepare or a proposal was refused.
+    /// A prepare or a proposal was rejected.
     pub(super) fn on_reject(
         &mut self,
         step: &mut Step<'_>,
@@ -301,33 +302,32 @@ impl Engine {
         self.see(promised);
         let leading = self.is_leader();
         if !leading && chosen_upto > self.learner.chosen_upto() {
-            self.want_chosen(step, from, chosen_upto);
+            self.fetch_chosen(step, from, chosen_upto);
         }
         if promised > ballot && self.own_ballot() == Some(ballot) {
             self.fail(step);
-            // Somebody else stands: to come back at once would only stop it.
-            let patience = self.rng.span(self.options.election_min, self.options.election_max);
-            self.election_at = self.election_at.max(step.at().after(patience));
+            // Another server is a candidate, and retrying at once would only block it.
+            let timeout = self.rng.span(self.options.election_min, self.options.election_max);
+            self.election_at = self.election_at.max(step.at().after(timeout));
         }
         self.step_down_if_behind(step, from, chosen_upto);
     }
 
-    /// `from` knows chosen values up to `theirs`. A leader that lacks promises for its next slot (its own votes may be
-    /// lost, and others are too far ahead to report theirs) does better to learn first than to stand in the way.
+    /// `from` knows the chosen values up to `theirs`. A leader that lacks promises for its next slot steps
+    /// down to catch up: its own votes may be lost, and the others are too far ahead to report theirs.
     pub(super) fn step_down_if_behind(&mut self, step: &mut Step<'_>, from: ServerId, theirs: Slot) {
         let State::Leader(leading) = &self.state else { return };
         if theirs > self.learner.chosen_upto() && leading.proposer.lacks_promises(&self.configs) {
             self.step_down(step);
-            self.want_chosen(step, from, theirs);
+            self.fetch_chosen(step, from, theirs);
         }
     }
 
-    /// This candidacy or leadership has failed: wait a random time, longer after each failure, so that duelling
-    /// candidates part.
+    /// This candidacy or leadership has failed. A random, growing backoff separates duelling candidates.
     fn fail(&mut self, step: &mut Step<'_>) {
         self.step_down(step);
         self.failures += 1;
-        let limit = (BACK_OFF * (1 << self.failures.min(DOUBLINGS_LIMIT))).min(BACK_OFF_LIMIT);
+        let limit = (BACKOFF * (1 << self.failures.min(DOUBLINGS_LIMIT))).min(BACKOFF_LIMIT);
         let wait = self.rng.span(Duration::ZERO, limit);
         self.election_at = step.at().max(self.grant.until()).after(wait);
     }
@@ -336,7 +336,7 @@ impl Engine {
     pub(super) fn step_down(&mut self, step: &mut Step<'_>) {
         let state = std::mem::replace(&mut self.state, State::Follower);
         if let State::Leader(leading) = state {
-            self.forget_leader(step);
+            self.clear_leader(step);
             leading.abandon(step.actions, &self.addressing);
         }
         self.await_leader(step);

@@ -1,4 +1,4 @@
-//! The follower: votes on proposals (phase 2b), follows the commit index, and answers heartbeats.
+//! The follower: votes on proposals (phase 2b), follows the commit index, and acknowledges heartbeats.
 
 use std::time::Duration;
 
@@ -14,15 +14,16 @@ use crate::paxos::outbox::Held;
 use crate::paxos::value::Value;
 
 /// How far beyond its chosen prefix a server accepts. A server that lags further catches up first. Not
-/// answering is always safe, and keeps its memory bounded.
+/// responding is always safe, and keeps its memory bounded.
 const AHEAD_LIMIT: u64 = 16_384;
-/// The most that a witness keeps while a full voter is away: this many votes,
+/// The most votes that a witness keeps while a full voter is away.
 const WITNESS_VOTES_LIMIT: usize = 1 << 20;
-/// and so many bytes of values. Beyond it the cell waits until that voter is back, or replaced.
+/// The most bytes of their values. Beyond either limit the ensemble waits until that voter is back or
+/// replaced.
 const WITNESS_BYTES_LIMIT: usize = 256 << 20;
 
 impl Engine {
-    /// Phase 2a has come in: vote, or refuse.
+    /// Handles phase 2a: votes, or rejects.
     pub(super) fn on_accept(
         &mut self,
         step: &mut Step<'_>,
@@ -34,21 +35,21 @@ impl Engine {
             return Ok(());
         }
         self.see(ballot);
-        let heard = ballot >= self.acceptor.promised();
-        if heard {
+        let is_current = ballot >= self.acceptor.promised();
+        if is_current {
             self.follow(step, ballot);
             self.grant.extend(ballot, step.at(), &self.options);
         }
-        if self.has_room_for(slot) && !self.vote(ballot, slot, &value)? {
-            self.refuse(step, from, ballot);
+        if self.has_capacity_for(slot) && !self.vote(ballot, slot, &value)? {
+            self.reject(step, from, ballot);
         }
-        if heard { self.hear(step, ballot, chosen_upto) } else { Ok(()) }
+        if is_current { self.on_commit_index(step, ballot, chosen_upto) } else { Ok(()) }
     }
 
     /// Whether a vote for `slot` would leave memory bounded.
-    fn has_room_for(&self, slot: Slot) -> bool {
+    fn has_capacity_for(&self, slot: Slot) -> bool {
         if self.is_witness() {
-            // It may not know how far the prefix is: it counts what it keeps.
+            // A witness may not know the chosen prefix, so it counts its votes.
             let (votes, bytes) = self.acceptor.kept();
             let known = self.acceptor.accepted(slot).is_some();
             known || (votes < WITNESS_VOTES_LIMIT && bytes < WITNESS_BYTES_LIMIT)
@@ -74,7 +75,7 @@ impl Engine {
                 let planted = self.mutations.has(Mutation::AcceptBelowPromise);
                 assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
                 if new_promise && !self.mutations.has(Mutation::PromiseInRecordOnly) {
-                    // Never only inside the record: that may be damaged, the promise must not be.
+                    // The promise is written separately, because it must survive corruption of the record.
                     self.outbox.promise(ballot);
                 }
                 self.outbox.record(Record::Accepted { ballot, slot, value: value.clone() });
@@ -82,7 +83,7 @@ impl Engine {
         }
         let held = Held::Vote { ballot, slot };
         if self.mutations.has(Mutation::VoteNotDurable) {
-            self.outbox.hold_not(held);
+            self.outbox.release_early(held);
         } else {
             self.outbox.hold(held);
         }
@@ -94,9 +95,9 @@ impl Engine {
         if ballot < self.acceptor.promised() {
             return Acceptance::Rejected;
         }
-        // It was chosen at a later ballot, of which this server heard through another's log and has promised
-        // nothing: who still proposes something else at an earlier one has been overtaken (P2b says nothing
-        // of it).
+        // The value was chosen at a later ballot, which this server learned from another's log without
+        // promising it. A proposer of another value at an earlier ballot is outdated, and P2b does not
+        // constrain it.
         if self.learner.value(slot).is_some_and(|known| known != value) {
             return Acceptance::Rejected;
         }
@@ -106,13 +107,13 @@ impl Engine {
         Acceptance::Duplicate
     }
 
-    fn refuse(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot) {
+    fn reject(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot) {
         let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
         let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
         self.addressing.send(step.actions, to, reject);
     }
 
-    /// The leader at `ballot` is alive.
+    /// Follows the leader at `ballot`.
     fn follow(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         if self.own_ballot().is_some() {
             self.step_down(step);
@@ -123,10 +124,10 @@ impl Engine {
         self.await_leader(step);
     }
 
-    /// The leader at `ballot` says that the slots up to `chosen_upto` are chosen.
-    fn hear(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> Outcome {
+    /// Handles the commit index of the leader at `ballot`.
+    fn on_commit_index(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> Outcome {
         if self.is_witness() {
-            self.forget_upto(step, chosen_upto);
+            self.release_upto(step, chosen_upto);
             return Ok(());
         }
         if ballot > self.announced.0 || chosen_upto > self.announced.1 {
@@ -134,13 +135,13 @@ impl Engine {
         }
         self.confirm(step)?;
         if self.learner.chosen_upto() < self.announced.1 {
-            self.want_chosen(step, ballot.owner(), self.announced.1);
+            self.fetch_chosen(step, ballot.owner(), self.announced.1);
         }
         Ok(())
     }
 
     /// Learns the announced slots in which this server voted at the announcing ballot. A vote at an older
-    /// ballot may be for something else: that slot must be fetched.
+    /// ballot may be for another value, so that slot must be fetched.
     pub(super) fn confirm(&mut self, step: &mut Step<'_>) -> Outcome {
         let (ballot, upto) = self.announced;
         let mut slot = self.learner.chosen_upto().next();
@@ -154,21 +155,21 @@ impl Engine {
         self.deliver(step)
     }
 
-    /// Every full voter knows the prefix up to `upto` for good: a witness needs to keep it no longer.
-    fn forget_upto(&mut self, step: &mut Step<'_>, upto: Slot) {
+    /// Drops a witness's votes up to `upto`, which every full voter knows durably.
+    fn release_upto(&mut self, step: &mut Step<'_>, upto: Slot) {
         if upto > self.learner.chosen_upto() {
             self.learner.skip_to(upto);
             self.configs.prune_below(upto);
             let before = self.acceptor.kept();
             self.acceptor.chosen(upto, &self.configs);
-            // While both full voters answer there is nothing to let go.
+            // While both full voters respond, a witness has no votes to release.
             if self.acceptor.kept() != before {
                 step.act(Action::Release { upto });
             }
         }
     }
 
-    /// A leader's sign of life: follow it, grant it its lease, answer.
+    /// Follows the heartbeat's leader, grants its lease, and acknowledges.
     pub(super) fn on_heartbeat(
         &mut self,
         step: &mut Step<'_>,
@@ -182,7 +183,7 @@ impl Engine {
         }
         self.see(ballot);
         if ballot < self.acceptor.promised() {
-            self.refuse(step, from, ballot);
+            self.reject(step, from, ballot);
             return Ok(());
         }
         self.follow(step, ballot);
@@ -198,12 +199,13 @@ impl Engine {
         }
         self.touches_registered(step, (ballot, heartbeat.touches, heartbeat.last_proposed));
         self.on_verdict(heartbeat.verdict)?;
-        self.hear(step, ballot, heartbeat.chosen_upto)?;
+        self.on_commit_index(step, ballot, heartbeat.chosen_upto)?;
         if addressed {
             self.end_uncertainty(ballot, heartbeat.last_proposed);
         }
-        let again = self.answered == (ballot, heartbeat.round) && self.touches.unheard_by(ballot).is_none();
-        self.answered = (ballot, heartbeat.round);
+        let again =
+            self.acknowledged == (ballot, heartbeat.round) && self.touches.unregistered_by(ballot).is_none();
+        self.acknowledged = (ballot, heartbeat.round);
         if !again || new_promise {
             let ack = self.heartbeat_ack(step);
             if new_promise {
@@ -215,18 +217,18 @@ impl Engine {
         Ok(())
     }
 
-    /// A leader at `ballot`, which may be this server, has proposed up to `last_proposed`: from there on
-    /// nothing that was lost here can be missed.
+    /// A leader at `ballot`, which may be this server, has proposed up to `last_proposed`. Votes lost here
+    /// don't matter beyond that slot.
     pub(super) fn end_uncertainty(&mut self, ballot: Ballot, last_proposed: Slot) {
         if self.acceptor.is_uncertain() {
-            self.acceptor.heard_leader(ballot, last_proposed);
+            self.acceptor.on_leader_progress(ballot, last_proposed);
             self.acceptor.chosen(self.learner.chosen_upto(), &self.configs);
         }
     }
 
     pub(super) fn heartbeat_ack(&self, step: &Step<'_>) -> Message {
-        let (ballot, round) = self.answered;
-        let (touches, payload) = self.touches.unheard_by(ballot).cloned().unwrap_or((0, Bytes::new()));
+        let (ballot, round) = self.acknowledged;
+        let (touches, payload) = self.touches.unregistered_by(ballot).cloned().unwrap_or((0, Bytes::new()));
         let applied_upto = self.outbox.durable_upto(self.learner.chosen_upto());
         Message::HeartbeatAck(HeartbeatAck {
             ballot,

@@ -1,9 +1,10 @@
-//! Session keep-alives ("touches") on their way to the leader, and its confirmation that it has registered them.
+//! Session keep-alives ("touches") on their way to the leader, and its confirmation that it has registered
+//! them.
 //!
-//! The confirmation guarantees the sessions a full time-out. So the leader gives it only when no other server can have
-//! been timing them as they arrived: under a valid lease, or once a majority has acknowledged a later round of
-//! heartbeats, which works at any distance. And a server passes it on only after applying all entries that the leader had
-//! queued when the touches arrived, because one of those may expire a session.
+//! The confirmation guarantees the sessions a full timeout. So the leader gives it only when no other server
+//! can have been timing them as they arrived: under a valid lease, or once a majority has acknowledged a
+//! later round of heartbeats, which works at any latency. And a server passes it on only after applying all
+//! entries that the leader had queued when the touches arrived, because one of those may expire a session.
 
 use std::collections::BTreeMap;
 
@@ -12,29 +13,30 @@ use bytes::Bytes;
 use super::{Engine, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Action;
-use crate::paxos::lease::Tenure;
+use crate::paxos::lease::LeaderLease;
 use crate::paxos::proposer::Proposer;
 
-/// Of the sessions that are connected here.
+/// The touches of the sessions that are connected here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Touches {
     /// The newest batch that hasn't been registered by a leader yet.
     pending: Option<(u64, Bytes)>,
-    /// A leader has registered a batch; it counts once so much is applied here.
+    /// A batch that a leader has registered. It counts once this slot is applied here.
     registered: Option<(Ballot, u64, Slot)>,
-    /// The last batch that the shell was told of.
-    told: u64,
+    /// The last batch whose registration was reported to the driver.
+    reported: u64,
 }
 
 impl Touches {
     /// The batch that the leader at `ballot` hasn't registered yet.
-    pub fn unheard_by(&self, ballot: Ballot) -> Option<&(u64, Bytes)> {
-        let is_heard = |batch| self.registered.is_some_and(|(by, upto, _)| by == ballot && upto >= batch);
-        self.pending.as_ref().filter(|(batch, _)| !is_heard(*batch))
+    pub fn unregistered_by(&self, ballot: Ballot) -> Option<&(u64, Bytes)> {
+        let is_registered =
+            |batch| self.registered.is_some_and(|(by, upto, _)| by == ballot && upto >= batch);
+        self.pending.as_ref().filter(|(batch, _)| !is_registered(*batch))
     }
 }
 
-/// How far a leader has got.
+/// A leader's progress, in entries and rounds of heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Point {
     entries: u64,
@@ -45,7 +47,7 @@ struct Point {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Batches {
     newest: u64,
-    /// A batch that will be registered as soon as the leader has got past the point of its arrival.
+    /// A batch that is registered once the leader has passed the point of its arrival.
     next: Option<(u64, Point)>,
     registered: u64,
 }
@@ -55,68 +57,70 @@ struct Batches {
 pub(super) struct KeepAlives(BTreeMap<ServerId, Batches>);
 
 impl KeepAlives {
-    /// A server begins a new life, and to count anew.
-    pub fn forget(&mut self, server: ServerId) {
+    /// A restarted server numbers its batches from 1 again.
+    pub fn reset(&mut self, server: ServerId) {
         self.0.remove(&server);
     }
 
-    /// A batch has come in. False if it had before.
-    fn hear(&mut self, server: ServerId, batch: u64, now: Point) -> bool {
-        let heard = self.0.entry(server).or_default();
-        let is_new = batch > heard.newest;
+    /// Records a batch. False for a duplicate.
+    fn receive(&mut self, server: ServerId, batch: u64, now: Point) -> bool {
+        let batches = self.0.entry(server).or_default();
+        let is_new = batch > batches.newest;
         if is_new {
-            heard.newest = batch;
-            // One that waits already isn't put off by those that follow.
-            heard.next.get_or_insert((batch, now));
+            batches.newest = batch;
+            // Later batches don't delay one that is waiting.
+            batches.next.get_or_insert((batch, now));
         }
         is_new
     }
 
     /// Whether a batch of `server` isn't registered yet.
     fn waits(&self, server: ServerId) -> bool {
-        self.0.get(&server).is_some_and(|heard| heard.next.is_some())
+        self.0.get(&server).is_some_and(|batches| batches.next.is_some())
     }
 
-    /// The last batch that is registered, when the entries up to `done` have their slots and its round is confirmed.
+    /// The last batch that is registered, when the entries up to `done` have their slots and its round is
+    /// confirmed.
     fn register(&mut self, server: ServerId, done: Option<Point>, now: Point) -> u64 {
-        let Some(heard) = self.0.get_mut(&server) else { return 0 };
+        let Some(batches) = self.0.get_mut(&server) else { return 0 };
         let is_past = |arrival: Point| {
             done.is_some_and(|done| arrival.entries <= done.entries && arrival.round < done.round)
         };
-        if let Some((batch, _)) = heard.next.take_if(|(_, arrival)| is_past(*arrival)) {
-            heard.registered = batch;
-            heard.next = (heard.newest > batch).then_some((heard.newest, now));
+        if let Some((batch, _)) = batches.next.take_if(|(_, arrival)| is_past(*arrival)) {
+            batches.registered = batch;
+            batches.next = (batches.newest > batch).then_some((batches.newest, now));
         }
-        heard.registered
+        batches.registered
     }
 }
 
 /// The entries that were queued and the round that was begun.
-fn begun(proposer: &Proposer, tenure: &Tenure) -> Point {
-    Point { entries: proposer.asked(), round: tenure.round() }
+fn begun(proposer: &Proposer, leader_lease: &LeaderLease) -> Point {
+    Point { entries: proposer.enqueued(), round: leader_lease.round() }
 }
 
 impl Engine {
-    /// Sessions were heard of here: the leader is told at once, and again with every sign of life until it has it.
+    /// Sends a batch of touches to the leader at once, and again with every acknowledgement until it is
+    /// registered.
     pub(super) fn touch(&mut self, step: &mut Step<'_>, batch: u64, payload: Bytes) {
         self.touches.pending = Some((batch, payload.clone()));
         if self.is_leader() {
             self.touched(step, self.identity.server, batch, payload);
             self.register_own_touches(step);
-        } else if !self.view.leader.is_none() && self.answered.0 == self.view.ballot {
+        } else if !self.view.leader.is_none() && self.acknowledged.0 == self.view.ballot {
             let ack = self.heartbeat_ack(step);
             self.addressing.send(step.actions, self.view.leader, ack);
         }
     }
 
-    /// This server leads from now on: nobody else will register what is pending.
+    /// A new leader registers its own pending batch.
     pub(super) fn touch_again(&mut self, step: &mut Step<'_>) {
         if let Some((batch, payload)) = self.touches.pending.take() {
             self.touch(step, batch, payload);
         }
     }
 
-    /// This server leads, and hears of sessions that are connected at `from`. False if it had before.
+    /// Handles a batch of touches from `from` on the leader. False for a duplicate.
     pub(super) fn touched(
         &mut self,
         step: &mut Step<'_>,
@@ -125,7 +129,8 @@ impl Engine {
         payload: Bytes,
     ) -> bool {
         let State::Leader(leading) = &mut self.state else { return false };
-        let is_new = leading.keep_alives.hear(from, batch, begun(&leading.proposer, &leading.tenure));
+        let is_new =
+            leading.keep_alives.receive(from, batch, begun(&leading.proposer, &leading.leader_lease));
         if is_new {
             step.act(Action::Touched { from, payload });
         }
@@ -135,18 +140,18 @@ impl Engine {
     /// The last batch of `server` that this leader has registered.
     pub(super) fn registered_touches(&mut self, step: &Step<'_>, server: ServerId) -> u64 {
         let State::Leader(leading) = &mut self.state else { return 0 };
-        // Before the own `LeaderStart` is applied, ends that a former leader decided may still come.
+        // Until this leader's `LeaderStart` is applied, a former leader's expiries may still be chosen.
         let done = (leading.started && leading.keep_alives.waits(server)).then(|| {
             let has_lease = step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
             let open = self.configs.open(self.learner.chosen_upto());
-            let round = if has_lease { u64::MAX } else { leading.tenure.confirmed_round(open) };
-            Point { entries: leading.proposer.placed(), round }
+            let round = if has_lease { u64::MAX } else { leading.leader_lease.confirmed_round(open) };
+            Point { entries: leading.proposer.assigned(), round }
         });
-        let now = begun(&leading.proposer, &leading.tenure);
+        let now = begun(&leading.proposer, &leading.leader_lease);
         leading.keep_alives.register(server, done, now)
     }
 
-    /// Clients of a leader wait like those of others.
+    /// The leader's own clients wait for registration like all others.
     pub(super) fn register_own_touches(&mut self, step: &mut Step<'_>) {
         if self.touches.pending.is_none() {
             return;
@@ -158,21 +163,21 @@ impl Engine {
         }
     }
 
-    /// The leader at a ballot has the batches up to one; it had proposed up to a slot by then.
-    pub(super) fn touches_registered(&mut self, step: &mut Step<'_>, word: (Ballot, u64, Slot)) {
-        let (ballot, batch, _) = word;
+    /// The leader at a ballot has registered a batch, and had proposed up to a slot by then.
+    pub(super) fn touches_registered(&mut self, step: &mut Step<'_>, registration: (Ballot, u64, Slot)) {
+        let (ballot, batch, _) = registration;
         let waits = self.touches.registered.is_some_and(|(by, _, _)| by == ballot);
-        if batch > self.touches.told && !waits {
-            self.touches.registered = Some(word);
+        if batch > self.touches.reported && !waits {
+            self.touches.registered = Some(registration);
         }
         self.touches_applied(step);
     }
 
-    /// The prefix has grown, or may have.
+    /// Reports a registered batch once its slot is applied.
     pub(super) fn touches_applied(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
         if let Some((_, batch, _)) = self.touches.registered.take_if(|(_, _, slot)| *slot <= chosen_upto) {
-            self.touches.told = batch;
+            self.touches.reported = batch;
             self.touches.pending.take_if(|(pending, _)| *pending <= batch);
             step.act(Action::TouchesRegistered { batch });
         }
@@ -195,40 +200,40 @@ mod tests {
     fn without_a_lease_a_batch_waits_for_a_round_begun_after_it() {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
-        keep_alives.hear(server, 1, at(0));
+        keep_alives.receive(server, 1, at(0));
         assert_eq!(keep_alives.register(server, Some(at(0)), at(0)), 0);
         assert_eq!(keep_alives.register(server, Some(Point { entries: 0, round: 8 }), at(0)), 1);
     }
 
     #[test]
-    fn a_batch_is_registered_behind_all_that_was_asked_for_before_it() {
+    fn a_batch_is_registered_after_all_entries_queued_before_it() {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
-        assert!(keep_alives.hear(server, 1, at(10)));
-        assert!(!keep_alives.hear(server, 1, at(10)), "it was heard");
+        assert!(keep_alives.receive(server, 1, at(10)));
+        assert!(!keep_alives.receive(server, 1, at(10)), "a duplicate");
         assert_eq!(keep_alives.register(server, None, at(10)), 0);
         assert_eq!(keep_alives.register(server, leased(9), at(10)), 0);
         assert_eq!(keep_alives.register(server, leased(10), at(10)), 1);
     }
 
     #[test]
-    fn nothing_is_registered_that_may_not_be_though_nothing_was_asked_for() {
+    fn an_empty_queue_does_not_register_a_batch_early() {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
-        keep_alives.hear(server, 1, at(0));
+        keep_alives.receive(server, 1, at(0));
         assert_eq!(keep_alives.register(server, None, at(0)), 0);
         assert_eq!(keep_alives.register(server, leased(0), at(0)), 1);
     }
 
     #[test]
-    fn further_batches_do_not_put_off_the_one_that_waits() {
+    fn further_batches_do_not_delay_the_one_that_waits() {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
         for batch in 1..=20 {
-            keep_alives.hear(server, batch, at(10 * batch));
+            keep_alives.receive(server, batch, at(10 * batch));
         }
         assert_eq!(keep_alives.register(server, leased(10), at(200)), 1);
-        assert_eq!(keep_alives.register(server, leased(199), at(210)), 1, "the newest came behind 200");
+        assert_eq!(keep_alives.register(server, leased(199), at(210)), 1, "the newest came after 200");
         assert_eq!(keep_alives.register(server, leased(200), at(210)), 20);
     }
 }

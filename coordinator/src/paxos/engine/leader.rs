@@ -8,13 +8,13 @@ use super::addressing::Addressing;
 use super::commit_index::Announcements;
 use super::keep_alive::KeepAlives;
 use super::read_barrier::Barriers;
-use super::reconfiguration::ChangeUnderWay;
+use super::reconfiguration::PendingChange;
 use super::transfer::Transfer;
 use super::{Engine, Outcome, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
 use crate::paxos::event::{Actions, LeaderView, Options};
 use crate::paxos::learner::Learner;
-use crate::paxos::lease::Tenure;
+use crate::paxos::lease::LeaderLease;
 use crate::paxos::membership::{Config, ConfigHistory, Role};
 use crate::paxos::message::{HeartbeatAck, Message};
 use crate::paxos::moment::Moment;
@@ -30,9 +30,9 @@ pub(super) struct Progress {
     pub applied: Slot,
     /// The prefix that it would know to be chosen after a crash.
     known: Slot,
-    /// How many slots it lay behind when it said so.
+    /// Its lag in slots at its last acknowledgement.
     pub lag: u64,
-    /// When it last answered.
+    /// The time of its last acknowledgement.
     pub heard: Moment,
 }
 
@@ -40,19 +40,20 @@ pub(super) struct Progress {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leadership {
     pub proposer: Proposer,
-    pub tenure: Tenure,
-    /// The own `LeaderStart` has been applied: the end of the chosen prefix is known, reads may be answered.
+    pub leader_lease: LeaderLease,
+    /// Whether its `LeaderStart` is applied, so that the end of the chosen prefix is known and reads may be
+    /// served.
     pub started: bool,
     pub members: BTreeMap<ServerId, Progress>,
     pub keep_alives: KeepAlives,
     pub barriers: Barriers,
     pub transfer: Option<Transfer>,
-    /// A slot that was chosen before the own vote was durable, and when that was noticed.
+    /// A slot that was chosen before the leader's own vote was durable, and when that was noticed.
     pub chosen_without: Option<(Slot, Moment)>,
-    pub change: Option<ChangeUnderWay>,
+    pub change: Option<PendingChange>,
     /// When this leadership began.
     pub since: Moment,
-    /// The one before gave way, instead of having been silent for a lease.
+    /// Whether it began by a transfer, and not after a lease's length of silence.
     pub by_transfer: bool,
     pub heartbeat_at: Moment,
     pub announcements: Announcements,
@@ -64,7 +65,7 @@ impl Leadership {
     pub fn new(promises: Promises, by_transfer: bool, now: Moment, mutations: Mutations) -> Self {
         Self {
             proposer: Proposer::new(promises.ballot(), promises, mutations),
-            tenure: Tenure::new(now, mutations),
+            leader_lease: LeaderLease::new(now, mutations),
             started: false,
             members: BTreeMap::new(),
             keep_alives: KeepAlives::default(),
@@ -82,14 +83,14 @@ impl Leadership {
 
     /// Until when reads may rely on the lease.
     pub fn lease_until(&self, configs: &ConfigHistory, learner: &Learner, options: &Options) -> Moment {
-        self.tenure.lease_until(configs.open(learner.chosen_upto()), options)
+        self.leader_lease.lease_until(configs.open(learner.chosen_upto()), options)
     }
 
-    /// A member begins a new life.
-    pub fn forget(&mut self, server: ServerId) {
-        self.tenure.forget(server);
+    /// Drops the state of a member that has restarted.
+    pub fn reset(&mut self, server: ServerId) {
+        self.leader_lease.reset(server);
         self.members.remove(&server);
-        self.keep_alives.forget(server);
+        self.keep_alives.reset(server);
     }
 
     pub fn deadline(&self, options: &Options) -> Moment {
@@ -97,7 +98,7 @@ impl Leadership {
         self.heartbeat_at.min(self.proposer.next_resend(options)).min(transfer).min(self.announcements.due())
     }
 
-    /// Those who wait for this leadership are told that it is over.
+    /// Fails the reads and the change that wait for this leadership.
     pub fn abandon(self, actions: &mut Actions, addressing: &Addressing) {
         self.barriers.abandon(actions, addressing);
         if let Some(change) = self.change {
@@ -107,7 +108,7 @@ impl Leadership {
 }
 
 impl Engine {
-    /// Entries to be chosen.
+    /// Queues entries on the leader, or forwards them to it.
     pub(super) fn propose(&mut self, step: &mut Step<'_>, entries: Vec<Bytes>) {
         if let State::Leader(leading) = &mut self.state {
             leading.proposer.enqueue(entries, &self.options);
@@ -136,7 +137,7 @@ impl Engine {
         }
     }
 
-    /// Another server's clients want these chosen. Not forwarded any further: that server asks again.
+    /// Queues a follower's entries. They are never forwarded again, because that server retries.
     pub(super) fn on_forward(&mut self, step: &Step<'_>, from: ServerId, entries: Vec<Bytes>) {
         if let State::Leader(leading) = &mut self.state {
             leading.announcements.wait(from, step.at(), &self.options);
@@ -162,12 +163,12 @@ impl Engine {
             let ballot = leading.proposer.ballot();
             let ahead = slot.since(self.learner.chosen_upto());
             assert!(ahead <= self.options.alpha, "I11: the membership of a proposed slot is known");
-            leading.announcements.tell_all(self.learner.chosen_upto());
+            leading.announcements.sent_to_all(self.learner.chosen_upto());
             for voter in self.acceptors_of(slot, step.at()) {
                 self.send_accept(step, voter, ballot, slot, value.clone());
             }
             if !self.vote(ballot, slot, &value)? {
-                // It has promised more meanwhile, so that it leads no longer.
+                // It has promised a higher ballot meanwhile.
                 self.step_down(step);
             }
         }
@@ -175,34 +176,34 @@ impl Engine {
 
     fn send_accept(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot, slot: Slot, value: Value) {
         if let State::Leader(leading) = &mut self.state {
-            leading.announcements.tell(to, self.learner.chosen_upto());
+            leading.announcements.sent_to(to, self.learner.chosen_upto());
         }
         let chosen_upto = self.chosen_for(to);
         self.addressing.send(step.actions, to, Message::Accept { ballot, slot, value, chosen_upto });
     }
 
-    /// The recipients of a proposal: the voters of the slot's membership. A witness only while a full voter isn't
-    /// answering (Cheap Paxos' auxiliary acceptor).
+    /// The recipients of a proposal: the voters of the slot's membership. A witness is one only while a full
+    /// voter isn't responding (Cheap Paxos' auxiliary acceptor).
     fn acceptors_of(&self, slot: Slot, now: Moment) -> Vec<ServerId> {
         let config = self.configs.at(slot);
         let State::Leader(leading) = &self.state else { return Vec::new() };
-        let patience = self.options.heartbeat * 3;
-        let answers =
-            |id: ServerId| leading.members.get(&id).is_some_and(|member| member.heard.after(patience) > now);
+        let timeout = self.options.heartbeat * 3;
+        let responds =
+            |id: ServerId| leading.members.get(&id).is_some_and(|member| member.heard.after(timeout) > now);
         let others = config.members.iter().filter(|member| member.id != self.identity.server);
-        let all_answer =
-            others.clone().filter(|member| member.role == Role::Voter).all(|member| answers(member.id));
+        let all_respond =
+            others.clone().filter(|member| member.role == Role::Voter).all(|member| responds(member.id));
         others
             .filter(|member| match member.role {
                 Role::Voter => true,
-                Role::Witness => !all_answer,
+                Role::Witness => !all_respond,
                 Role::Learner | Role::Aspirant => false,
             })
             .map(|member| member.id)
             .collect()
     }
 
-    /// The commit index to send to `to`. A witness gets only the prefix that it may forget.
+    /// The commit index to send to `to`. A witness gets only the prefix whose votes it may delete.
     pub(super) fn chosen_for(&self, to: ServerId) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let stateless =
@@ -210,8 +211,8 @@ impl Engine {
         if self.configs.open(chosen_upto).any(stateless) { self.known_by_all() } else { chosen_upto }
     }
 
-    /// The prefix that every full voter of an open membership knows to be chosen, whatever happens to it: none of them
-    /// will stand for election and ask about it.
+    /// The prefix that every full voter of an open membership knows durably to be chosen. None of them will
+    /// send a prepare for it.
     fn known_by_all(&self) -> Slot {
         let State::Leader(leading) = &self.state else { return Slot::ZERO };
         let chosen_upto = self.learner.chosen_upto();
@@ -227,7 +228,7 @@ impl Engine {
         full.map(|member| known(member.id)).min().unwrap_or(Slot::ZERO)
     }
 
-    /// Phase 2b: durable votes have come in, this server's own or another's.
+    /// Phase 2b: counts durable votes, this server's own or another's.
     pub(super) fn count_votes(
         &mut self,
         step: &mut Step<'_>,
@@ -265,29 +266,29 @@ impl Engine {
         self.advance_transfer(step);
     }
 
-    /// Time has passed.
+    /// Handles the leader's timers.
     pub(super) fn tick_leader(&mut self, step: &mut Step<'_>) -> Outcome {
         let State::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.heartbeat_at <= step.at() {
-            let confirmed = leading.tenure.confirmed_at(self.configs.open(self.learner.chosen_upto()));
-            let patience = self.options.election_max + self.stalls.stretch(step.at(), &self.options);
-            if confirmed.after(patience) <= step.at() {
-                // No majority has answered for so long: another leader may be at work already.
+            let confirmed = leading.leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()));
+            let timeout = self.options.election_max + self.stalls.stretch(step.at(), &self.options);
+            if confirmed.after(timeout) <= step.at() {
+                // Without a majority for this long, another server may be leading already.
                 self.step_down(step);
                 return Ok(());
             }
             self.begin_round(step);
-            self.ask_for_promises(step);
+            self.request_promises(step);
             self.watch_disk(step);
             self.change_automatically(step);
         }
-        self.repeat_proposals(step);
+        self.resend_proposals(step);
         self.advance_transfer(step);
         Ok(())
     }
 
-    /// Sends again what was not answered in time, to those who have not answered.
-    fn repeat_proposals(&mut self, step: &mut Step<'_>) {
+    /// Resends overdue proposals to the voters that have not voted.
+    fn resend_proposals(&mut self, step: &mut Step<'_>) {
         let State::Leader(leading) = &mut self.state else { return };
         let ballot = leading.proposer.ballot();
         for (voter, slot, value) in leading.proposer.overdue(step.at(), &self.options, &self.configs) {
@@ -297,9 +298,9 @@ impl Engine {
         }
     }
 
-    /// Proposals wait for promises: of voters that have given none, such as those of a new membership, or of some that were
-    /// uncertain then and may not be by now, this server among them.
-    fn ask_for_promises(&mut self, step: &mut Step<'_>) {
+    /// Resends the prepare if proposals lack promises: to voters that have given none, such as those of a new
+    /// membership, and to those that were uncertain then, this server included.
+    fn request_promises(&mut self, step: &mut Step<'_>) {
         let others = self.other_voters();
         let State::Leader(leading) = &mut self.state else { return };
         let proposer = &leading.proposer;
@@ -319,7 +320,7 @@ impl Engine {
         }
     }
 
-    /// A member has heard the leader.
+    /// Handles a member's acknowledgement of a heartbeat.
     pub(super) fn on_heartbeat_ack(
         &mut self,
         step: &mut Step<'_>,
@@ -331,11 +332,13 @@ impl Engine {
         if leading.proposer.ballot() != ack.ballot {
             return Ok(());
         }
-        let confirmed = |tenure: &Tenure| tenure.confirmed_at(self.configs.open(self.learner.chosen_upto()));
-        let before = confirmed(&leading.tenure);
-        leading.tenure.acknowledge(from, ack.round, step.at());
-        let confirmed = confirmed(&leading.tenure);
-        leading.tenure.watch_clock(from, ack.round, ack.clock, step.at(), &self.options);
+        let confirmed = |leader_lease: &LeaderLease| {
+            leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()))
+        };
+        let before = confirmed(&leading.leader_lease);
+        leading.leader_lease.acknowledge(from, ack.round, step.at());
+        let confirmed = confirmed(&leading.leader_lease);
+        leading.leader_lease.sample_clock(from, ack.round, ack.clock, step.at(), &self.options);
         let progress = leading.members.entry(from).or_default();
         progress.applied = progress.applied.max(ack.applied_upto);
         progress.known = progress.known.max(ack.known_upto);
@@ -345,7 +348,7 @@ impl Engine {
             self.sample_round_trip(confirmed, step.at(), 1);
         }
         if self.touched(step, from, ack.touches, ack.payload) {
-            // Clients wait for it there; the shell bounds how often it comes.
+            // Clients wait for this confirmation. The driver bounds the rate of batches.
             self.send_heartbeat(step, from);
         }
         self.inform_witness(step, from, config_slot);

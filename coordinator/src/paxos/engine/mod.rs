@@ -5,10 +5,10 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `election` | leader election: pre-vote, prepare, back-off (phase 1a) |
-//! | `prepare` | the acceptor's answers to pre-votes and prepares (phase 1b) |
+//! | `election` | leader election: pre-vote, prepare, backoff (phase 1a) |
+//! | `prepare` | the acceptor's responses to pre-votes and prepares (phase 1b) |
 //! | `leader` | proposals, counting of votes, heartbeat acknowledgements (phase 2a) |
-//! | `follower` | votes (phase 2b) and answers to heartbeats |
+//! | `follower` | votes (phase 2b) and acknowledgements of heartbeats |
 //! | `commit_index` | heartbeats, and the announcement of chosen slots |
 //! | `transfer` | leadership transfer |
 //! | `reconfiguration` | membership changes |
@@ -19,11 +19,9 @@
 //! | `catch_up` | fetching of chosen values |
 //! | `snapshot` | taking, sending and installing snapshots |
 //! | `digest_check` | comparison of the servers' states |
-//! | `repair` | repair of disk damage found while the server runs |
+//! | `repair` | repair of disk corruption found while the server runs |
 //! | `addressing` | envelopes and incarnations |
 //! | `rng` | seeded randomness |
-//!
-//! Called by `driver` and by the simulator, with the events and actions of `event`.
 
 mod addressing;
 mod catch_up;
@@ -73,7 +71,7 @@ use super::quorum::Tally;
 use super::round_trip::RoundTrip;
 use super::stalls::Stalls;
 
-/// A step either succeeds or proves that safety was broken somewhere.
+/// A step either succeeds or proves a safety violation.
 type Outcome = Result<(), Violation>;
 
 /// The context of a step: its time, and the list of its actions.
@@ -95,15 +93,15 @@ impl Step<'_> {
 /// A server's state in the election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum State {
-    /// Listens.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether a candidacy would be welcome.
+    /// Collects pre-votes.
     PreCandidate {
         /// The ballot that it would use.
         ballot: Ballot,
-        /// Those who said yes.
+        /// The servers that have granted theirs.
         pre_votes: Tally,
-        /// When it asked.
+        /// When it sent the request.
         since: Moment,
     },
     /// Phase 1.
@@ -136,21 +134,22 @@ pub struct Engine {
     seen: Ballot,
     /// The latest commit index from a leader, with that leader's ballot.
     announced: (Ballot, Slot),
-    /// Without a leader's word until then, stand for election.
+    /// The election timer.
     election_at: Moment,
     /// Until when an election waits for other servers' disks, if they are as slow as this one's.
     promises_due: Moment,
-    /// That moment was put off since this server stood still.
-    graced: bool,
-    /// Another server was given time to stand since this one stood last or heard a leader.
+    /// Whether the election was postponed once because of a stall.
+    stall_postponed: bool,
+    /// Whether the election was postponed for another candidate, since this server last ran or heard a
+    /// leader.
     deferred: bool,
     /// Candidacies that failed since a leader was last heard.
     failures: u32,
     /// The time of the latest value applied.
     latest: Timestamp,
     touches: Touches,
-    /// The last heartbeat answered: its ballot and round.
-    answered: (Ballot, u64),
+    /// The ballot and round of the last acknowledged heartbeat.
+    acknowledged: (Ballot, u64),
     fetch: Option<Fetch>,
     download: Option<Download>,
     stored: Stored,
@@ -158,20 +157,20 @@ pub struct Engine {
     digests: Digests,
     stalls: Stalls,
     reads: FollowerReads,
-    /// Promises given, so that the parts of two are told apart.
-    answers: u64,
-    /// This server's place in the spread of snapshots.
+    /// The number of promises sent, which distinguishes the parts of two.
+    promises_sent: u64,
+    /// This server's step in the staggering of snapshots.
     snapshot_share: u64,
     /// The content of the last `Action::Peers`.
-    peers_told: Config,
-    /// `Event::Start` has come.
+    reported_peers: Config,
+    /// Whether `Event::Start` was handled.
     started: bool,
     /// A violation was found.
     stopped: bool,
 }
 
 impl Engine {
-    /// A server with what it remembers. It does nothing before [`Event::Start`].
+    /// An engine with its recovered state. It does nothing before [`Event::Start`].
     pub fn new(
         identity: Identity,
         recovered: Recovered,
@@ -197,12 +196,12 @@ impl Engine {
             view: LeaderView::default(),
             announced: (Ballot::NONE, Slot::ZERO),
             election_at: Moment::NEVER,
-            graced: false,
+            stall_postponed: false,
             deferred: false,
             failures: 0,
             latest: Timestamp::default(),
             touches: Touches::default(),
-            answered: (Ballot::NONE, 0),
+            acknowledged: (Ballot::NONE, 0),
             fetch: None,
             download: None,
             stored: Stored::new(recovered.snapshot),
@@ -210,8 +209,8 @@ impl Engine {
             digests: Digests::default(),
             stalls: Stalls::default(),
             reads: FollowerReads::default(),
-            answers: 0,
-            peers_told: Config::default(),
+            promises_sent: 0,
+            reported_peers: Config::default(),
             started: false,
             promises_due: Moment::ZERO,
             stopped: false,
@@ -241,7 +240,7 @@ impl Engine {
         assert!(self.is_leader() || !self.view.leading, "I14: a server that steps down says so");
     }
 
-    /// When the next [`Event::Tick`] is wanted.
+    /// When the next [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Moment {
         if self.stopped || !self.started {
             return Moment::NEVER;
@@ -289,7 +288,7 @@ impl Engine {
         }
     }
 
-    /// Whether this server leads because the majority had heard nobody else for a whole lease.
+    /// Whether this server was elected after a majority had heard no leader for a whole lease.
     pub fn leads_after_silence(&self) -> bool {
         matches!(&self.state, State::Leader(leading) if !leading.by_transfer)
     }
@@ -349,11 +348,11 @@ impl Engine {
         self.started = true;
         self.grant = Grant::after_start(self.acceptor.promised(), step.at(), &self.options, self.mutations);
         self.deliver(step)?;
-        self.tell_peers(step);
+        self.report_peers(step);
         self.await_leader(step);
         let voters = self.configs.at(self.learner.chosen_upto().next()).voters();
         if self.is_eligible() && voters.len() == 1 {
-            // Nobody else could lead, so there is nobody to wait for.
+            // The only voter has no other candidate to wait for.
             self.prepare(step, Ballot::NONE);
         }
         self.probe_all(step);
@@ -380,7 +379,7 @@ impl Engine {
         match self.addressing.admit(&envelope) {
             Admission::Rejected => return Ok(()),
             Admission::StaleIncarnation => {
-                // It may be a member that this server's memberships don't name yet, and so never looked for.
+                // The sender may be a member that this server doesn't know yet, and so has never probed.
                 self.probe(step, from);
                 return Ok(());
             }
@@ -427,11 +426,11 @@ impl Engine {
         Ok(())
     }
 
-    /// A peer has restarted: what its former life granted or acknowledged counts no more, and if it led, its
-    /// lease died with it.
+    /// A peer has restarted. Its earlier grants and acknowledgements no longer count, and if it led, its
+    /// lease has ended.
     fn on_peer_restart(&mut self, step: &mut Step<'_>, server: ServerId) {
         if let State::Leader(leading) = &mut self.state {
-            leading.forget(server);
+            leading.reset(server);
         }
         if self.view.leader == server {
             self.grant.release(self.view.ballot);
@@ -439,7 +438,7 @@ impl Engine {
         }
     }
 
-    /// Remembers the highest ballot seen: the next candidacy goes above it.
+    /// Records the highest ballot seen. The next candidacy goes above it.
     fn see(&mut self, ballot: Ballot) {
         self.seen = self.seen.max(ballot);
     }
@@ -448,7 +447,7 @@ impl Engine {
         matches!(self.state, State::Leader(_))
     }
 
-    /// Whether this server holds no state: a witness, or one that is to become one.
+    /// Whether this server holds no state: a witness or an aspirant.
     fn is_witness(&self) -> bool {
         self.configs.latest().1.role(self.identity.server).is_some_and(|role| !role.holds_state())
     }
@@ -460,7 +459,7 @@ impl Engine {
         let other = self.view.leader != view.leader || self.view.ballot != view.ballot;
         self.view = view;
         if other {
-            self.refuse_reads(step);
+            self.reject_reads(step);
         }
         step.act(Action::Leader(view));
     }

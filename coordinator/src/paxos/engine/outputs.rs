@@ -1,4 +1,5 @@
-//! The end of every step: issues the writes, sends the messages that waited for the disk, and applies chosen values.
+//! The end of every step: issues the writes, sends the messages that waited for the disk, and applies chosen
+//! values.
 //!
 //! A message never overtakes the write that it reports, and slots are applied in order without gaps.
 
@@ -13,8 +14,8 @@ use crate::paxos::outbox::Held;
 use crate::paxos::value::Value;
 
 impl Engine {
-    /// Proposes what may be proposed, writes what is to be written, lets out what need wait no longer, until
-    /// nothing more comes of it. Each turn ends a write or a window, both of which are bounded.
+    /// Proposes, issues the write and releases held outputs, until nothing more follows. Each iteration ends
+    /// a write or a window, both of which are bounded.
     pub(super) fn finish_step(&mut self, step: &mut Step<'_>) -> Outcome {
         loop {
             self.fill_window(step)?;
@@ -34,7 +35,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Lets out what was held back for the disk. Whether there was anything.
+    /// Releases the outputs whose writes are durable. Returns whether there were any.
     fn release(&mut self, step: &mut Step<'_>) -> Result<bool, Violation> {
         let mut votes: BTreeMap<Ballot, Vec<Slot>> = BTreeMap::new();
         let mut any = false;
@@ -58,7 +59,7 @@ impl Engine {
         Ok(any)
     }
 
-    /// Gives out what has become part of the chosen prefix, and draws the consequences.
+    /// Applies the slots that have joined the chosen prefix, and advances all that waits for them.
     pub(super) fn deliver(&mut self, step: &mut Step<'_>) -> Outcome {
         let before = self.learner.chosen_upto();
         let mut membership_changed = self.configs.pending(before);
@@ -72,7 +73,7 @@ impl Engine {
                 membership_changed = true;
             }
             if let Value::LeaderStart { ballot, .. } = &value {
-                // A server that votes alone from now on may have heard of that leader in no other way.
+                // A server that is the only voter from now on may not have seen that ballot in any other way.
                 self.see(*ballot);
             }
             step.act(Action::Apply { slot, value });
@@ -83,7 +84,7 @@ impl Engine {
         }
         self.acceptor.chosen(upto, &self.configs);
         if membership_changed {
-            self.tell_peers(step);
+            self.report_peers(step);
         }
         if self.learner.wants_snapshot(&self.options, self.snapshot_share) {
             self.take_snapshot(step);

@@ -1,7 +1,7 @@
-//! The acceptor's side of elections: canvasses and prepares.
+//! The acceptor's side of elections: pre-votes and prepares.
 //!
-//! P1b of the paper: a promise never to accept below the ballot again, with all that was accepted before. One
-//! promise covers every slot from the one asked about on; it leaves once it is durable, in parts.
+//! Phase 1b of the paper: a promise never to accept below the ballot again, with all that was accepted
+//! before. One promise covers every slot from the requested one on. It is sent in parts once it is durable.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ const PART_BYTES: usize = 512 * 1024;
 const PART_ITEMS: usize = 4096;
 
 impl Engine {
-    /// Pre-vote. Changes nothing here: a server that comes back from a partition can't disturb a leader with
-    /// it.
+    /// Handles a pre-vote request. It changes no promise, so a server that returns from a partition can't
+    /// disturb a leader.
     pub(super) fn on_canvass(
         &mut self,
         step: &mut Step<'_>,
@@ -30,32 +30,32 @@ impl Engine {
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
         let free = self.grant.left(ballot, step.at()) == Duration::ZERO && ballot > promised;
-        let current = !self.has_forgotten(candidate_at.next())
+        let current = !self.has_released(candidate_at.next())
             && (self.is_witness() || chosen_upto.since(candidate_at) <= self.options.alpha);
-        let answer = if free && current && self.is_eligible_candidate(from) {
+        let response = if free && current && self.is_eligible_candidate(from) {
             self.defer(step);
             Message::CanvassOk { ballot }
         } else {
             Message::CanvassNo { ballot, promised, chosen_upto }
         };
-        self.addressing.send(step.actions, from, answer);
+        self.addressing.send(step.actions, from, response);
     }
 
-    /// Whether this server can't say any more what it accepted in `slot`. A witness forgets what every full
-    /// voter knows for good: a candidate that asks about it was removed and doesn't know, or has lost its
-    /// memory, and silence would tell it that the slot is free.
-    fn has_forgotten(&self, slot: Slot) -> bool {
+    /// Whether this server has deleted its vote in `slot`. A witness deletes what every full voter knows
+    /// durably. A candidate that prepares such a slot was removed without knowing it, or has lost its disk,
+    /// and would take a missing report to mean that the slot is free.
+    fn has_released(&self, slot: Slot) -> bool {
         slot <= self.learner.floor()
     }
 
-    /// Whether `candidate` may lead as far as is known here. A server that was removed finds out by the
-    /// refusal, which says how far this one is.
+    /// Whether `candidate` may lead, as far as this server knows. A removed server finds out through the
+    /// chosen prefix in the rejection.
     fn is_eligible_candidate(&self, candidate: ServerId) -> bool {
         self.is_witness()
             || self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(candidate))
     }
 
-    /// Phase 1a has come in: promise, or say why not.
+    /// Handles phase 1a: promises, or rejects with the reason.
     pub(super) fn on_prepare(
         &mut self,
         step: &mut Step<'_>,
@@ -74,7 +74,7 @@ impl Engine {
         let lease_left = self.grant.left(ballot, step.at());
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
-        let behind = self.has_forgotten(from_slot)
+        let behind = self.has_released(from_slot)
             || !self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha;
         if behind || (ballot > promised && lease_left > Duration::ZERO) {
             let reject = Message::Reject { ballot, promised, lease_left, chosen_upto };
@@ -97,29 +97,29 @@ impl Engine {
         }
     }
 
-    /// Holds what must not leave before the promise is durable.
+    /// Holds an output until the promise is durable.
     pub(super) fn hold_promise(&mut self, held: Held) {
         if self.mutations.has(Mutation::PromiseNotDurable) {
-            self.outbox.hold_not(held);
+            self.outbox.release_early(held);
         } else {
             self.outbox.hold(held);
         }
     }
 
-    /// A higher ballot was promised to another server: whatever this one led or wanted to lead is over, and
-    /// the new candidate gets time before this one stands itself.
+    /// A higher ballot was promised to another server. That ends this one's leadership or candidacy, and
+    /// restarts its election timer.
     fn yield_to(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         if self.own_ballot().is_some_and(|mine| mine < ballot) {
             self.step_down(step);
         } else if self.view.ballot < ballot {
-            self.forget_leader(step);
+            self.clear_leader(step);
         }
         self.await_leader(step);
     }
 
-    /// All that is known here of slots from `from` on, in parts.
+    /// This server's promise for the slots from `from` on, in parts.
     pub(super) fn promise_parts(&mut self, ballot: Ballot, from: Slot) -> Vec<Promise> {
-        self.answers += 1;
+        self.promises_sent += 1;
         let chosen_upto = self.learner.chosen_upto();
         let mut items: Vec<(Slot, Report)> = Vec::new();
         let mut slot = from.max(self.learner.floor().next());
@@ -141,7 +141,7 @@ impl Engine {
             chosen_upto,
             items,
             certain_below: self.acceptor.certain_below(),
-            answer: self.answers,
+            response_id: self.promises_sent,
             part: number as u32,
             parts: count,
         };
@@ -149,7 +149,7 @@ impl Engine {
     }
 }
 
-/// Cuts the items of a promise so that no part outgrows a frame; one empty part if there are none.
+/// Splits the items of a promise so that no part exceeds a frame; one empty part if there are none.
 fn into_parts(items: Vec<(Slot, Report)>) -> Vec<Vec<(Slot, Report)>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
@@ -172,7 +172,7 @@ mod tests {
     use crate::paxos::value::Value;
 
     #[test]
-    fn a_long_promise_is_cut_into_parts_that_keep_everything() {
+    fn a_long_promise_is_split_into_parts_that_keep_everything() {
         let big = |n: u64| {
             let value = Value::batch(Default::default(), vec![bytes::Bytes::from(vec![0; 200_000])]);
             (Slot::new(n), Report::Chosen { value })

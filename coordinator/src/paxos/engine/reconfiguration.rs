@@ -1,8 +1,9 @@
-//! Changes of the membership, as the leader makes them.
+//! Membership changes on the leader.
 //!
-//! One at a time: a membership chosen in slot `i` governs from `i + alpha` on, and an idle leader fills the
-//! slots between with no-ops. Before it proposes in a slot of the new membership it needs promises of that
-//! membership's majority, and until the change is through its lease and its reads need majorities of both.
+//! One is made at a time. A membership chosen in slot `i` governs from `i + alpha` on, and an idle leader
+//! fills the slots between with no-ops. Before it proposes in a slot of the new membership, it needs promises
+//! from that membership's majority. Until the change is complete, its lease and its reads need majorities of
+//! both.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ use crate::paxos::value::Value;
 
 /// A change that this leader has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct ChangeUnderWay {
+pub(super) struct PendingChange {
     /// The request; `None` for an automatic change.
     id: Option<RequestId>,
     config: Arc<Config>,
 }
 
-impl ChangeUnderWay {
-    /// Leadership is over: whoever asked can't be told what will come of it.
+impl PendingChange {
+    /// The leadership has ended, so the outcome of the change is unknown.
     pub fn abandon(self, actions: &mut Actions) {
         if let Some(id) = self.id {
             actions.push(Action::Reconfigured { id, outcome: Err(ChangeError::Unknown) });
@@ -35,7 +36,7 @@ impl ChangeUnderWay {
 }
 
 impl Engine {
-    /// Somebody wants another membership.
+    /// Handles a requested membership change.
     pub(super) fn reconfigure(&mut self, step: &mut Step<'_>, id: RequestId, change: &Change) {
         match self.begin_change(step.at(), Some(id), change) {
             Ok(true) => {}
@@ -80,11 +81,11 @@ impl Engine {
         }
         let config = Arc::new(config);
         leading.proposer.enqueue_config(config.clone());
-        leading.change = Some(ChangeUnderWay { id, config });
+        leading.change = Some(PendingChange { id, config });
         Ok(true)
     }
 
-    /// Whether a change of the membership is under way, as far as this server can tell.
+    /// Whether this server knows of a membership change in progress.
     pub fn is_changing(&self) -> bool {
         let begun = match &self.state {
             State::Leader(leading) => leading.change.is_some() || leading.proposer.has_config(),
@@ -93,24 +94,24 @@ impl Engine {
         begun || self.configs.pending(self.learner.chosen_upto())
     }
 
-    /// Members that answer this leader and are within the window of the end, itself among them.
+    /// The members that respond to this leader and lag by at most alpha slots, including itself.
     pub fn live_members(&self, now: Moment) -> BTreeSet<ServerId> {
         self.members_within(now, self.options.alpha)
     }
 
-    /// Members that answer this leader and lie behind it by at most `lag` slots, itself among them.
+    /// The members that respond to this leader and lag by at most `lag` slots, including itself.
     pub fn members_within(&self, now: Moment, lag: u64) -> BTreeSet<ServerId> {
         let State::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
         let stateless = |id: ServerId| latest.role(id).is_some_and(|role| !role.holds_state());
         let close = |id: ServerId, behind: u64| stateless(id) || behind <= lag;
-        let answering = leading.members.iter().filter(|(id, member)| {
+        let responding = leading.members.iter().filter(|(id, member)| {
             member.heard.after(self.options.election_max) > now && close(**id, member.lag)
         });
-        answering.map(|(id, _)| *id).chain([self.identity.server]).collect()
+        responding.map(|(id, _)| *id).chain([self.identity.server]).collect()
     }
 
-    /// With nothing else to do the leader proposes no-ops up to here, so that a change gets through.
+    /// An idle leader proposes no-ops up to this slot, so that a change takes effect.
     pub(super) fn push_upto(&self) -> Slot {
         let (slot, _) = self.configs.latest();
         if self.configs.pending(self.learner.chosen_upto()) {
@@ -120,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// The prefix has grown: a change may be through, or this leader's time over.
+    /// The prefix has grown, which may complete a change or remove this leader.
     pub(super) fn advance_change(&mut self, step: &mut Step<'_>, upto: Slot) {
         let (_, latest) = self.configs.latest();
         if self.configs.pending(upto) {
@@ -128,7 +129,7 @@ impl Engine {
         }
         let removed = !latest.may_lead(self.identity.server);
         let State::Leader(leading) = &mut self.state else { return };
-        if let Some(ChangeUnderWay { id, .. }) =
+        if let Some(PendingChange { id, .. }) =
             leading.change.take_if(|change| change.config.as_ref() == latest.as_ref())
             && let Some(id) = id
         {
@@ -146,9 +147,9 @@ impl Engine {
     /// long dead or whose address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
-        let stand_by = latest.members.iter().any(|member| !member.role.votes());
+        let has_spares = latest.members.iter().any(|member| !member.role.votes());
         let State::Leader(leading) = &self.state else { return };
-        if !self.options.auto_promote || !stand_by || !leading.started || leading.change.is_some() {
+        if !self.options.auto_promote || !has_spares || !leading.started || leading.change.is_some() {
             return;
         }
         let silent = |id: ServerId| {
@@ -161,11 +162,11 @@ impl Engine {
         dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
         let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
         let everyone = latest.members.iter().map(|member| member.id);
-        let coming = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
+        let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
         let caught_up = self.members_within(step.at(), self.options.window);
-        let health = Health { caught_up, dead, coming, grows_to: self.options.grows_to };
+        let health = Health { caught_up, dead, catching_up, grows_to: self.options.grows_to };
         if let Some(change) = automatic_change(latest, &health) {
-            // Refused for now, it is thought of again with the next round.
+            // A rejected change is tried again in the next round.
             let _ = self.begin_change(step.at(), None, &change);
         }
     }
@@ -180,8 +181,7 @@ impl Engine {
         }
     }
 
-    /// The memberships known here are older than this server's own entry, as its number wasn't given out yet:
-    /// whom they name may be gone.
+    /// Whether the memberships known here predate this server's admission, so that their members may be gone.
     fn is_before_entry(&self) -> bool {
         self.configs.latest().1.next_id <= self.identity.server
     }
@@ -194,9 +194,9 @@ impl Engine {
         self.configs.everyone(self.learner.chosen_upto())
     }
 
-    /// Tells the shell whom to be connected with, if that has changed: all members of memberships that still
+    /// Reports the peers to the driver if they have changed: the members of all memberships that still
     /// matter.
-    pub(super) fn tell_peers(&mut self, step: &mut Step<'_>) {
+    pub(super) fn report_peers(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
         let mut peers = latest.as_ref().clone();
         for config in self.configs.open(self.learner.chosen_upto()) {
@@ -209,8 +209,8 @@ impl Engine {
         }
         peers.members.sort();
         peers.members.dedup_by_key(|member| member.id);
-        if peers != self.peers_told {
-            self.peers_told = peers.clone();
+        if peers != self.reported_peers {
+            self.reported_peers = peers.clone();
             step.act(Action::Peers(peers));
         }
     }

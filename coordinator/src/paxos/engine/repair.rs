@@ -1,9 +1,8 @@
-//! Damage that is found on the disk while the server runs: what the disk holds no more, memory still does.
+//! Repairs corruption that is found on the disk while the server runs, from its state in memory.
 //!
-//! Every vote that is open here, and every value known to be chosen that isn't in the prefix yet, is written
-//! once more; a new snapshot stands for the prefix. When all that is durable, whatever was written before the
-//! damage was found may go, and the damage with it. A crash before that finds the damage at the next start:
-//! the server is then uncertain, as ever.
+//! Every open vote, and every chosen value beyond the prefix, is written again, and a new snapshot covers the
+//! prefix. Once all that is durable, everything written before the corruption was found may be deleted. After
+//! a crash before that, the next start finds the corruption and the server is uncertain, as usual.
 
 use std::collections::VecDeque;
 
@@ -14,10 +13,10 @@ use crate::paxos::event::{Action, Record};
 /// About how many bytes of values are written at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A repair under way.
+/// A repair in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Repair {
-    /// The prefix that a snapshot must stand for.
+    /// The prefix that a snapshot must cover.
     covered: Slot,
     /// Slots whose votes and values are still to be written again.
     slots: VecDeque<Slot>,
@@ -26,7 +25,7 @@ pub(super) struct Repair {
 }
 
 impl Engine {
-    /// The shell has found damage, and calls everything up to now doubtful.
+    /// The driver has found corruption, so everything written so far is suspect.
     pub(super) fn start_repair(&mut self, step: &mut Step<'_>) {
         let covered = self.learner.chosen_upto();
         let beyond = self.learner.beyond().map(|(slot, _)| slot);
@@ -54,7 +53,7 @@ impl Engine {
         }
     }
 
-    /// Writes the next piece when the one before is durable, and tells when all are.
+    /// Writes the next piece once the previous one is durable, and emits `Repaired` after the last.
     pub(super) fn advance_repair(&mut self, step: &mut Step<'_>) {
         if self.repair.is_none() || !self.outbox.is_clean() {
             return;
@@ -66,8 +65,8 @@ impl Engine {
             let accepted = self.acceptor.accepted(slot);
             let vote =
                 accepted.map(|(ballot, value)| Record::Accepted { ballot, slot, value: value.clone() });
-            // Behind the vote, which may be for another value: a start believes the last record of a slot
-            // that was chosen by then.
+            // After the vote, which may be for another value: a start trusts the last record of a chosen
+            // slot.
             let chosen = self.learner.value(slot).map(|value| Record::Learned { slot, value: value.clone() });
             for record in vote.into_iter().chain(chosen) {
                 bytes += record.value().weight();

@@ -18,7 +18,8 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
     let in_records = if mutations.has(Mutation::PromiseInRecordOnly) { voted.max() } else { None };
     let mut acceptor = Acceptor::new(recovered.promised.max(in_records.unwrap_or_default()), mutations);
     let mut learner = Learner::new(recovered.snapshot);
-    // Where records may be missing, a vote that is left may have been superseded: the hint proves nothing there.
+    // Where records may be missing, a vote that is left may have been superseded: the hint proves nothing
+    // there.
     let hint =
         recovered.uncertain_above.map_or(recovered.chosen_upto, |above| recovered.chosen_upto.min(above));
     let mut chosen: BTreeMap<Slot, Value> = BTreeMap::new();
@@ -27,8 +28,8 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
             Record::Accepted { ballot, slot, value } => {
                 acceptor.recover(*ballot, *slot, value.clone());
                 if *slot <= hint {
-                    // The last vote before the prefix passed a slot was for the value chosen there, or else the
-                    // chosen one was recorded as learned.
+                    // The last vote before the prefix passed a slot was for the value chosen there, or else
+                    // the chosen one was recorded as learned.
                     chosen.insert(*slot, value.clone());
                 }
             }

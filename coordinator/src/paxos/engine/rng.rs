@@ -22,15 +22,15 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `limit`. Where there is no choice nothing is drawn.
+    /// A number below `limit`. Nothing is drawn if there is only one.
     pub fn below(&mut self, limit: u64) -> u64 {
         if limit <= 1 { 0 } else { self.next() % limit }
     }
 
-    /// A span between the two, in steps of a microsecond.
+    /// A duration between the two, in whole microseconds.
     pub fn span(&mut self, least: Duration, most: Duration) -> Duration {
-        let room = most.saturating_sub(least).as_micros() as u64;
-        least + Duration::from_micros(self.below(room + 1))
+        let range = most.saturating_sub(least).as_micros() as u64;
+        least + Duration::from_micros(self.below(range + 1))
     }
 }
 

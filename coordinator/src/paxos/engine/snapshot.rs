@@ -1,5 +1,5 @@
-//! Snapshots: when one is taken, what it lets go, and how a server that lies below everybody's log gets one
-//! from another. The bytes never pass through the engine in whole.
+//! Snapshots: taking one, releasing the log that it covers, and sending one to a server that is below every
+//! log. The engine never holds a whole snapshot.
 
 use std::collections::VecDeque;
 
@@ -12,40 +12,40 @@ use crate::paxos::event::{Action, SnapshotMeta};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
 
-/// Snapshots that a server goes on offering: a receiver may still be busy with one when the next is stored.
+/// The number of snapshots on offer. A receiver may still be fetching one when the next is stored.
 const OFFERED: usize = 3;
-/// A chunk may take this many times `Options::resend`.
-const PATIENCE: u32 = 4;
-/// How often a chunk is asked for before the snapshot is given up.
+/// The timeout of a chunk, in multiples of `Options::resend`.
+const TIMEOUT_RESENDS: u32 = 4;
+/// How often a chunk is retried before the download is abandoned.
 const TRIES_LIMIT: u32 = 10;
 
 /// The snapshots stored here, the newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Stored {
-    marks: VecDeque<SnapshotMeta>,
+    snapshots: VecDeque<SnapshotMeta>,
 }
 
 impl Stored {
-    /// Only the one loaded at the start, if any.
+    /// Starts with the snapshot that was loaded, if any.
     pub fn new(loaded: Option<SnapshotMeta>) -> Self {
-        Self { marks: loaded.into_iter().collect() }
+        Self { snapshots: loaded.into_iter().collect() }
     }
 
-    fn push(&mut self, mark: SnapshotMeta) {
-        if self.marks.back().is_none_or(|newest| newest.slot < mark.slot) {
-            self.marks.push_back(mark);
+    fn push(&mut self, meta: SnapshotMeta) {
+        if self.snapshots.back().is_none_or(|newest| newest.slot < meta.slot) {
+            self.snapshots.push_back(meta);
         }
-        if self.marks.len() > OFFERED {
-            self.marks.pop_front();
+        if self.snapshots.len() > OFFERED {
+            self.snapshots.pop_front();
         }
     }
 
     fn newest(&self) -> Option<SnapshotMeta> {
-        self.marks.back().copied()
+        self.snapshots.back().copied()
     }
 
     fn find(&self, slot: Slot) -> Option<SnapshotMeta> {
-        self.marks.iter().find(|mark| mark.slot == slot).copied()
+        self.snapshots.iter().find(|meta| meta.slot == slot).copied()
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Download {
 }
 
 impl Engine {
-    /// Asks for a snapshot of the state as it is now.
+    /// Requests a snapshot of the current state.
     pub(super) fn take_snapshot(&mut self, step: &mut Step<'_>) {
         let slot = self.learner.chosen_upto();
         let mut configs = self.configs.clone();
@@ -70,14 +70,14 @@ impl Engine {
         step.act(Action::TakeSnapshot { slot, head: encode_history(&configs) });
     }
 
-    /// It is durable and was read back: what it covers may go, but for a tail kept for servers that lag a
-    /// little.
+    /// A snapshot is durable and verified. Releases the log that it covers, except a tail for servers that
+    /// lag a little.
     pub(super) fn snapshot_stored(&mut self, step: &mut Step<'_>, slot: Slot, bytes: u64) {
-        let mark = SnapshotMeta { slot, bytes };
+        let meta = SnapshotMeta { slot, bytes };
         if slot <= self.learner.chosen_upto() {
-            self.stored.push(mark);
+            self.stored.push(meta);
         }
-        if let Some(upto) = self.learner.snapshot_stored(mark, &self.options) {
+        if let Some(upto) = self.learner.snapshot_stored(meta, &self.options) {
             assert!(upto <= slot, "I17: only slots that a snapshot covers are released");
             self.configs.prune_below(upto);
             step.act(Action::Release { upto });
@@ -85,7 +85,7 @@ impl Engine {
         self.repair_snapshot_done(step, Some(slot));
     }
 
-    /// `to` is below the log.
+    /// Offers the newest snapshot to a server that is below the log.
     pub(super) fn offer_snapshot(&mut self, step: &mut Step<'_>, to: ServerId) {
         if let Some(SnapshotMeta { slot, bytes }) = self.stored.newest() {
             self.addressing.send(step.actions, to, Message::SnapOffer { slot, bytes });
@@ -95,7 +95,7 @@ impl Engine {
     pub(super) fn on_snap_offer(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot) {
         let leads = self.is_leader();
         let busy = self.download.as_ref().is_some_and(|download| {
-            // The one under way goes on, unless its source has it no more.
+            // The current download continues, unless its source has deleted the snapshot.
             download.source != from || download.slot >= slot || download.storing
         });
         if leads || busy || self.is_witness() || slot <= self.learner.chosen_upto() {
@@ -104,10 +104,10 @@ impl Engine {
         self.fetch = None;
         self.download =
             Some(Download { source: from, slot, offset: 0, sent: step.at(), tries: 0, storing: false });
-        self.ask_chunk(step);
+        self.request_chunk(step);
     }
 
-    fn ask_chunk(&self, step: &mut Step<'_>) {
+    fn request_chunk(&self, step: &mut Step<'_>) {
         if let Some(Download { source, slot, offset, .. }) = self.download {
             self.addressing.send(step.actions, source, Message::SnapFetch { slot, offset });
         }
@@ -115,8 +115,8 @@ impl Engine {
 
     pub(super) fn on_snap_fetch(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot, offset: u64) {
         match self.stored.find(slot) {
-            Some(mark) => {
-                let chunk = Message::SnapChunk { slot, offset, total: mark.bytes, bytes: Bytes::new() };
+            Some(meta) => {
+                let chunk = Message::SnapChunk { slot, offset, total: meta.bytes, bytes: Bytes::new() };
                 step.act(Action::SendSnapshotChunk { envelope: self.addressing.envelope(from, chunk) });
             }
             None => self.offer_snapshot(step, from),
@@ -135,7 +135,7 @@ impl Engine {
         });
         let Some(download) = awaited else { return };
         if bytes.is_empty() {
-            // The sender has it no more.
+            // The sender has deleted the snapshot.
             self.download = None;
             return;
         }
@@ -147,11 +147,11 @@ impl Engine {
         if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
             (download.offset, download.storing) = (offset, false);
             (download.sent, download.tries) = (step.at(), 0);
-            self.ask_chunk(step);
+            self.request_chunk(step);
         }
     }
 
-    /// It begins anew after a pause: a disk without space would refuse the same bytes as fast as they can
+    /// The download restarts after a pause, because a full disk would reject the same bytes as fast as they
     /// come.
     pub(super) fn snapshot_broken(&mut self, step: &Step<'_>, slot: Slot) {
         if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
@@ -160,7 +160,7 @@ impl Engine {
         }
     }
 
-    /// It is here, whole and durable: it becomes the state.
+    /// Installs a received snapshot, which is complete and durable.
     pub(super) fn snapshot_received(
         &mut self,
         step: &mut Step<'_>,
@@ -173,25 +173,25 @@ impl Engine {
         if leads || slot <= self.learner.chosen_upto() {
             return Ok(());
         }
-        // A head that can't be read is as good as no snapshot: the leader's next word starts over.
+        // With an unreadable head the snapshot is ignored, and the leader's next message starts over.
         let Ok(configs) = decode_history(head, self.options.alpha) else { return Ok(()) };
         self.step_down(step);
         self.configs = configs;
         self.addressing.config_slot = self.configs.latest().0;
-        let mark = SnapshotMeta { slot, bytes };
-        self.learner.restored(mark);
+        let meta = SnapshotMeta { slot, bytes };
+        self.learner.restored(meta);
         self.acceptor.chosen(slot, &self.configs);
-        self.stored = Stored::new(Some(mark));
+        self.stored = Stored::new(Some(meta));
         self.repair_snapshot_done(step, Some(slot));
         step.act(Action::Restore { slot });
         step.act(Action::Release { upto: slot });
         self.release_reads(step, slot);
         self.deliver(step)?;
-        self.tell_peers(step);
+        self.report_peers(step);
         self.confirm(step)
     }
 
-    /// Time has passed: a chunk may be lost, or its sender dead.
+    /// Retries an overdue chunk: it may be lost, or its sender dead.
     pub(super) fn retry_chunk(&mut self, step: &mut Step<'_>) {
         if self.download_deadline() > step.at() {
             return;
@@ -202,13 +202,13 @@ impl Engine {
         if download.tries > TRIES_LIMIT {
             self.download = None;
         } else {
-            self.ask_chunk(step);
+            self.request_chunk(step);
         }
     }
 
     pub(super) fn download_deadline(&self) -> Moment {
         match &self.download {
-            Some(download) if !download.storing => download.sent.after(self.options.resend * PATIENCE),
+            Some(download) if !download.storing => download.sent.after(self.options.resend * TIMEOUT_RESENDS),
             _ => Moment::NEVER,
         }
     }

@@ -1,6 +1,6 @@
-//! The task that keeps a server's [`Trust`] in step with its cell: it runs the rounds of `rules`, and applies
-//! the policy that an operator writes to the tree. Once all servers have the secret and require TLS, only
-//! witnesses poll.
+//! The task that keeps a server's [`Trust`] in step with its ensemble: it runs the rounds of `rules`, and
+//! applies the policy that an operator writes to the tree. Once all servers have the secret and require TLS,
+//! only witnesses poll.
 
 mod rules;
 #[cfg(test)]
@@ -16,14 +16,14 @@ use loggos_trust::{ExchangeKey, LegacyExchangeKey, Mode, PeerTls, Policy, Secret
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::ask;
-use super::handshake::{Answer, Question};
+use super::handshake::{PeerRequest, PeerResponse};
+use super::send_request;
 pub(crate) use rules::Announcement;
 use rules::{Action, Grant};
 
-/// The pause between rounds; it doubles while nothing happens,
+/// The first pause between rounds. It doubles while nothing changes.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// up to this.
+/// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The interval between warnings about a round that fails.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -89,7 +89,7 @@ impl SecretExchange {
         self.wake();
     }
 
-    /// Asks for another round.
+    /// Triggers another round.
     fn wake(&self) {
         self.wake.notify_one();
     }
@@ -99,7 +99,7 @@ impl SecretExchange {
         self.state.lock().list.addresses.len()
     }
 
-    /// Answers another server. That brings a server in mode `local` into the exchange.
+    /// The announcement for another server. Its request brings a server in mode `local` into the exchange.
     pub fn announce(&self, needs_secret: bool) -> Option<Announcement> {
         let is_first = self.key.get().is_none() && self.key.set(LegacyExchangeKey::generate()).is_ok();
         if is_first || needs_secret {
@@ -137,7 +137,7 @@ impl SecretExchange {
             {
                 warned = Some(Instant::now());
                 tracing::warn!(
-                    "can't synchronise the security settings with the cell, and will retry: {error}"
+                    "can't synchronise the security settings with the ensemble, and will retry: {error}"
                 );
             }
             let after = self.announcement();
@@ -157,7 +157,7 @@ impl SecretExchange {
         }
     }
 
-    /// Polls the listed servers once, and acts on their answers.
+    /// Polls the listed servers once, and acts on their responses.
     pub async fn round(&self) -> io::Result<()> {
         self.apply_record().await?;
         let list = self.state.lock().list.clone();
@@ -185,8 +185,8 @@ impl SecretExchange {
             }
         }
         self.state.lock().grants = grants;
-        let mut answers = list.addresses.iter().zip(&listed);
-        let problem = answers
+        let mut responses = list.addresses.iter().zip(&listed);
+        let problem = responses
             .find_map(|(address, other)| Some(format!("{address} {}", mismatch(&own, other.as_ref()?)?)));
         problem.map_or(Ok(()), |problem| Err(io::Error::other(problem)))
     }
@@ -222,8 +222,8 @@ impl SecretExchange {
     }
 
     async fn fetch_policy(&self, address: &str) -> io::Result<()> {
-        let question = Question::Policy { for_witness: self.is_witness };
-        self.apply(self.open(&ask_data(&self.trust, address, &question).await?)).await
+        let request = PeerRequest::Policy { for_witness: self.is_witness };
+        self.apply(self.open(&request_data(&self.trust, address, &request).await?)).await
     }
 
     fn open(&self, record: &[u8]) -> Option<Policy> {
@@ -235,7 +235,7 @@ impl SecretExchange {
         self.change(move |trust| trust.apply(&policy)).await
     }
 
-    /// Changes the trust on a thread that may wait for the disk.
+    /// Changes the trust on a blocking thread.
     pub async fn change(
         &self,
         change: impl FnOnce(&Trust) -> Result<(), TrustError> + Send + 'static,
@@ -277,23 +277,23 @@ async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>
         })
     };
     let mut listed = Vec::new();
-    for asking in list.addresses.iter().enumerate().map(start).collect::<Vec<_>>() {
-        listed.push(asking.await.ok().flatten());
+    for task in list.addresses.iter().enumerate().map(start).collect::<Vec<_>>() {
+        listed.push(task.await.ok().flatten());
     }
     listed
 }
 
 /// Fetches a server's announcement, without TLS. An older version closes the connection instead.
 pub(crate) async fn announcement_of(address: &str, needs_secret: bool) -> io::Result<Announcement> {
-    let data = ask_data(&Trust::default(), address, &Question::Announcement { needs_secret }).await?;
+    let data = request_data(&Trust::default(), address, &PeerRequest::Announcement { needs_secret }).await?;
     Ok(serde_json::from_slice(&data)?)
 }
 
-/// Asks a question whose answer is [`Answer::Data`].
-pub(crate) async fn ask_data(trust: &Trust, address: &str, question: &Question) -> io::Result<Bytes> {
-    match ask(trust, address, None, question).await?.0 {
-        Answer::Data(data) => Ok(data),
-        Answer::Rejected(why) => Err(io::Error::other(why)),
+/// Sends a request whose response is [`PeerResponse::Data`].
+pub(crate) async fn request_data(trust: &Trust, address: &str, request: &PeerRequest) -> io::Result<Bytes> {
+    match send_request(trust, address, None, request).await?.0 {
+        PeerResponse::Data(data) => Ok(data),
+        PeerResponse::Rejected(why) => Err(io::Error::other(why)),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }

@@ -1,24 +1,26 @@
-//! The rules by which the servers of a cell come to share one secret, and change to mutual TLS. Pure.
+//! The rules by which the servers of an ensemble come to share one secret, and change to mutual TLS. Pure.
 //!
-//! Each server publishes an [`Announcement`], and in each round fetches those of all listed addresses. It acts only on
-//! these answers, so whoever can merely connect to it neither obtains a secret nor plants one.
+//! Each server publishes an [`Announcement`], and in each round fetches those of all listed addresses. It
+//! acts only on these responses, so a host that can merely connect to it neither obtains a secret nor plants
+//! one.
 //!
-//! 1. When all answer, agree on the list and have no secret, the first full server generates one.
-//! 2. A holder encrypts the secret for the public key at each listed address that lacks it, and publishes the grant.
-//! 3. When all have the secret, they connect with TLS. When all do that, they refuse plain connections.
+//! 1. When all respond, agree on the list and have no secret, the first full server generates one.
+//! 2. A holder encrypts the secret for the public key at each listed address that lacks it, and publishes the
+//!    grant.
+//! 3. When all have the secret, they connect with TLS. When all do that, they reject plain connections.
 
 use loggos_trust::{PeerTls, SecretOrigin};
 use serde::{Deserialize, Serialize};
 
-/// What a server tells anybody about its security state.
+/// A server's public security state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Announcement {
-    /// The public key of this process for the first version of the exchange. It also tells processes apart.
+    /// The public key of this process for the first version of the exchange. It also identifies the process.
     pub key: Vec<u8>,
     /// Its public key for the second version; `None` if it knows only the first.
     #[serde(default)]
     pub hpke_key: Option<Vec<u8>>,
-    /// Whether the operator has supplied its secret, so that it has given it to nobody.
+    /// Whether the operator has supplied its secret, in which case it has never shared it.
     #[serde(default)]
     pub is_supplied: bool,
     /// The public ids of the secrets that it trusts.
@@ -26,7 +28,7 @@ pub(crate) struct Announcement {
     pub epoch: u64,
     /// Whether its mode is `required`.
     pub is_required: bool,
-    /// Whether its mode is `local`. It takes part only because another server of its cell is exposed.
+    /// Whether its mode is `local`. It takes part only because another server of its ensemble is exposed.
     pub is_local: bool,
     pub peer_tls: PeerTls,
     pub is_member: bool,
@@ -72,15 +74,15 @@ impl Announcement {
     }
 }
 
-/// The steps that follow from one answer, or none, of each listed address.
+/// The steps that follow from the response, if any, of each listed address.
 pub(super) fn decide<'a>(
     own: &Announcement,
     origin: SecretOrigin,
     listed: &'a [Option<Announcement>],
 ) -> Vec<Action<'a>> {
-    let answers = || listed.iter().flatten();
+    let responses = || listed.iter().flatten();
     if !own.has_secret() {
-        let granted = answers().find_map(|from| {
+        let granted = responses().find_map(|from| {
             from.grants
                 .iter()
                 .find(|grant| grant.recipient == own.key)
@@ -94,14 +96,14 @@ pub(super) fn decide<'a>(
     if let Some(position) = listed.iter().position(is_ahead) {
         actions.push(Action::FetchPolicy(position));
     } else if may_grant(own, origin, listed) {
-        actions.extend(answers().filter(|other| !other.has_secret()).map(|to| Action::Grant { to }));
+        actions.extend(responses().filter(|other| !other.has_secret()).map(|to| Action::Grant { to }));
     }
     let peer_tls = safe_peer_tls(own, listed);
     actions.extend((peer_tls > own.peer_tls).then_some(Action::Raise(peer_tls)));
     actions
 }
 
-/// Whether every address has answered, polls the same list, and meets the condition.
+/// Whether every address has responded, polls the same list, and meets the condition.
 fn all(
     own: &Announcement,
     listed: &[Option<Announcement>],
@@ -113,7 +115,8 @@ fn all(
             .all(|other| other.as_ref().is_some_and(|other| other.list == own.list && condition(other)))
 }
 
-/// A secured cell needs its secret before it forms. An open one forms first, as it may include older versions.
+/// A secured ensemble needs its secret before it forms. An open one forms first, as it may include older
+/// versions.
 fn must_generate(own: &Announcement, listed: &[Option<Announcement>]) -> bool {
     let first = listed.iter().flatten().find(|other| !other.is_witness);
     first.is_some_and(|first| first.key == own.key)
@@ -123,7 +126,8 @@ fn must_generate(own: &Announcement, listed: &[Option<Announcement>]) -> bool {
         })
 }
 
-/// A secured cell that has formed gives its secret to nobody: whoever inherits an address would inherit the cluster.
+/// A secured ensemble that has formed never shares its secret: a host that inherits an address would inherit
+/// the cluster.
 fn may_grant(own: &Announcement, origin: SecretOrigin, listed: &[Option<Announcement>]) -> bool {
     match origin {
         _ if own.is_witness => false,
@@ -133,14 +137,14 @@ fn may_grant(own: &Announcement, origin: SecretOrigin, listed: &[Option<Announce
     }
 }
 
-/// At equal epochs a newcomer's flags yield to the cell, and among members the stricter mode wins.
+/// At equal epochs a newcomer's flags yield to the ensemble, and among members the stricter mode wins.
 fn has_newer_policy(own: &Announcement, other: &Announcement) -> bool {
     let wins_tie = other.is_required != own.is_required && (other.is_required || !own.is_member);
     let is_newer = other.epoch > own.epoch || (other.epoch == own.epoch && wins_tie);
     is_newer && other.is_member && !other.is_witness && other.shares_secret(own)
 }
 
-/// The highest state that cuts off no listed server.
+/// The highest state that disconnects no listed server.
 fn safe_peer_tls(own: &Announcement, listed: &[Option<Announcement>]) -> PeerTls {
     let is_comparable =
         |other: &Announcement| other.shares_secret(own) && other.is_required == own.is_required;

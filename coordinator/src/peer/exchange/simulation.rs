@@ -1,4 +1,4 @@
-//! A seeded simulation of the exchange: interleaved rounds, lost answers, crashes between steps, rolling
+//! A seeded simulation of the exchange: interleaved rounds, lost responses, crashes between steps, rolling
 //! updates and replaced disks. Encryption is modelled: a grant can be read by its recipient only.
 
 use loggos_trust::{PeerTls, SecretOrigin};
@@ -15,8 +15,8 @@ struct Server {
     own: Announcement,
     origin: SecretOrigin,
     is_old_version: bool,
-    /// The answers of its current round.
-    answers: Vec<Option<Announcement>>,
+    /// The responses of its current round.
+    responses: Vec<Option<Announcement>>,
 }
 
 struct Ensemble {
@@ -48,7 +48,7 @@ impl Ensemble {
         let server = &mut self.servers[at];
         server.own.key = self.rng.random::<[u8; 8]>().to_vec();
         server.own.grants.clear();
-        server.answers.clear();
+        server.responses.clear();
     }
 
     fn replace_disk(&mut self, at: usize) {
@@ -59,16 +59,17 @@ impl Ensemble {
         self.restart(at);
     }
 
-    /// One server fetches one answer, or ends its round.
+    /// One server fetches one response, or ends its round.
     fn step(&mut self, faults: f64) {
         let at = self.rng.random_range(0..self.servers.len());
         if self.servers[at].is_old_version {
             self.servers[at].is_old_version = self.rng.random_bool(faults * 9.0);
         } else if self.rng.random_bool(faults / 4.0) {
             self.restart(at);
-        } else if let Some(asked) = self.servers.get(self.servers[at].answers.len()) {
-            let answer = (!asked.is_old_version && !self.rng.random_bool(faults)).then(|| asked.own.clone());
-            self.servers[at].answers.push(answer);
+        } else if let Some(polled) = self.servers.get(self.servers[at].responses.len()) {
+            let response =
+                (!polled.is_old_version && !self.rng.random_bool(faults)).then(|| polled.own.clone());
+            self.servers[at].responses.push(response);
         } else {
             self.end_round(at, faults);
         }
@@ -77,10 +78,10 @@ impl Ensemble {
 
     fn end_round(&mut self, at: usize, faults: f64) {
         let can_form = self.servers.iter().all(|server| server.own.has_secret());
-        let Server { own, origin, answers, .. } = &mut self.servers[at];
-        let answers = std::mem::take(answers);
+        let Server { own, origin, responses, .. } = &mut self.servers[at];
+        let responses = std::mem::take(responses);
         own.grants.clear();
-        for action in decide(own, *origin, &answers) {
+        for action in decide(own, *origin, &responses) {
             match action {
                 _ if self.rng.random_bool(faults) => return self.restart(at),
                 Action::Generate => {
@@ -119,29 +120,29 @@ impl Ensemble {
         self.servers.iter().all(|from| self.servers.iter().all(|to| reaches(from, to)))
     }
 
-    fn is_settled(&self) -> bool {
+    fn has_converged(&self) -> bool {
         self.is_connected() && self.servers.iter().all(|server| server.own.peer_tls == PeerTls::Required)
     }
 }
 
 #[test]
-fn an_updated_cell_changes_to_tls_without_cutting_off_a_server_and_takes_back_an_empty_one() {
+fn an_updated_ensemble_changes_to_tls_without_disconnecting_a_server_and_takes_back_an_empty_one() {
     for seed in 0..SEEDS {
         let mut ensemble = Ensemble::new(seed, false);
         ensemble.run(Ensemble::is_connected);
-        assert!(ensemble.is_settled(), "seed {seed}");
+        assert!(ensemble.has_converged(), "seed {seed}");
         ensemble.replace_disk(seed as usize % 3);
         ensemble.run(|_| true);
-        assert!(ensemble.is_settled(), "seed {seed}");
+        assert!(ensemble.has_converged(), "seed {seed}");
     }
 }
 
 #[test]
-fn a_secured_cell_forms_with_one_secret_and_gives_it_to_nobody_afterwards() {
+fn a_secured_ensemble_forms_with_one_secret_and_never_shares_it_afterwards() {
     for seed in 0..SEEDS {
         let mut ensemble = Ensemble::new(seed, true);
         ensemble.run(|_| true);
-        assert!(ensemble.is_settled(), "seed {seed}");
+        assert!(ensemble.has_converged(), "seed {seed}");
         ensemble.replace_disk(seed as usize % 3);
         ensemble.run(|ensemble| !ensemble.servers[ensemble.seed as usize % 3].own.has_secret());
     }
