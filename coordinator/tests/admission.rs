@@ -1,4 +1,4 @@
-//! Whom a server admits and serves first: brokers before a crowd, and no session of another cell.
+//! Which clients a server admits and serves first: brokers before others, and no session of another ensemble.
 
 mod support;
 
@@ -46,7 +46,7 @@ async fn leaked_sessions_and_silent_connections_keep_out_neither_brokers_nor_pro
     let mut leaked = Vec::new();
     for _ in 0..4 {
         let patient = ConnectRequest { timeout_ms: 60_000, ..connect_request() };
-        leaked.push(connect(&address, &patient).await.expect("there is room").0);
+        leaked.push(connect(&address, &patient).await.expect("within the limit").0);
     }
     assert!(connect(&address, &connect_request()).await.is_none(), "one too many");
     for _ in 0..50 {
@@ -73,7 +73,7 @@ async fn a_brokers_write_overtakes_a_crowds_listings() {
     }
     let (mut broker, _) = connect(&address, &broker()).await.expect("a session");
     let list = || (2, Request::GetChildren { path: "/many".to_owned(), watch: false });
-    // Listings behind a `sync` become ready all at once.
+    // Listings after a `sync` become ready all at once.
     for first in [Request::WhoAmI, Request::Sync { path: "/".to_owned() }] {
         let mut crowd = Vec::new();
         for _ in 0..50 {
@@ -114,36 +114,36 @@ async fn only_a_session_itself_declares_its_timeout() {
     assert_eq!(handle.operator().status().await.expect("it runs").sessions, 2, "the silent one lives");
 }
 
-fn of_another_cell() -> ConnectRequest {
+fn of_another_ensemble() -> ConnectRequest {
     let (last_zxid_seen, session) = (Zxid::new(1 << 20), SessionId::new(0x4c << 56 | 77));
     ConnectRequest { last_zxid_seen, session, timeout_ms: 4000, ..connect_request() }
 }
 
-async fn is_told_expired(address: &str) {
+async fn expect_expired(address: &str) {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some((_, response)) = connect(address, &of_another_cell()).await {
+        if let Some((_, response)) = connect(address, &of_another_ensemble()).await {
             return assert_eq!((response.timeout_ms, response.session.raw()), (0, 0));
         }
-        assert!(Instant::now() < deadline, "it is refused for ever");
+        assert!(Instant::now() < deadline, "it never gets a response");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_majority_knows_that_a_session_is_of_another_cell() {
+async fn only_a_majority_knows_that_a_session_is_of_another_ensemble() {
     let mut ensemble = Ensemble::form(|_| {}).await;
     let leader = ensemble.leader().await;
     let follower = (leader + 1) % 3;
-    is_told_expired(&ensemble.address(follower)).await;
+    expect_expired(&ensemble.address(follower)).await;
     ensemble.stop((leader + 2) % 3).await;
     ensemble.stop(leader).await;
-    assert!(connect(&ensemble.address(follower), &of_another_cell()).await.is_none(), "it may only lag");
+    assert!(connect(&ensemble.address(follower), &of_another_ensemble()).await.is_none(), "it may only lag");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lone_server_lets_a_foreign_session_look_for_its_cell_first() {
+async fn a_lone_server_lets_a_foreign_session_look_for_its_ensemble_first() {
     let (_handle, address, _dir) = start(1000).await;
-    assert!(connect(&address, &of_another_cell()).await.is_none());
-    is_told_expired(&address).await;
+    assert!(connect(&address, &of_another_ensemble()).await.is_none());
+    expect_expired(&address).await;
 }

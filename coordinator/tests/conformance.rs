@@ -1,5 +1,5 @@
-//! The guarantees that ZooKeeper's clients rely on, tested with one of them. With `LOGGOS_ZOOKEEPER=host:port` the same
-//! tests ask that server instead.
+//! The guarantees that ZooKeeper's clients rely on, tested with one of them. With
+//! `LOGGOS_ZOOKEEPER=host:port` the same tests run against that server instead.
 
 mod support;
 
@@ -79,7 +79,7 @@ async fn a_silent_session_expires_and_takes_its_ephemerals_along() {
     silent.create(&path, b"", &EPHEMERAL).await.expect("created");
     let (_, gone) = watching.check_and_watch_stat("/e").await.expect("there");
     let session = silent.into_session();
-    // The connection is gone, the session isn't told to end: it ends by silence.
+    // The connection is gone without a close, so the session ends by its timeout.
     assert_eq!(within(gone.changed()).await.event_type, EventType::NodeDeleted);
     let again = within(Client::connector().with_session(session).connect(server.address())).await;
     assert_eq!(again.expect_err("no more"), Error::SessionExpired);
@@ -98,7 +98,7 @@ async fn a_session_is_taken_up_again_by_another_connection() {
     let again = within(Client::connector().with_session(session).connect(server.address())).await;
     let again = again.expect("the session lives");
     assert_eq!(again.session_id(), id);
-    let stat = watching.check_stat("/e").await.expect("answered").expect("its ephemeral lives too");
+    let stat = watching.check_stat("/e").await.expect("a response").expect("its ephemeral lives too");
     assert_eq!(stat.ephemeral_owner, id.0);
     again.delete(&path, None).await.expect("it is writable again");
 }
@@ -115,10 +115,10 @@ async fn sequential_names_count_up_whatever_was_removed() {
 }
 
 #[tokio::test]
-async fn one_shot_watches_tell_once_and_before_the_change_is_read() {
+async fn one_shot_watches_fire_once_and_before_the_change_is_read() {
     let server = Server::start().await;
     let (client, other) = (server.client().await, server.client().await);
-    let (none, created) = client.check_and_watch_stat("/w").await.expect("answered");
+    let (none, created) = client.check_and_watch_stat("/w").await.expect("a response");
     assert_eq!(none, None);
     let (_, _, children) = client.get_and_watch_children("/").await.expect("listed");
     let (made, _) = other.create("/w", b"", &OPEN).await.expect("created");
@@ -136,7 +136,7 @@ async fn one_shot_watches_tell_once_and_before_the_change_is_read() {
 }
 
 #[tokio::test]
-async fn persistent_watches_tell_of_everything_below() {
+async fn persistent_watches_fire_for_everything_below() {
     let server = Server::start().await;
     let (client, other) = (server.client().await, server.client().await);
     client.create("/p", b"", &OPEN).await.expect("created");
@@ -185,10 +185,10 @@ async fn a_multi_happens_as_a_whole_or_not_at_all() {
     writer.add_create("/never", b"", &OPEN).expect("a path");
     writer.add_check_version("/epoch", 0).expect("a path");
     writer.add_delete("/m", None).expect("a path");
-    let refused = writer.commit().await.expect_err("the version is 1");
-    assert_eq!(refused, MultiWriteError::OperationFailed { index: 1, source: Error::BadVersion });
+    let failed = writer.commit().await.expect_err("the version is 1");
+    assert_eq!(failed, MultiWriteError::OperationFailed { index: 1, source: Error::BadVersion });
     assert_eq!(client.check_stat("/never").await, Ok(None));
-    assert!(client.check_stat("/m").await.expect("answered").is_some());
+    assert!(client.check_stat("/m").await.expect("a response").is_some());
 
     let mut reader = client.new_multi_reader();
     reader.add_get_data("/m").expect("a path");
@@ -209,10 +209,7 @@ async fn an_acl_keeps_others_out() {
     owner.create("/mine", b"x", &mine).await.expect("created");
     assert_eq!(other.get_data("/mine").await.expect_err("not theirs"), Error::NoAuth);
     assert_eq!(other.set_data("/mine", b"", None).await.expect_err("not theirs"), Error::NoAuth);
-    assert_eq!(
-        other.create("/theirs", b"", &mine).await.expect_err("nobody has authenticated"),
-        Error::InvalidAcl
-    );
+    assert_eq!(other.create("/theirs", b"", &mine).await.expect_err("not authenticated"), Error::InvalidAcl);
     let users = owner.list_auth_users().await.expect("listed");
     assert!(users.contains(&AuthUser::new("digest", "me")), "{users:?}");
 
@@ -231,10 +228,10 @@ async fn an_acl_keeps_others_out() {
 }
 
 #[tokio::test]
-async fn requests_of_one_client_are_answered_in_their_order() {
+async fn requests_of_one_client_complete_in_their_order() {
     let server = Server::start().await;
     let client = server.client().await;
-    // All are sent before the first is answered: each read sees the writes before it and none behind it.
+    // All are sent before the first response: each read sees the writes before it and none after it.
     let made = client.create("/o", b"0", &OPEN);
     let one = client.get_data("/o");
     let set = client.set_data("/o", b"1", Some(0));
@@ -277,7 +274,7 @@ async fn a_restart_keeps_data_and_sessions_and_clients_come_back_by_themselves()
         })
         .await;
         assert_eq!((kept.0.as_slice(), kept.1.version), (&b"2"[..], 1), "round {round}");
-        let stat = client.check_stat("/kept/e").await.expect("answered").expect("the session lives");
+        let stat = client.check_stat("/kept/e").await.expect("a response").expect("the session lives");
         assert_eq!((stat.czxid, stat.ephemeral_owner), (ephemeral.czxid, client.session_id().0));
     }
     // The watch was set again by the client, and fires on the first change since.
@@ -307,6 +304,6 @@ async fn what_was_acknowledged_survives_a_crash() {
     let names = other.list_children("/").await.expect("listed");
     assert_eq!(names.len(), 300);
     assert!(!names.contains(&"n7".to_owned()) && names.contains(&"e".to_owned()));
-    let stat = other.check_stat("/n299").await.expect("answered").expect("it is there");
-    assert_eq!(Some(stat), client.check_stat("/n299").await.expect("answered"));
+    let stat = other.check_stat("/n299").await.expect("a response").expect("it is there");
+    assert_eq!(Some(stat), client.check_stat("/n299").await.expect("a response"));
 }

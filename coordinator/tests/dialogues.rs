@@ -1,8 +1,8 @@
-//! Dialogues: what the servers of a cell say to one another in well-known situations, as golden text.
+//! Dialogues: the messages between the servers of an ensemble in well-known situations, as golden text.
 //!
 //! A file of `dialogues/` holds commands (lines that begin with `>`) and, below each, the messages that were
-//! delivered while it ran. `LOGGOS_DIALOGUES=write` writes the files anew after a wanted change; read the
-//! difference before it is committed.
+//! delivered while it ran. `LOGGOS_DIALOGUES=write` rewrites the files after an intended change; read the
+//! diff before you commit it.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -54,30 +54,30 @@ fn play(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/dialogues/{name}.txt"));
     let text = fs::read_to_string(&path).unwrap();
     let mut stage = Stage { ensemble: Cell::of(1), reads: 0, shown: Vec::new() };
-    let mut told = String::new();
+    let mut transcript = String::new();
     for line in text.lines() {
         if line.starts_with('#') {
-            writeln!(told, "{line}").unwrap();
+            writeln!(transcript, "{line}").unwrap();
         } else if let Some(command) = line.strip_prefix("> ") {
-            writeln!(told, "\n> {command}").unwrap();
-            stage.perform(command, &mut told);
+            writeln!(transcript, "\n> {command}").unwrap();
+            stage.perform(command, &mut transcript);
         }
     }
-    if std::env::var("LOGGOS_DIALOGUES").is_ok_and(|wish| wish == "write") {
-        fs::write(&path, &told).unwrap();
+    if std::env::var("LOGGOS_DIALOGUES").is_ok_and(|mode| mode == "write") {
+        fs::write(&path, &transcript).unwrap();
     }
-    assert_eq!(told, text, "LOGGOS_DIALOGUES=write tells it anew");
+    assert_eq!(transcript, text, "LOGGOS_DIALOGUES=write rewrites it");
 }
 
 struct Stage {
     ensemble: Cell,
     reads: u64,
-    /// Messages of each kind that are told though they are mostly noise.
+    /// The kinds of routine messages that are shown nevertheless.
     shown: Vec<String>,
 }
 
 impl Stage {
-    fn perform(&mut self, command: &str, told: &mut String) {
+    fn perform(&mut self, command: &str, transcript: &mut String) {
         let words: Vec<&str> = command.split(' ').collect();
         let server = |at: usize| id(words[at].parse().unwrap());
         let span = |at: usize| Duration::from_millis(words[at].strip_suffix("ms").unwrap().parse().unwrap());
@@ -86,7 +86,7 @@ impl Stage {
             "cell" => self.ensemble = Cell::of(words[1].parse().unwrap()),
             "delay" => self.ensemble.delay = span(1),
             "run" => self.ensemble.run(span(1)),
-            // How that goes is told by `election` alone.
+            // Only `election` shows these messages.
             "elect" => {
                 self.ensemble.elect_this(server(1));
                 self.ensemble.trace.clear();
@@ -106,23 +106,23 @@ impl Stage {
                 self.ensemble.feed(server(1), Event::Read(ReadId(self.reads)));
             }
             "show" => self.shown = words[1..].iter().map(|word| (*word).to_owned()).collect(),
-            "state" => self.tell_state(told),
+            "state" => self.write_state(transcript),
             other => panic!("no such command: {other}"),
         }
         for (_, envelope) in &self.ensemble.trace {
             let kind = envelope.message.name();
             let noise = ["Heartbeat", "HeartbeatAck"].contains(&kind);
             if !noise || self.shown.iter().any(|shown| shown == kind) {
-                writeln!(told, "{} -> {} {}", envelope.from, envelope.to, describe(&envelope.message))
+                writeln!(transcript, "{} -> {} {}", envelope.from, envelope.to, describe(&envelope.message))
                     .unwrap();
             }
         }
     }
 
-    fn tell_state(&self, told: &mut String) {
+    fn write_state(&self, transcript: &mut String) {
         for (server, node) in &self.ensemble.nodes {
             let Some(engine) = &node.engine else {
-                writeln!(told, "{server} is down").unwrap();
+                writeln!(transcript, "{server} is down").unwrap();
                 continue;
             };
             let applied: Vec<String> = node.applied.iter().map(|(_, value)| value_of(value)).collect();
@@ -132,10 +132,11 @@ impl Stage {
                 (_, true) => "knows no leader".to_owned(),
                 _ => format!("follows {leader}"),
             };
-            writeln!(told, "{server} {role}, promised {promised}, applied {}", applied.join(" ")).unwrap();
+            writeln!(transcript, "{server} {role}, promised {promised}, applied {}", applied.join(" "))
+                .unwrap();
             for (read, ready) in &node.reads {
                 let outcome = if *ready { "ready" } else { "refused" };
-                writeln!(told, "{server} read {} {outcome}", read.0).unwrap();
+                writeln!(transcript, "{server} read {} {outcome}", read.0).unwrap();
             }
         }
     }

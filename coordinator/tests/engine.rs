@@ -1,7 +1,7 @@
-//! The engine, a few of them joined by hand: elections, choosing, recovery, catching up, reads, membership.
+//! A few engines on a scripted network: elections, choosing, recovery, catching up, reads, membership.
 //!
-//! Each test stages one situation. Random faults over whole cells are the simulator's, exhaustive
-//! interleavings the model checker's.
+//! Each test stages one situation. The simulator covers random faults, and the model checker exhaustive
+//! interleavings.
 
 #[path = "support/hand.rs"]
 mod hand;
@@ -18,7 +18,7 @@ use loggos_coordinator::paxos::value::Value;
 const LONG: Duration = Duration::from_secs(2);
 
 #[test]
-fn a_cell_of_one_chooses_without_any_network() {
+fn an_ensemble_of_one_chooses_without_any_network() {
     let mut ensemble = Cell::of(1);
     ensemble.elect();
     ensemble.propose(id(1), "a");
@@ -56,7 +56,7 @@ fn three_elect_a_leader_and_apply_the_same_in_the_same_order() {
 /// Servers on two continents: 150 ms each way, heartbeat and lease raised as `--heartbeat-ms 200 --lease-ms
 /// 1200` does.
 #[test]
-fn a_cell_over_a_long_way_keeps_its_leader_and_replaces_a_lost_one() {
+fn a_distant_ensemble_keeps_its_leader_and_replaces_a_lost_one() {
     let lease = Duration::from_millis(1200);
     let options = Options {
         heartbeat: Duration::from_millis(200),
@@ -107,7 +107,7 @@ fn a_dead_leader_is_followed_by_one_that_keeps_what_was_chosen() {
 }
 
 #[test]
-fn a_leader_cut_off_steps_down_and_loses_what_was_never_chosen() {
+fn an_isolated_leader_steps_down_and_loses_what_was_never_chosen() {
     let mut ensemble = Cell::of(3);
     let old = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
@@ -131,7 +131,7 @@ fn a_gap_is_filled_with_a_noop_and_a_vote_beyond_it_survives() {
     let mut ensemble = Cell::of(3);
     ensemble.elect_this(id(1));
     ensemble.run(Duration::from_millis(200));
-    // "gone" reaches nobody; "seen" reaches server 2's disk, but no vote comes back.
+    // "gone" reaches no other server; "seen" reaches server 2's disk, but no vote comes back.
     ensemble.cut_off(id(1));
     ensemble.propose(id(1), "gone");
     ensemble.run(Duration::from_millis(5));
@@ -214,7 +214,7 @@ fn reads_anywhere_see_all_that_was_chosen_before() {
 }
 
 #[test]
-fn a_leader_cut_off_answers_no_read_once_another_may_lead() {
+fn an_isolated_leader_serves_no_read_once_another_may_lead() {
     let mut ensemble = Cell::of(3);
     let old = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
@@ -233,11 +233,11 @@ fn a_leader_cut_off_answers_no_read_once_another_may_lead() {
     ensemble.run(LONG);
     let reads = &ensemble.nodes[&old].reads;
     assert!(!reads[&ReadId(9999)]);
-    assert!(reads[&ReadId(1)], "the lease still held right after the cut");
+    assert!(reads[&ReadId(1)], "the lease still held right after the partition");
 }
 
 #[test]
-fn followers_pass_entries_on_and_hear_of_their_fate_at_once() {
+fn followers_forward_entries_and_learn_their_outcome_at_once() {
     let mut ensemble = Cell::of(3);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(220));
@@ -278,7 +278,7 @@ fn touches_reach_the_leader_and_are_confirmed() {
         assert_eq!(heard, 1);
         assert!(ensemble.nodes[&server].told.contains(&Action::TouchesRegistered { batch: 1 }));
     }
-    // At once, wherever in the round that is under way: clients wait for it.
+    // At once, at any point of a round, because clients wait for it.
     for batch in 2..8 {
         ensemble.feed(follower, Event::Touches { batch, payload: entry("alive") });
         ensemble.run(Duration::from_millis(6));
@@ -290,13 +290,13 @@ fn touches_reach_the_leader_and_are_confirmed() {
     }
 }
 
-/// Ends of sessions that a former leader decided may still be chosen before the new one's first word.
+/// A former leader's session expiries may still be chosen before the new one's `LeaderStart`.
 #[test]
-fn a_leader_confirms_no_touches_before_its_first_word_is_chosen() {
+fn a_leader_confirms_no_touches_before_its_leader_start_is_chosen() {
     use loggos_coordinator::paxos::event::Action;
     let mut ensemble = Cell::of(3);
     ensemble.lost.insert("Accepted");
-    ensemble.until("somebody is followed", |ensemble| {
+    ensemble.until("a server follows a leader", |ensemble| {
         (1..=3).any(|n| ![id(0), id(n)].contains(&ensemble.status(id(n)).leader.leader))
     });
     let follows = |n: &u16| ![id(0), id(*n)].contains(&ensemble.status(id(*n)).leader.leader);

@@ -1,4 +1,4 @@
-//! Digests, mending, stalls: engines joined by hand, one situation per test.
+//! Digests, repair and stalls on a scripted network, one situation per test.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -16,12 +16,12 @@ use loggos_coordinator::paxos::mutation::Mutations;
 
 const LONG: Duration = Duration::from_secs(2);
 
-fn told(ensemble: &Cell, server: ServerId, wanted: impl Fn(&Action) -> bool) -> bool {
-    ensemble.nodes[&server].told.iter().any(wanted)
+fn has_emitted(ensemble: &Cell, server: ServerId, matches: impl Fn(&Action) -> bool) -> bool {
+    ensemble.nodes[&server].told.iter().any(matches)
 }
 
 fn differs(ensemble: &Cell, server: ServerId) -> bool {
-    told(
+    has_emitted(
         ensemble,
         server,
         |action| matches!(action, Action::Stop(Violation::StateDiffers { slot }) if slot.raw() == 8),
@@ -33,7 +33,7 @@ fn digest(ensemble: &mut Cell, server: u16, value: u64) {
 }
 
 #[test]
-fn whoever_differs_from_the_majority_stops_and_the_others_go_on() {
+fn a_server_that_differs_from_the_majority_stops_and_the_others_go_on() {
     for wrong in 1..=3 {
         let mut ensemble = Cell::of(3);
         ensemble.may_stop = true;
@@ -62,7 +62,7 @@ fn whoever_differs_from_the_majority_stops_and_the_others_go_on() {
 }
 
 #[test]
-fn of_two_that_differ_neither_stops_and_it_is_told() {
+fn of_two_that_differ_neither_stops_and_it_is_reported() {
     let members = vec![member(1, Role::Voter), member(2, Role::Voter), member(3, Role::Witness)];
     let mut ensemble = Cell::with(members, Options::default(), Mutations::NONE);
     ensemble.elect_this(id(1));
@@ -70,12 +70,12 @@ fn of_two_that_differ_neither_stops_and_it_is_told() {
     digest(&mut ensemble, 1, 5);
     digest(&mut ensemble, 2, 6);
     ensemble.run(LONG);
-    let tells = |action: &Action| *action == Action::StatesDiffer { slot: Slot::new(8) };
-    assert_eq!(ensemble.nodes[&id(1)].told.iter().filter(|action| tells(action)).count(), 1, "once");
+    let is_dispute = |action: &Action| *action == Action::StatesDiffer { slot: Slot::new(8) };
+    assert_eq!(ensemble.nodes[&id(1)].told.iter().filter(|action| is_dispute(action)).count(), 1, "once");
 }
 
 #[test]
-fn what_the_disk_has_lost_memory_writes_again() {
+fn corrupt_records_are_rewritten_from_memory() {
     let mut ensemble = Cell::of(3);
     ensemble.elect_this(id(1));
     for n in 0..20 {
@@ -83,23 +83,23 @@ fn what_the_disk_has_lost_memory_writes_again() {
         ensemble.run(Duration::from_millis(5));
     }
     ensemble.run(LONG);
-    // An open vote: proposed, and not chosen, as the others don't hear.
+    // An open vote: proposed but not chosen, because the leader is isolated.
     ensemble.cut_off(id(1));
     ensemble.propose(id(1), "open");
     ensemble.run(Duration::from_millis(20));
     let open = ensemble.status(id(1)).chosen_upto.next();
     let node = ensemble.nodes.get_mut(&id(1)).unwrap();
     assert!(node.disk.records.iter().any(|record| record.slot() == open));
-    // All of it rots, and is noticed.
+    // All records become corrupt, and a scrub finds that.
     node.disk.records.clear();
     ensemble.feed(id(1), Event::CorruptionFound);
-    let mended = |action: &Action| matches!(action, Action::Repaired { .. });
-    ensemble.until("mended", |ensemble| told(ensemble, id(1), mended));
+    let repaired = |action: &Action| matches!(action, Action::Repaired { .. });
+    ensemble.until("the repair", |ensemble| has_emitted(ensemble, id(1), repaired));
     let disk = &ensemble.nodes[&id(1)].disk;
     let snapshot = disk.snapshot.as_ref().unwrap().0;
     assert_eq!(snapshot, open.minus(1), "a snapshot stands for the prefix");
     assert_eq!(disk.records.iter().map(|record| record.slot()).collect::<Vec<_>>(), [open]);
-    // A start knows everything.
+    // A restart recovers everything.
     ensemble.crash(id(1));
     ensemble.start(id(1));
     assert_eq!(ensemble.status(id(1)).chosen_upto, snapshot);
@@ -125,10 +125,10 @@ fn a_witness_writes_again_what_it_keeps() {
     assert!(kept >= 20);
     ensemble.nodes.get_mut(&id(3)).unwrap().disk.records.clear();
     ensemble.feed(id(3), Event::CorruptionFound);
-    ensemble.until("mended", |ensemble| {
-        told(ensemble, id(3), |action| matches!(action, Action::Repaired { .. }))
+    ensemble.until("the repair", |ensemble| {
+        has_emitted(ensemble, id(3), |action| matches!(action, Action::Repaired { .. }))
     });
-    // It is asked as ever: the full server that knew it all is lost, and the other one lacks it.
+    // Its votes are needed: the full server that had them all is lost, and the other one lacks them.
     ensemble.crash(id(3));
     ensemble.start(id(3));
     ensemble.crash(id(1));
@@ -138,7 +138,7 @@ fn a_witness_writes_again_what_it_keeps() {
 }
 
 #[test]
-fn a_machine_that_stalls_all_the_time_still_comes_to_stand() {
+fn a_machine_that_stalls_all_the_time_still_runs_for_election() {
     let mut ensemble = Cell::of(3);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
@@ -170,14 +170,14 @@ fn a_machine_that_stalls_again_and_again_is_given_more_time() {
         ensemble.until("another leader", |ensemble| ensemble.leader().is_some());
         ensemble.at.since(lost)
     };
-    let (once, habit) = (longest_silence(1), longest_silence(8));
+    let (once, recurring) = (longest_silence(1), longest_silence(8));
     assert!(once < Duration::from_millis(550), "once is an accident: {once:?}");
-    assert!(habit > Duration::from_millis(440), "a habit is reckoned with: {habit:?}");
-    assert!(habit < Duration::from_millis(760), "and the fail-over stays short: {habit:?}");
+    assert!(recurring > Duration::from_millis(440), "recurring stalls stretch the timeout: {recurring:?}");
+    assert!(recurring < Duration::from_millis(760), "and the fail-over stays short: {recurring:?}");
 }
 
 #[test]
-fn what_is_chosen_stands_in_place_of_a_lost_vote_before_a_server_is_certain_again() {
+fn the_chosen_value_replaces_a_lost_vote_before_a_server_is_certain_again() {
     let mut ensemble = Cell::of(3);
     ensemble.elect_this(id(3));
     ensemble.propose(id(3), "a");
@@ -198,6 +198,6 @@ fn what_is_chosen_stands_in_place_of_a_lost_vote_before_a_server_is_certain_agai
     assert!(ensemble.status(id(2)).uncertain);
     ensemble.until("it is certain", |ensemble| !ensemble.status(id(2)).uncertain);
     ensemble.run(LONG);
-    let stands = |record: &Record| matches!(record, Record::Learned { slot: at, .. } if *at == slot);
-    assert!(ensemble.nodes[&id(2)].disk.records.iter().any(stands), "the lost vote is forgotten");
+    let is_learned = |record: &Record| matches!(record, Record::Learned { slot: at, .. } if *at == slot);
+    assert!(ensemble.nodes[&id(2)].disk.records.iter().any(is_learned), "nothing replaces the lost vote");
 }

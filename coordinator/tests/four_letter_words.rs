@@ -1,4 +1,4 @@
-//! The answers to four-letter words, which operators, exporters and some clients read.
+//! The output of four-letter words, which operators, exporters and some clients parse.
 
 mod support;
 
@@ -37,7 +37,7 @@ const KEYS: [&str; 23] = [
     "max_client_response_size",
 ];
 
-async fn ask(address: &str, word: &str) -> String {
+async fn send_word(address: &str, word: &str) -> String {
     let mut raw = Raw::connect(address).await;
     raw.send_bytes(word.as_bytes()).await;
     raw.text().await
@@ -71,7 +71,7 @@ fn value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix("zk_")?.strip_prefix(key)?.strip_prefix('\t'))
 }
 
-/// Checks the answers of either server while a client watches a missing node.
+/// Checks the output of either server while a client watches a missing node.
 async fn speaks_as_zookeeper(address: &str) {
     let (mut raw, own) = Raw::open(address).await;
     raw.send(&[(1, Request::Exists { path: "/watched".to_owned(), watch: true })]).await;
@@ -86,12 +86,12 @@ async fn speaks_as_zookeeper(address: &str) {
         ("wchc", "#\n\t/watched"),
         ("wchp", "/watched\n\t#"),
     ] {
-        assert_eq!(shape(&ask(address, word).await), expected, "{word}");
+        assert_eq!(shape(&send_word(address, word).await), expected, "{word}");
     }
     let session = format!("0x{:x}", own.session.raw());
     raw.send(&[(2, Request::Exists { path: "/".to_owned(), watch: false })]).await;
     assert_eq!(raw.outcome().await, (2, ErrorCode::OK));
-    let cons = ask(address, "cons").await;
+    let cons = send_word(address, "cons").await;
     let details = format!(
         "sid={session},lop=EXIS,est=#,to=10000,lcxid=0x2,lzxid=#,lresp=#,llat=#,minlat=#,avglat=#,maxlat=#)"
     );
@@ -101,26 +101,26 @@ async fn speaks_as_zookeeper(address: &str) {
         line.contains(&format!("sid={session},lop=EXIS,est=")) && line.contains(",to=10000,lcxid=0x2,"),
         "{line}"
     );
-    let dump = ask(address, "dump").await;
+    let dump = send_word(address, "dump").await;
     let headings = [
         "SessionTracker dump:\nSession Sets (",
         " expire at ",
         "ephemeral nodes dump:\n",
         "Connections dump:\nConnections Sets (",
     ];
-    let places = headings.map(|heading| dump.find(heading));
-    assert!(places.iter().all(Option::is_some) && places.is_sorted(), "{dump}");
-    let conf = ask(address, "conf").await;
+    let positions = headings.map(|heading| dump.find(heading));
+    assert!(positions.iter().all(Option::is_some) && positions.is_sorted(), "{dump}");
+    let conf = send_word(address, "conf").await;
     for key in ["dataDirSize", "dataLogSize", "clientPortListenBacklog", "maxClientCnxns", "serverId"] {
         assert!(conf.lines().any(|line| line.starts_with(&format!("{key}="))), "{key}: {conf}");
     }
-    assert_eq!(ask(address, "gtmk").await, "306");
-    assert_eq!(ask(address, "stmk\0\0\0\0\0\0\0\u{2}").await, "2");
-    assert_eq!(ask(address, "gtmk").await, "2");
-    assert_eq!(ask(address, "stmk\0\0\0\0\0\0\u{1}2").await, "306");
-    assert!(ask(address, "wchc").await.starts_with(&format!("{session}\n\t/watched\n")));
-    assert!(ask(address, "wchp").await.starts_with(&format!("/watched\n\t{session}\n")));
-    let monitor = ask(address, "mntr").await;
+    assert_eq!(send_word(address, "gtmk").await, "306");
+    assert_eq!(send_word(address, "stmk\0\0\0\0\0\0\0\u{2}").await, "2");
+    assert_eq!(send_word(address, "gtmk").await, "2");
+    assert_eq!(send_word(address, "stmk\0\0\0\0\0\0\u{1}2").await, "306");
+    assert!(send_word(address, "wchc").await.starts_with(&format!("{session}\n\t/watched\n")));
+    assert!(send_word(address, "wchp").await.starts_with(&format!("/watched\n\t{session}\n")));
+    let monitor = send_word(address, "mntr").await;
     for key in KEYS {
         assert!(value(&monitor, key).is_some(), "{key}: {monitor}");
     }
@@ -139,10 +139,10 @@ async fn texts_have_the_shape_that_zookeeper_gives_them() {
 }
 
 #[tokio::test]
-async fn counts_outlive_connections_and_are_set_back_when_asked() {
+async fn counts_outlive_connections_and_are_reset_on_request() {
     let server = Server::start_of_our_own(|_| {}).await;
     let received = async || {
-        let text = ask(server.address(), "mntr").await;
+        let text = send_word(server.address(), "mntr").await;
         value(&text, "packets_received").expect("a count").parse::<u64>().expect("a number")
     };
     let (mut raw, _) = Raw::open(server.address()).await;
@@ -151,30 +151,30 @@ async fn counts_outlive_connections_and_are_set_back_when_asked() {
     assert_eq!(raw.frame().await, None);
     let (mut raw, _) = Raw::open(server.address()).await;
     assert_eq!(received().await, 3);
-    ask(server.address(), "crst").await;
-    assert!(ask(server.address(), "stat").await.contains("(queued=0,recved=0,sent=0)"));
+    send_word(server.address(), "crst").await;
+    assert!(send_word(server.address(), "stat").await.contains("(queued=0,recved=0,sent=0)"));
     assert_eq!(received().await, 3, "only the connections' own counts are set back");
-    ask(server.address(), "srst").await;
+    send_word(server.address(), "srst").await;
     assert_eq!(received().await, 0);
     raw.send(&[(1, Request::Exists { path: "/".to_owned(), watch: false })]).await;
     assert_eq!(raw.outcome().await, (1, ErrorCode::OK));
     assert_eq!(received().await, 1);
-    let dirs = ask(server.address(), "dirs").await;
+    let dirs = send_word(server.address(), "dirs").await;
     assert!(!dirs.contains("logdir_size: 0\n"), "{dirs}");
 }
 
 #[tokio::test]
-async fn a_leader_tells_who_follows_it() {
+async fn a_leader_reports_its_followers() {
     let ensemble = Ensemble::form(|_| {}).await;
     let deadline = Instant::now() + DEADLINE;
     loop {
         let leader = ensemble.leader().await;
-        let text = ask(&ensemble.address(leader), "mntr").await;
-        let follower = ask(&ensemble.address((leader + 1) % 3), "mntr").await;
+        let text = send_word(&ensemble.address(leader), "mntr").await;
+        let follower = send_word(&ensemble.address((leader + 1) % 3), "mntr").await;
         let numbers = ["quorum_size", "learners", "synced_followers", "synced_observers", "pending_syncs"]
             .map(|key| value(&text, key));
         let elsewhere = ["quorum_size", "learners", "loggos_lease_left_ms"].map(|key| value(&follower, key));
-        // Not from the first moment on: the others have to answer first.
+        // Only once the followers have acknowledged a heartbeat.
         if numbers == [Some("3"), Some("2"), Some("2"), Some("0"), Some("0")]
             && elsewhere == [Some("3"), None, None]
         {
@@ -182,7 +182,7 @@ async fn a_leader_tells_who_follows_it() {
             assert_ne!(value(&text, "loggos_ballot"), Some("0.0"));
             assert_eq!(value(&text, "peer_state"), Some("leading - broadcast"));
             assert_eq!(value(&follower, "peer_state"), Some("following - broadcast"));
-            let conf = ask(&ensemble.address(leader), "conf").await;
+            let conf = send_word(&ensemble.address(leader), "conf").await;
             assert!(conf.contains("\npeerType=0\nmembership: \nserver.1="), "{conf}");
             for key in ["leader_uptime", "loggos_applied", "loggos_lease_left_ms"] {
                 assert!(
@@ -220,23 +220,23 @@ async fn operators_get_their_texts() {
     }
 }
 
-/// As go-zookeeper's `FLWSrvr` takes the first line to pieces.
+/// go-zookeeper's `FLWSrvr` parses the first line like this.
 #[tokio::test]
 async fn the_version_has_a_day_that_clients_can_read() {
     let server = Server::start_of_our_own(|options| options.connections_per_address = 60).await;
-    let text = ask(server.address(), "srvr").await;
+    let text = send_word(server.address(), "srvr").await;
     let built = text.lines().next().and_then(|line| line.split_once(", built on ")).expect("a day").1;
     let digits: String = built.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
     assert_eq!(digits, "00/00/0000 00:00 UTC", "{text}");
-    assert!(ask(server.address(), "conf").await.contains("\nmaxClientCnxns=60\n"));
+    assert!(send_word(server.address(), "conf").await.contains("\nmaxClientCnxns=60\n"));
 }
 
 #[tokio::test]
 async fn words_that_clients_compare_have_no_newline() {
     let server = Server::start_of_our_own(|_| {}).await;
-    for (word, answer) in [("ruok", "imok"), ("isro", "rw")] {
+    for (word, expected) in [("ruok", "imok"), ("isro", "rw")] {
         let mut raw = Raw::connect(server.address()).await;
         raw.send_bytes(word.as_bytes()).await;
-        assert_eq!(raw.text().await, answer);
+        assert_eq!(raw.text().await, expected);
     }
 }

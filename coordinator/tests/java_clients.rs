@@ -1,5 +1,5 @@
-//! Java's clients, unmodified: Curator's framework and recipes, and ZooKeeper's own command line. Skipped where
-//! `make setup` could not fetch them.
+//! Java's clients, unmodified: Curator's framework and recipes, and ZooKeeper's own command line. Skipped
+//! where `make setup` could not fetch them.
 
 mod support;
 
@@ -101,13 +101,13 @@ async fn zookeeper_s_command_line_works() {
     let input: String = SCRIPT.iter().map(|(command, _)| format!("{command}\n")).collect();
     let (_, text) = run(java, &[main, "-waitforconnection", "-server", server.address()], &input).await;
     let mut rest = text.as_str();
-    for (command, answers) in SCRIPT {
-        for answer in *answers {
-            let at = rest.find(answer);
+    for (command, outputs) in SCRIPT {
+        for expected in *outputs {
+            let at = rest.find(expected);
             let at = at.unwrap_or_else(|| {
-                panic!("{command}: no \"{answer}\" in what follows:\n{rest}\nall:\n{text}")
+                panic!("{command}: no \"{expected}\" in what follows:\n{rest}\nall:\n{text}")
             });
-            rest = &rest[at + answer.len()..];
+            rest = &rest[at + expected.len()..];
         }
     }
 }

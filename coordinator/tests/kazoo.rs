@@ -1,5 +1,5 @@
-//! kazoo's nodes, watches, recipes, transactions and ACLs against a server of ours. Skipped where `make setup` has
-//! not installed kazoo.
+//! kazoo's nodes, watches, recipes, transactions and ACLs against a server of ours. Skipped where `make
+//! setup` has not installed kazoo.
 
 mod support;
 

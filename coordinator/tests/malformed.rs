@@ -1,6 +1,6 @@
-//! Bytes that are no request, or no handshake: each gets what ZooKeeper 3.9 gives, as `malformed.txt` says, and the
-//! server goes on for everybody else. Where the pinned ZooKeeper is there it is asked the same;
-//! `LOGGOS_MALFORMED=write` has it tell the text anew.
+//! Malformed requests and handshakes. Each gets ZooKeeper 3.9's reaction as recorded in `malformed.txt`, and
+//! the server keeps serving other clients. If the pinned ZooKeeper is installed it is tested too, and
+//! `LOGGOS_MALFORMED=write` records its reactions again.
 
 mod support;
 
@@ -16,9 +16,9 @@ use loggos_protocol::zookeeper::{Acl, ConnectResponse, ErrorCode, ReplyHeader, R
 use support::Server;
 use support::raw::{Raw, connect_request};
 
-/// The number of the request that asks whether the connection is served still.
+/// The xid of the request that probes whether the connection is still served.
 const PROBE: i32 = 4242;
-/// The number of the malformed one.
+/// The xid of the malformed request.
 const ODD: i32 = 7;
 const TEXT: &str = "tests/malformed.txt";
 
@@ -38,7 +38,7 @@ fn body(request: &Request) -> Vec<u8> {
     payload[8..].to_vec()
 }
 
-/// One sound request of each operation; none changes anything that another case sees.
+/// One valid request of each operation. None changes anything that another case sees.
 fn sound() -> Vec<(&'static str, i32, Request)> {
     let path = || "/none/x".to_owned();
     let create = |code, flags, ttl_ms| {
@@ -85,7 +85,7 @@ fn sound() -> Vec<(&'static str, i32, Request)> {
     ]
 }
 
-/// Every operation, cut, prolonged, and with a first text that can't be.
+/// Every operation: truncated, extended, and with an invalid first string.
 fn requests() -> Vec<Case> {
     let mut cases = Vec::new();
     for (name, code, request) in sound() {
@@ -158,7 +158,7 @@ fn requests() -> Vec<Case> {
 }
 
 /// The reaction to a frame: the reply's error, and whether the connection is still served.
-async fn answer(address: &str, payload: &[u8]) -> String {
+async fn react_to_request(address: &str, payload: &[u8]) -> String {
     let (mut raw, _) = Raw::open(address).await;
     raw.send_payload(payload).await;
     let Some(frame) = raw.frame().await else { return "closed".to_owned() };
@@ -215,7 +215,7 @@ fn connect_request_with(password: Bytes) -> loggos_protocol::zookeeper::ConnectR
     loggos_protocol::zookeeper::ConnectRequest { password, session: SessionId::new(0), ..connect_request() }
 }
 
-async fn welcome(address: &str, payload: &[u8]) -> String {
+async fn react_to_handshake(address: &str, payload: &[u8]) -> String {
     let mut raw = Raw::connect(address).await;
     raw.send_payload(payload).await;
     if payload.len() < 28 {
@@ -229,13 +229,13 @@ async fn welcome(address: &str, payload: &[u8]) -> String {
     format!("{session} for {} ms, {read_only} read-only", response.timeout_ms)
 }
 
-async fn told(address: &str) -> String {
+async fn reactions(address: &str) -> String {
     let mut text = String::new();
     for (name, payload) in handshakes() {
-        writeln!(text, "handshake: {name}: {}", welcome(address, &payload).await).expect("text");
+        writeln!(text, "handshake: {name}: {}", react_to_handshake(address, &payload).await).expect("text");
     }
     for (name, payload) in requests() {
-        writeln!(text, "{name}: {}", answer(address, &payload).await).expect("text");
+        writeln!(text, "{name}: {}", react_to_request(address, &payload).await).expect("text");
     }
     let (mut other, _) = Raw::open(address).await;
     other.send(&[(XID_PING, Request::Ping)]).await;
@@ -243,13 +243,13 @@ async fn told(address: &str) -> String {
     text
 }
 
-/// Where ours differs on purpose: SASL is refused, where ZooKeeper without it says yes and means nothing by it.
+/// The deliberate difference: SASL is rejected, where an unconfigured ZooKeeper accepts it without effect.
 fn is_different(ours: &str) -> bool {
     ours.starts_with("sasl, ") && ours.ends_with(": AUTH_FAILED, closed")
 }
 
-fn compare(told: &str, expected: &str, whose: &str) {
-    let differing: Vec<String> = told
+fn compare(reactions: &str, expected: &str, whose: &str) {
+    let differing: Vec<String> = reactions
         .lines()
         .zip(expected.lines())
         .filter(|(ours, theirs)| ours != theirs && !is_different(ours))
@@ -262,15 +262,15 @@ fn compare(told: &str, expected: &str, whose: &str) {
         expected.lines().count(),
         differing.join("\n")
     );
-    assert_eq!(told.lines().count(), expected.lines().count());
+    assert_eq!(reactions.lines().count(), expected.lines().count());
 }
 
 #[tokio::test]
 async fn malformed_bytes_get_what_zookeeper_gives() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(TEXT);
     if let Some(zookeeper) = ZooKeeper::start_pinned() {
-        let theirs = told(&zookeeper.address()).await;
-        if std::env::var("LOGGOS_MALFORMED").is_ok_and(|wish| wish == "write") {
+        let theirs = reactions(&zookeeper.address()).await;
+        if std::env::var("LOGGOS_MALFORMED").is_ok_and(|mode| mode == "write") {
             std::fs::write(&path, &theirs).expect("a file");
         }
         let kept = std::fs::read_to_string(&path).expect("the text");
@@ -278,5 +278,5 @@ async fn malformed_bytes_get_what_zookeeper_gives() {
     }
     let server = Server::start_of_our_own(|_| {}).await;
     let expected = std::fs::read_to_string(&path).expect("the text");
-    compare(&told(server.address()).await, &expected, "ZooKeeper");
+    compare(&reactions(server.address()).await, &expected, "ZooKeeper");
 }

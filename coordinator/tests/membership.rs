@@ -1,4 +1,4 @@
-//! Memberships, witnesses, snapshots, hand-overs: engines joined by hand, one situation per test.
+//! Memberships, witnesses, snapshots and leadership transfers on a scripted network, one situation per test.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -26,7 +26,7 @@ fn outcome(node: &Node, request: u64) -> Option<Result<(), ChangeError>> {
     })
 }
 
-/// Asks the leader for a change and waits for the outcome.
+/// Requests a change from the leader, and waits for the outcome.
 fn change(ensemble: &mut Cell, request: u64, change: Change) -> Result<(), ChangeError> {
     let leader = ensemble.elect();
     ensemble.feed(leader, Event::Reconfigure { id: RequestId(request), change });
@@ -34,9 +34,9 @@ fn change(ensemble: &mut Cell, request: u64, change: Change) -> Result<(), Chang
     outcome(&ensemble.nodes[&leader], request).unwrap()
 }
 
-/// A new server joins as a learner and is started under the identity that it was given.
-fn join(ensemble: &mut Cell, request: u64, place: u16) -> ServerId {
-    let mut new = member(place, Role::Learner);
+/// A new server joins as a learner, and is started under its assigned id.
+fn join(ensemble: &mut Cell, request: u64, host: u16) -> ServerId {
+    let mut new = member(host, Role::Learner);
     new.token = request + 1000;
     change(ensemble, request, Change::Join { member: new.clone() }).unwrap();
     let leader = ensemble.elect();
@@ -109,12 +109,12 @@ fn one_change_at_a_time_and_only_to_a_live_majority() {
         .feed(leader, Event::Reconfigure { id: RequestId(3), change: Change::Join { member: two.clone() } });
     assert_eq!(outcome(&ensemble.nodes[&leader], 3), Some(Err(ChangeError::InProgress)));
     ensemble.until("the first change", |ensemble| outcome(&ensemble.nodes[&leader], 2) == Some(Ok(())));
-    // Asked again, it is the same server.
+    // A repeated join is the same server.
     assert_eq!(change(&mut ensemble, 4, Change::Join { member: one }), Ok(()));
     assert_eq!(change(&mut ensemble, 5, Change::Join { member: two }), Ok(()));
     assert_eq!(ensemble.status(leader).config.members.len(), 5);
 
-    // Neither has ever been started: with them the cell would stand still.
+    // Neither has ever been started, so the ensemble would have no majority.
     let five = Change::Voters([leader, id(4), id(5)].into());
     assert_eq!(change(&mut ensemble, 6, five), Err(ChangeError::NoQuorum));
     let even = Change::Voters([id(1), id(2)].into());
@@ -125,13 +125,13 @@ fn one_change_at_a_time_and_only_to_a_live_majority() {
 }
 
 #[test]
-fn a_server_that_lost_its_disk_comes_back_under_a_new_name_and_takes_its_own_place() {
+fn a_server_that_lost_its_disk_comes_back_under_a_new_id_and_replaces_itself() {
     let mut ensemble = Cell::of(3);
     ensemble.elect_this(id(1));
     ensemble.propose(id(1), "a");
     ensemble.run(LONG);
     ensemble.crash(id(3));
-    // The same address, an empty disk: a new identity.
+    // The same address with an empty disk gets a new id.
     let new = join(&mut ensemble, 1, 3);
     assert_eq!(new, id(4));
     ensemble.run(LONG);
@@ -152,7 +152,7 @@ fn a_new_server_catches_up_though_all_servers_of_the_beginning_are_gone() {
     let mut ensemble = Cell::of(3);
     ensemble.peers_only = true;
     ensemble.elect();
-    // Each answer to who catches up holds a part of the log: it ends among the old memberships.
+    // Each fetch response holds only a part of the log, which ends among the old memberships.
     let long = "x".repeat(600 << 10);
     for round in 0..4 {
         let leader = ensemble.elect();
@@ -165,16 +165,13 @@ fn a_new_server_catches_up_though_all_servers_of_the_beginning_are_gone() {
         join(&mut ensemble, round, host);
         ensemble.run(LONG);
         let leader = ensemble.elect();
-        assert!(
-            !voters(&ensemble, leader).contains(&lost),
-            "round {round}: a new server has taken its place"
-        );
+        assert!(!voters(&ensemble, leader).contains(&lost), "round {round}: a new server has replaced it");
     }
     ensemble.check();
 }
 
 #[test]
-fn a_spare_takes_the_place_of_a_voter_that_is_dead_for_good() {
+fn a_spare_replaces_a_voter_that_is_dead_for_good() {
     let options = Options { replace_after: Duration::from_secs(3), ..Options::default() };
     let mut ensemble = Cell::with(full(3), options, Mutations::NONE);
     ensemble.elect_this(id(1));
@@ -186,7 +183,7 @@ fn a_spare_takes_the_place_of_a_voter_that_is_dead_for_good() {
     assert_eq!(voters(&ensemble, id(1)), [1, 2, 3], "too early");
     ensemble.run(Duration::from_secs(4));
     assert_eq!(voters(&ensemble, id(1)), [1, 3, spare.raw()]);
-    // The dead one comes back, hears of its removal, and leaves the others in peace.
+    // The dead server returns, learns of its removal, and does not disturb the others.
     let leader = ensemble.elect();
     let ballot = ensemble.nodes[&leader].view.ballot;
     ensemble.start(id(2));
@@ -205,7 +202,7 @@ fn a_change_begun_by_a_leader_that_dies_is_carried_through_by_the_next() {
     ensemble.run(LONG);
     let five = Change::Voters([id(1), id(2), id(3), new[0], new[1]].into());
     ensemble.feed(id(1), Event::Reconfigure { id: RequestId(3), change: five });
-    // The membership is chosen, the no-ops behind it are not.
+    // The membership is chosen, the no-ops after it are not.
     ensemble.run(Duration::from_micros(2500));
     ensemble.crash(id(1));
     ensemble.until("another leader", |ensemble| ensemble.leader().is_some());
@@ -222,7 +219,7 @@ fn a_change_begun_by_a_leader_that_dies_is_carried_through_by_the_next() {
 }
 
 #[test]
-fn leadership_is_handed_over_without_waiting_for_the_lease() {
+fn leadership_is_transferred_without_waiting_for_the_lease() {
     let mut ensemble = Cell::of(3);
     let old = ensemble.elect();
     ensemble.propose(old, "a");
@@ -242,7 +239,7 @@ fn leadership_is_handed_over_without_waiting_for_the_lease() {
 }
 
 #[test]
-fn a_hand_over_to_a_deaf_server_is_taken_back() {
+fn a_transfer_to_an_unreachable_server_is_aborted() {
     let mut ensemble = Cell::of(3);
     let old = ensemble.elect();
     ensemble.run(LONG);
@@ -258,7 +255,7 @@ fn a_hand_over_to_a_deaf_server_is_taken_back() {
 }
 
 #[test]
-fn a_leader_with_a_stalled_disk_hands_over() {
+fn a_leader_with_a_stalled_disk_transfers_its_leadership() {
     let mut ensemble = Cell::of(3);
     let old = ensemble.elect();
     ensemble.run(LONG);
@@ -296,7 +293,7 @@ fn with_all_disks_slow_the_leader_stays_and_a_lost_one_is_replaced() {
 }
 
 #[test]
-fn a_server_below_everybodys_log_gets_a_snapshot_and_then_the_tail() {
+fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
     let options = Options { snapshot_entries: 100, keep_slots: 20, ..Options::default() };
     let mut ensemble = Cell::with(full(3), options, Mutations::NONE);
     let leader = ensemble.elect();
@@ -332,7 +329,7 @@ fn two_and_a_witness() -> Cell {
 }
 
 #[test]
-fn a_witness_is_left_alone_while_both_full_voters_answer() {
+fn a_witness_is_left_alone_while_both_full_voters_respond() {
     let mut ensemble = two_and_a_witness();
     let leader = ensemble.elect();
     assert_ne!(leader, id(3));
@@ -377,8 +374,11 @@ fn two_full_voters_and_a_witness_survive_one_loss_after_another() {
     // The commit index is stored with the next write.
     ensemble.propose(id(2), "next");
     ensemble.run(LONG);
-    assert!(ensemble.nodes[&id(3)].disk.records.is_empty(), "both know everything: the witness has let go");
-    // Restarted without a leader's word, the two find each other again.
+    assert!(
+        ensemble.nodes[&id(3)].disk.records.is_empty(),
+        "both know everything: the witness has released its votes"
+    );
+    // After a restart without a leader, the two find each other again.
     for server in 1..=3 {
         ensemble.crash(id(server));
     }
@@ -419,8 +419,8 @@ fn a_witness_hears_of_memberships() {
     assert_eq!(ensemble.entries(new), ["a", "b"]);
 }
 
-/// The witness lets go of what every full voter knows. One that was removed while it lagged doesn't know that
-/// it was, and must not take the witness' silence for free slots.
+/// The witness releases what every full voter knows. A server that was removed while it lagged doesn't know
+/// that, and must not take the witness's missing reports for free slots.
 #[test]
 fn a_witness_does_not_help_a_removed_server_to_lead() {
     let mut ensemble = two_and_a_witness();
@@ -437,7 +437,7 @@ fn a_witness_does_not_help_a_removed_server_to_lead() {
         ensemble.propose(id(1), &n.to_string());
         ensemble.run(LONG);
     }
-    assert!(ensemble.nodes[&id(3)].disk.records.is_empty(), "the witness has let go");
+    assert!(ensemble.nodes[&id(3)].disk.records.is_empty(), "the witness has released its votes");
     ensemble.crash(id(1));
     ensemble.crash(new);
     ensemble.heal();
@@ -451,7 +451,7 @@ fn a_witness_does_not_help_a_removed_server_to_lead() {
 }
 
 #[test]
-fn an_uncertain_server_is_not_believed_when_it_knows_of_nothing() {
+fn an_uncertain_server_is_not_trusted_when_it_reports_no_vote() {
     let mut ensemble = Cell::of(3);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
@@ -465,7 +465,7 @@ fn an_uncertain_server_is_not_believed_when_it_knows_of_nothing() {
         ensemble.crash(id(server));
     }
     ensemble.heal();
-    damage(&mut ensemble, id(2), slot.minus(1));
+    corrupt_votes(&mut ensemble, id(2), slot.minus(1));
     ensemble.start(id(2));
     ensemble.start(id(3));
     ensemble.run(Duration::from_secs(5));
@@ -483,8 +483,8 @@ fn an_uncertain_server_is_not_believed_when_it_knows_of_nothing() {
     ensemble.check();
 }
 
-/// Pulls the plug, and has votes above a slot unreadable afterwards.
-fn damage(ensemble: &mut Cell, server: ServerId, above: Slot) {
+/// Crashes a server, and corrupts its votes above a slot.
+fn corrupt_votes(ensemble: &mut Cell, server: ServerId, above: Slot) {
     ensemble.crash(server);
     let disk = &mut ensemble.nodes.get_mut(&server).unwrap().disk;
     disk.records.retain(|record| record.slot() <= above);
@@ -492,13 +492,13 @@ fn damage(ensemble: &mut Cell, server: ServerId, above: Slot) {
 }
 
 #[test]
-fn who_was_uncertain_when_it_promised_is_asked_again() {
+fn a_server_that_promised_while_uncertain_is_prepared_again() {
     let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
     ensemble.elect();
     ensemble.run(LONG);
     for server in 1..=3 {
         let upto = ensemble.status(id(server)).chosen_upto;
-        if server == 3 { damage(&mut ensemble, id(3), upto) } else { ensemble.crash(id(server)) }
+        if server == 3 { corrupt_votes(&mut ensemble, id(3), upto) } else { ensemble.crash(id(server)) }
     }
     (1..=3).for_each(|server| ensemble.start(id(server)));
     assert_ne!(ensemble.elect(), id(3));
@@ -511,13 +511,13 @@ fn who_was_uncertain_when_it_promised_is_asked_again() {
     assert_eq!(ensemble.entries(id(3)), ["a"]);
 }
 
-/// Voters 1, 2, 3 become 1, 4, 5, and 1 and 4 choose a value as such before 2 and 3 hear that they are
-/// nobody. Then 1 loses its vote, and the old ones elect a leader, which proposes below that slot.
+/// Voters 1, 2, 3 become 1, 4, 5, and 1 and 4 choose a value before 2 and 3 learn of their removal. Then 1
+/// loses its vote, and the old voters elect a leader, which proposes below that slot.
 #[test]
-fn a_leader_of_the_old_membership_ends_no_doubt_about_the_new_one() {
+fn a_leader_of_the_old_membership_ends_no_uncertainty_about_the_new_one() {
     let mut ensemble = Cell::with(full(3), Options { alpha: 4, window: 4, ..manual() }, Mutations::NONE);
     ensemble.elect_this(id(1));
-    let new = [4, 5].map(|place| join(&mut ensemble, place.into(), place));
+    let new = [4, 5].map(|host| join(&mut ensemble, host.into(), host));
     assert_eq!((ensemble.elect(), new), (id(1), [id(4), id(5)]));
     ensemble.run(LONG);
     let before = ensemble.status(id(1)).chosen_upto;
@@ -527,7 +527,7 @@ fn a_leader_of_the_old_membership_ends_no_doubt_about_the_new_one() {
         ensemble.run(Duration::from_micros(100));
     }
     [2, 3, 5].into_iter().for_each(|server| ensemble.cut_off(id(server)));
-    // As much as is under way, so that it doesn't wait.
+    // As many entries as are in flight, so that the batch doesn't wait.
     let precious = ["a", "b", "c", "d"];
     ensemble.feed(id(1), Event::Propose(precious.map(entry).to_vec()));
     ensemble.run(Duration::from_millis(200));
@@ -535,13 +535,13 @@ fn a_leader_of_the_old_membership_ends_no_doubt_about_the_new_one() {
     let votes =
         |ensemble: &Cell, server| ensemble.nodes[&id(server)].disk.records.iter().any(|r| r.slot() == slot);
     assert!(votes(&ensemble, 1) && votes(&ensemble, 4), "both voters of that slot that were there");
-    damage(&mut ensemble, id(1), slot.minus(1));
+    corrupt_votes(&mut ensemble, id(1), slot.minus(1));
     ensemble.crash(id(4));
     // Its messages in flight are lost as well.
     ensemble.run(ensemble.delay);
     ensemble.heal();
     ensemble.elect();
-    // It is asked only once it has heard how far the leader is.
+    // It gets a prepare only after it has learned the leader's progress.
     ensemble.lost.insert("Prepare");
     ensemble.start(id(1));
     ensemble.run(Duration::from_millis(300));
@@ -557,7 +557,7 @@ fn a_leader_of_the_old_membership_ends_no_doubt_about_the_new_one() {
 
 #[test]
 fn duelling_candidates_part() {
-    // Canvasses tell nothing: everybody stands whenever its time is up.
+    // Pre-votes decide nothing here: every server runs when its timeout passes.
     let mut ensemble = Cell::of(5);
     for _ in 0..5 {
         let leader = ensemble.elect();
@@ -589,12 +589,12 @@ fn a_lonely_server_does_not_disturb_the_leader_when_it_comes_back() {
 }
 
 #[test]
-fn a_restarted_acceptor_keeps_to_a_lease_that_it_has_forgotten() {
+fn a_restarted_acceptor_keeps_to_a_lease_that_it_did_not_store() {
     let mut ensemble = Cell::of(3);
     let leader = ensemble.elect();
     ensemble.run(LONG);
     let (one, two) = (id(leader.raw() % 3 + 1), id((leader.raw() + 1) % 3 + 1));
-    // Cut off from its followers, the leader's lease still runs; both restart at once.
+    // The isolated leader's lease still runs while both followers restart.
     ensemble.cut_off(leader);
     ensemble.crash(one);
     ensemble.crash(two);
@@ -609,7 +609,7 @@ fn a_restarted_acceptor_keeps_to_a_lease_that_it_has_forgotten() {
 }
 
 #[test]
-fn an_even_number_needs_a_witness_or_a_zookeeper_client_s_word() {
+fn an_even_number_needs_a_witness_or_a_zookeeper_reconfig() {
     let apply = loggos_coordinator::paxos::membership::apply_change;
     let three = Config::founding(full(3));
     assert!(apply(&three, &Change::Remove([id(3)].into())).is_err());

@@ -4,8 +4,8 @@ use loggos_coordinator::tree::{Command, CreateKind, Entry, Fence, Stamp, Tree, W
 use loggos_protocol::zookeeper::Acl;
 
 const NODES: u64 = 200_000;
-/// Bytes that a node with 100 bytes of data may take in all: the data, the node, its path, and its place in a half-full
-/// tree, each with what the allocator adds. The goal.
+/// The goal for a node with 100 bytes of data: the data, the node, its path and its entry in a half-full map,
+/// each with the allocator's overhead.
 const MOST: u64 = 400;
 
 /// Resident bytes of this process.
@@ -34,12 +34,12 @@ fn a_node_of_100_bytes_costs_less_than_400() {
         let command = Command::Write { session, stamp, ids: vec![], write };
         tree.apply(&Entry { time_ms: 1, command }).outcome.expect("made");
     };
-    for folder in 0..NODES / 1000 {
-        create(&mut tree, format!("/folder-{folder:05}"), 0);
+    for parent in 0..NODES / 1000 {
+        create(&mut tree, format!("/parent-{parent:05}"), 0);
     }
     let before = resident();
     for node in 0..NODES {
-        create(&mut tree, format!("/folder-{:05}/node-{node:07}", node / 1000), 100);
+        create(&mut tree, format!("/parent-{:05}/node-{node:07}", node / 1000), 100);
     }
     let each = (resident() - before) / NODES;
     println!("{each} bytes for each of {NODES} nodes with 100 bytes of data");

@@ -1,7 +1,7 @@
-//! Exhaustive search over small cells, with `stateright`.
+//! Exhaustive search over small ensembles, with `stateright`.
 //!
 //! Four models: choosing (three acceptors, two proposers, one or two slots, a network that loses, doubles and
-//! reorders, crashes, damage), a change of membership, five acceptors of which one loses its disk, and
+//! reorders, crashes, corruption), a change of membership, five acceptors of which one loses its disk, and
 //! leases. The acceptors are whole engines, the proposers use the real promises, findings, tallies and
 //! membership histories.
 //!
@@ -10,14 +10,14 @@
 //! `tests/sim/invariants/`:
 //! - I8, that nothing is applied out of order (here one slot is announced): `applied_is_chosen.rs`
 //! - I11, that memberships stand alpha slots apart (here one is chosen): `memberships_agree.rs`
-//! - I12, that no identity is given out again (here nobody is let in): `identities_are_new.rs`
+//! - I12, that no identity is given out again (here no server joins): `identities_are_new.rs`
 //! - I16 to I23 speak of reads, states and sessions: `mod.rs` lists them
 //!
 //! mutants-covered: twelve of `paxos::mutation::Mutation`. Each is switched on below and found by the
 //! checker: PromiseNotDurable, VoteNotDurable, PromiseInRecordOnly, CommitIndexIgnoresBallot,
-//! RecoveryPicksLowest, DamageCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters, LeaseFromReceipt,
-//! NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise. NumberGivenTwice needs a leader that lets
-//! servers in: `tests/sim/mutants.rs`.
+//! RecoveryPicksLowest, CorruptionCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters,
+//! LeaseFromReceipt, NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise. ServerIdReused needs a
+//! leader that lets servers in: `tests/sim/mutants.rs`.
 
 #[path = "model_checking/acceptors.rs"]
 mod acceptors;
@@ -47,10 +47,10 @@ use properties::{
 use script::Scene;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-/// More states than any of these models has: one that outgrows it is not exhaustive any more, and fails.
+/// More states than any of these models has. One that outgrows it is no longer exhaustive, and fails.
 const STATES_LIMIT: usize = 400_000;
 
-/// Visits every state: nothing that must always hold is broken, and all of `sometimes` happens.
+/// Visits every state, and requires all invariants to hold and all of `sometimes` to happen.
 fn holds<M: Model + Send + Sync + 'static>(model: M, sometimes: &[&'static str])
 where
     M::State: std::hash::Hash + Send + Sync + std::fmt::Debug + Clone + PartialEq,
@@ -69,10 +69,10 @@ where
     for name in sometimes {
         assert!(checker.discovery(name).is_some(), "never: {name}");
     }
-    assert!(checker.state_count() < STATES_LIMIT, "the search was cut short");
+    assert!(checker.state_count() < STATES_LIMIT, "the search hit its limit");
 }
 
-/// Searches until each of `broken` is.
+/// Searches until each property of `broken` is violated.
 fn caught<M: Model + Send + Sync + 'static>(model: M, broken: &[&'static str])
 where
     M::State: std::hash::Hash + Send + Sync + std::fmt::Debug + Clone + PartialEq,
@@ -85,7 +85,7 @@ where
         .spawn_bfs()
         .join();
     for name in broken {
-        assert!(checker.discovery(name).is_some(), "the planted error was not noticed: {name}");
+        assert!(checker.discovery(name).is_some(), "the deliberate bug was not noticed: {name}");
     }
 }
 
@@ -93,7 +93,7 @@ fn planted(mutation: Mutation) -> Mutations {
     Mutations::only(mutation)
 }
 
-/// A leader that everybody has promised, and a challenger.
+/// A leader that all acceptors have promised, and a challenger.
 fn led() -> Ensemble {
     Ensemble { led: 1, ..Ensemble::new(3) }
 }
@@ -136,8 +136,8 @@ fn crashes_at_every_write_lose_nothing_that_has_left() {
 }
 
 #[test]
-fn damaged_votes_are_never_counted_as_none() {
-    let ensemble = Ensemble { damage: true, crashes: 1, ..led() };
+fn corrupt_votes_are_never_counted_as_none() {
+    let ensemble = Ensemble { corruption: true, crashes: 1, ..led() };
     holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
     caught(
         Ensemble { mutations: planted(Mutation::CorruptionCountsAsEmpty), ..ensemble.clone() },
@@ -146,9 +146,9 @@ fn damaged_votes_are_never_counted_as_none() {
     caught(Ensemble { mutations: planted(Mutation::PromiseInRecordOnly), ..ensemble }, &[I1, I9]);
 }
 
-/// No planted error makes a value out of nothing. A disk that gives back another one than was written would.
+/// No deliberate bug invents a value, but a disk that returns another value than was written would.
 #[test]
-fn a_value_that_nobody_proposed_is_noticed() {
+fn a_value_that_was_never_proposed_is_noticed() {
     let script = vec![Scene::Step(Step::Propose(0, 1)), Scene::Deliver(0, 1, "Accept"), Scene::LoseMessages];
     let model = Ensemble { script, ..led() };
     let mut state = model.init_states().remove(0);
@@ -159,7 +159,7 @@ fn a_value_that_nobody_proposed_is_noticed() {
     });
     assert_eq!(model.broken(&state), [I3]);
     let mut script = vec![
-        Scene::Step(Step::Crash { acceptor: 1, damaged_above: None }),
+        Scene::Step(Step::Crash { acceptor: 1, corrupt_above: None }),
         Scene::Step(Step::Prepare(1)),
         Scene::Deliver(1, 1, "Prepare"),
         Scene::Deliver(1, 2, "Prepare"),
@@ -242,8 +242,8 @@ fn five() -> Ensemble {
     Ensemble { rounds: vec![5, 6], led: 1, slots: 2, disk_loss: true, crashes: 1, ..Ensemble::new(5) }
 }
 
-/// The published shortcut of Paxos Made Live: a server without memory votes again once it has seen one
-/// instance that began after its rebuild. With promises that span instances that is unsafe, and here is why.
+/// The shortcut of Paxos Made Live: a server that has lost its disk votes again once it has seen one instance
+/// that began after its rebuild. With promises that span instances that is unsafe, as this trace shows.
 #[test]
 fn one_instance_is_not_enough_to_vote_again() {
     let model = Ensemble { mutations: planted(Mutation::RejoinAfterOneInstance), ..five() };
@@ -272,7 +272,7 @@ fn the_checker_finds_that_one_instance_is_not_enough() {
     caught(Ensemble { mutations: planted(Mutation::RejoinAfterOneInstance), ..ensemble }, &[I6, I12]);
 }
 
-/// The rule instead: a server without memory never votes under its old identity.
+/// The rule instead: a server that has lost its disk never votes under its old id.
 #[test]
 fn without_the_lost_servers_vote_nothing_is_lost() {
     let mut script = an_instance_completes_without_the_server_that_lost_its_disk();

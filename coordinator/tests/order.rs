@@ -52,14 +52,14 @@ async fn resume(address: &str, session: &ConnectResponse, seen: Zxid) -> Raw {
         ..connect_request()
     };
     raw.send_connect(&request).await;
-    let frame = raw.frame().await.expect("an answer: it waits until it is as far as the client");
+    let frame = raw.frame().await.expect("a response, once the server has caught up with the client");
     let response = ConnectResponse::decode(frame).expect("a response");
     assert_eq!(response.session, session.session, "the session lives");
     raw
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_reads_its_own_writes_in_the_order_in_which_it_asked() {
+async fn a_client_reads_its_own_writes_in_the_order_of_its_requests() {
     let ensemble = Ensemble::form(|_| {}).await;
     let follower = (ensemble.leader().await + 1) % 3;
     let (mut raw, _) = Raw::open(&ensemble.address(follower)).await;
@@ -67,7 +67,7 @@ async fn a_client_reads_its_own_writes_in_the_order_in_which_it_asked() {
     done(&mut raw).await;
     for round in 0..ROUNDS {
         let (one, two) = (2 * round + 1, 2 * round + 2);
-        // In one write: nothing is waited for.
+        // In one write, without waiting for a response.
         raw.send(&[(10, set("/own", one)), (11, get("/own")), (12, set("/own", two)), (13, get("/own"))])
             .await;
         let first = done(&mut raw).await;
@@ -113,7 +113,7 @@ async fn a_session_that_moves_never_sees_the_state_go_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sync_shows_what_anybody_was_told_before() {
+async fn sync_shows_all_earlier_acknowledged_writes() {
     let ensemble = Ensemble::form(|_| {}).await;
     let leader = ensemble.leader().await;
     let (mut writer, _) = Raw::open(&ensemble.address((leader + 1) % 3)).await;
@@ -126,7 +126,7 @@ async fn sync_shows_what_anybody_was_told_before() {
         reader.send(&[(3, Request::Sync { path: "/fresh".to_owned() }), (4, get("/fresh"))]).await;
         done(&mut reader).await;
         let (zxid, value) = number(&mut reader).await;
-        assert_eq!(value, round, "acknowledged before the sync was asked for");
+        assert_eq!(value, round, "acknowledged before the sync was sent");
         assert!(zxid >= written);
     }
 }
@@ -142,7 +142,7 @@ async fn what_was_sent_before_a_session_moved_has_taken_effect_or_never_will() {
         let base = (round + 1) * 1000;
         let burst: Vec<(i32, Request)> = (0..100).map(|n| (n, set("/sealed", base + n))).collect();
         raw.send(&burst).await;
-        // Nothing of it is read: the connection is left with everything under way.
+        // No response is read, so the connection is left with all its requests in flight.
         let mut next = resume(&ensemble.address((follower + round as usize) % 3), &session, seen).await;
         next.send(&[(1, get("/sealed"))]).await;
         let (zxid, first) = number(&mut next).await;

@@ -30,18 +30,18 @@ fn options(dir: &Path, scrub_every: Duration) -> CoordinatorOptions {
     }
 }
 
-async fn write(handle: &CoordinatorHandle, folder: &str, count: usize) {
+async fn write(handle: &CoordinatorHandle, parent: &str, count: usize) {
     let client = within(Client::connect(&handle.client_addr().to_string())).await.expect("a client connects");
-    within(client.create(folder, b"", &OPEN)).await.expect("a folder");
+    within(client.create(parent, b"", &OPEN)).await.expect("a parent node");
     for number in 0..count {
-        let path = format!("{folder}/{number:04}");
+        let path = format!("{parent}/{number:04}");
         within(client.create(&path, &[7; 600], &OPEN)).await.expect("a new node");
     }
 }
 
 fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder");
-    for entry in std::fs::read_dir(from).expect("a folder") {
+    std::fs::create_dir_all(to).expect("a directory");
+    for entry in std::fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("an entry");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
@@ -52,8 +52,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Turns a bit in the middle of what the first votes were written as.
-fn rot(dir: &Path) {
+/// Flips a bit among the first votes.
+fn corrupt(dir: &Path) {
     use std::os::unix::fs::FileExt;
     let mut files: Vec<PathBuf> = std::fs::read_dir(dir.join("votes"))
         .expect("votes")
@@ -62,33 +62,33 @@ fn rot(dir: &Path) {
         .collect();
     files.sort();
     let file = std::fs::OpenOptions::new().read(true).write(true).open(&files[0]).expect("a journal file");
-    let place = 20 * 4096 + 300;
+    let position = 20 * 4096 + 300;
     let mut byte = [0];
-    file.read_exact_at(&mut byte, place).expect("enough was written");
-    file.write_all_at(&[byte[0] ^ 0x40], place).expect("a damaged byte");
+    file.read_exact_at(&mut byte, position).expect("enough was written");
+    file.write_all_at(&[byte[0] ^ 0x40], position).expect("a corrupt byte");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn votes_that_rot_are_written_again_while_the_server_runs() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn corrupt_votes_are_written_again_while_the_server_runs() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (own, copied) = (dir.path().join("own"), dir.path().join("copied"));
     let handle = Coordinator::start(options(&own, LONG * 60)).await.expect("a server starts");
     write(&handle, "/first", 100).await;
     handle.shutdown().await;
-    // Unnoticed, the damage costs this server its start: nobody else has what is lost.
+    // If no scrub finds it, the corruption prevents a start, because no other server has the lost votes.
     copy(&own, &copied);
-    rot(&copied);
-    let refused = Coordinator::start(options(&copied, LONG * 60)).await.expect_err("entries are lost");
-    assert!(refused.to_string().contains("can't be read"), "{refused}");
+    corrupt(&copied);
+    let error = Coordinator::start(options(&copied, LONG * 60)).await.expect_err("entries are lost");
+    assert!(error.to_string().contains("can't be read"), "{error}");
 
     let handle =
         Coordinator::start(options(&own, Duration::from_millis(300))).await.expect("a server starts");
     write(&handle, "/second", 100).await;
-    rot(&own);
+    corrupt(&own);
     let deadline = Instant::now() + LONG;
-    // It takes a snapshot and lets go, long before it would otherwise.
+    // The repair takes a snapshot and releases the votes, long before that is due.
     while !own.join("released").exists() {
-        assert!(Instant::now() < deadline, "the damage isn't found and mended");
+        assert!(Instant::now() < deadline, "the corruption isn't found and repaired");
         write(&handle, &format!("/more-{}", unique()), 1).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -100,9 +100,9 @@ async fn votes_that_rot_are_written_again_while_the_server_runs() {
         let handle =
             Coordinator::start(options(&left, LONG * 60)).await.expect("nothing is missing any more");
         let client = within(Client::connect(&handle.client_addr().to_string())).await.expect("a client");
-        for (folder, count) in [("/first", 100), ("/second", 100), ("/third", 20)] {
-            let children = within(client.list_children(folder)).await.expect("the folder");
-            assert_eq!(children.len(), count, "{folder}");
+        for (parent, count) in [("/first", 100), ("/second", 100), ("/third", 20)] {
+            let children = within(client.list_children(parent)).await.expect("the parent node");
+            assert_eq!(children.len(), count, "{parent}");
         }
         drop(client);
         handle.shutdown().await;
@@ -116,7 +116,7 @@ fn unique() -> u32 {
     CALLS.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Puts another state where a stopped server's should be, with every checksum right.
+/// Replaces a stopped server's state by a wrong one with valid checksums.
 fn falsify(dir: &Path) {
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     let (ledger, memory) =
@@ -152,7 +152,7 @@ async fn a_server_whose_state_differs_from_the_majoritys_stops() {
         assert!(Instant::now() < deadline, "it stops by itself");
     };
     assert!(error.to_string().contains("differs from the majority"), "{error}");
-    // The others serve on.
+    // The others keep serving.
     write(ensemble.handles[sound].as_ref().expect("it runs"), "/on", 50).await;
     for (at, other) in ensemble.handles.iter_mut().enumerate().filter(|(at, _)| *at != wrong) {
         let status = other.as_ref().expect("it runs").operator().status().await;

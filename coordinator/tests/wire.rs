@@ -1,4 +1,4 @@
-//! The protocol as clients see it: the handshake, the order of replies, nulls, refusals.
+//! The protocol as clients see it: the handshake, the order of replies, nulls, errors.
 
 mod support;
 
@@ -41,7 +41,7 @@ async fn null_data_stays_null_and_a_multi_sets_what_it_made() {
 }
 
 #[tokio::test]
-async fn requests_that_come_before_the_session_stands_are_kept_and_auth_is_answered_in_order() {
+async fn requests_that_come_before_the_session_exists_are_kept_and_auth_replies_are_in_order() {
     let server = Server::start().await;
     let mut raw = Raw::connect(server.address()).await;
     raw.send_connect(&ConnectRequest { password: Bytes::new(), ..connect_request() }).await;
@@ -60,13 +60,13 @@ async fn requests_that_come_before_the_session_stands_are_kept_and_auth_is_answe
         (4, Request::WhoAmI),
     ])
     .await;
-    let response = ConnectResponse::decode(raw.frame().await.expect("an answer")).expect("a response");
+    let response = ConnectResponse::decode(raw.frame().await.expect("a frame")).expect("a response");
     assert!(response.session.raw() > 0 && response.timeout_ms > 0, "{response:?}");
     assert_eq!(raw.outcome().await, (1, ErrorCode::OK));
     assert_eq!(raw.outcome().await, (XID_AUTH, ErrorCode::OK));
     assert_eq!(raw.outcome().await, (2, ErrorCode::OK));
     assert_eq!(raw.outcome().await, (3, ErrorCode::OK));
-    // Refused credentials end the connection: what follows is not answered.
+    // Rejected credentials end the connection, and later requests get no response.
     assert_eq!(raw.outcome().await, (XID_AUTH, ErrorCode::AUTH_FAILED));
     assert_eq!(raw.frame().await, None);
 }
@@ -79,8 +79,8 @@ async fn a_session_needs_its_password_and_moves_with_it() {
         let mut thief = Raw::connect(server.address()).await;
         let password = Bytes::copy_from_slice(&password);
         thief.send_connect(&ConnectRequest { session, password, ..connect_request() }).await;
-        let refused = ConnectResponse::decode(thief.frame().await.expect("an answer")).expect("a response");
-        assert_eq!(refused, ConnectResponse::refused(Some(false)));
+        let rejected = ConnectResponse::decode(thief.frame().await.expect("a frame")).expect("a response");
+        assert_eq!(rejected, ConnectResponse::refused(Some(false)));
         assert_eq!(thief.frame().await, None);
     }
     first.send(&[(XID_PING, Request::Ping)]).await;
@@ -90,9 +90,9 @@ async fn a_session_needs_its_password_and_moves_with_it() {
     let password = Bytes::copy_from_slice(&own.password);
     let request = ConnectRequest { session: own.session, password, read_only: None, ..connect_request() };
     second.send_connect(&request).await;
-    let moved = ConnectResponse::decode(second.frame().await.expect("an answer")).expect("a response");
+    let moved = ConnectResponse::decode(second.frame().await.expect("a frame")).expect("a response");
     assert_eq!((moved.session, moved.password, moved.read_only), (own.session, own.password, None));
-    assert_eq!(first.frame().await, None, "the old connection is cut off");
+    assert_eq!(first.frame().await, None, "the old connection is closed");
     second.send(&[(1, create(server.folder().to_owned(), None))]).await;
     assert_eq!(second.outcome().await, (1, ErrorCode::OK));
 }
@@ -106,13 +106,13 @@ async fn a_client_that_has_seen_the_future_is_not_served() {
 }
 
 #[tokio::test]
-async fn a_malformed_body_is_refused_and_an_unknown_operation_ends_the_connection() {
+async fn a_malformed_body_is_rejected_and_an_unknown_operation_ends_the_connection() {
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let mut cut = 5i32.to_be_bytes().to_vec();
-    cut.extend(op::GET_DATA.to_be_bytes());
-    cut.extend([0, 0]);
-    raw.send_payload(&cut).await;
+    let mut truncated = 5i32.to_be_bytes().to_vec();
+    truncated.extend(op::GET_DATA.to_be_bytes());
+    truncated.extend([0, 0]);
+    raw.send_payload(&truncated).await;
     if server.is_ours() {
         assert_eq!(raw.outcome().await, (5, ErrorCode::MARSHALLING_ERROR));
         let mut unknown = 6i32.to_be_bytes().to_vec();
@@ -124,12 +124,12 @@ async fn a_malformed_body_is_refused_and_an_unknown_operation_ends_the_connectio
 }
 
 #[tokio::test]
-async fn watches_that_are_set_again_tell_what_was_missed() {
+async fn watches_that_are_set_again_fire_for_what_was_missed() {
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let folder = server.folder().to_owned();
-    let path = |name: &str| format!("{folder}/{name}");
-    raw.send(&[(1, create(folder.clone(), None)), (2, create(path("same"), None))]).await;
+    let root = server.folder().to_owned();
+    let path = |name: &str| format!("{root}/{name}");
+    raw.send(&[(1, create(root.clone(), None)), (2, create(path("same"), None))]).await;
     raw.reply().await;
     let (seen, _) = raw.reply().await;
     raw.send(&[(3, create(path("changed"), None)), (4, create(path("made"), None))]).await;
@@ -139,7 +139,7 @@ async fn watches_that_are_set_again_tell_what_was_missed() {
         relative_zxid: seen.zxid,
         data: vec![path("gone"), path("changed"), path("same")],
         exist: vec![path("made"), path("absent")],
-        child: vec![folder.clone(), path("same")],
+        child: vec![root.clone(), path("same")],
         ..SetWatches::default()
     };
     raw.send(&[(XID_SET_WATCHES, Request::SetWatches(watches))]).await;
@@ -147,7 +147,7 @@ async fn watches_that_are_set_again_tell_what_was_missed() {
         (EventType::NodeDeleted, path("gone")),
         (EventType::NodeDataChanged, path("changed")),
         (EventType::NodeCreated, path("made")),
-        (EventType::NodeChildrenChanged, folder.clone()),
+        (EventType::NodeChildrenChanged, root.clone()),
     ] {
         let (header, mut body) = raw.reply().await;
         assert_eq!((header.xid, header.zxid), (-1, Zxid::new(-1)));
@@ -155,7 +155,7 @@ async fn watches_that_are_set_again_tell_what_was_missed() {
         assert_eq!(body.string(), Ok(name));
     }
     assert_eq!(raw.outcome().await, (XID_SET_WATCHES, ErrorCode::OK));
-    // The others stand: the event precedes the reply of the change that caused it.
+    // The other watches are set: the event precedes the reply to the change that caused it.
     raw.send(&[(5, create(path("absent"), None))]).await;
     let (header, mut body) = raw.reply().await;
     assert_eq!((header.xid, body.int()), (-1, Ok(EventType::NodeCreated as i32)));
@@ -163,7 +163,7 @@ async fn watches_that_are_set_again_tell_what_was_missed() {
 }
 
 #[tokio::test]
-async fn a_client_that_sends_far_ahead_gets_every_answer_in_order() {
+async fn a_client_that_sends_far_ahead_gets_every_reply_in_order() {
     const REQUESTS: i32 = 3000;
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
@@ -185,7 +185,7 @@ async fn a_client_that_sends_far_ahead_gets_every_answer_in_order() {
 }
 
 #[tokio::test]
-async fn large_requests_far_ahead_are_all_answered_and_hold_nobody_up() {
+async fn large_requests_far_ahead_all_complete_and_block_no_other_client() {
     const REQUESTS: i32 = 24;
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
@@ -218,7 +218,7 @@ async fn large_requests_far_ahead_are_all_answered_and_hold_nobody_up() {
 
 #[tokio::test]
 async fn what_can_t_start_says_which_option_is_wrong() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let free = "127.0.0.1:0".parse().expect("an address");
     let options = CoordinatorOptions {
         data_dir: dir.path().to_owned(),
@@ -230,13 +230,13 @@ async fn what_can_t_start_says_which_option_is_wrong() {
     let taken = CoordinatorOptions { client_listen: handle.client_addr(), ..options.clone() };
     let error = within(Coordinator::start(taken)).await.expect_err("the port is taken").to_string();
     let address = handle.client_addr();
-    let sentence =
+    let message =
         format!("--coordinator-listen: {address} is in use; stop what listens there, or give another port");
-    assert_eq!(error, sentence);
+    assert_eq!(error, message);
     within(handle.shutdown()).await;
     let servers = vec!["a:1".to_owned(), "b:1".to_owned()];
-    let refused = within(Coordinator::start(CoordinatorOptions { servers, ..options })).await;
-    assert!(refused.expect_err("no ensemble yet").to_string().starts_with("--servers: "));
+    let rejected = within(Coordinator::start(CoordinatorOptions { servers, ..options })).await;
+    assert!(rejected.expect_err("no ensemble yet").to_string().starts_with("--servers: "));
 }
 
 #[tokio::test]
@@ -279,18 +279,22 @@ async fn one_address_gets_so_many_connections_and_they_come_back() {
 }
 
 #[tokio::test]
-async fn a_session_says_how_long_its_nodes_shall_linger_and_sees_its_own_wish() {
+async fn a_session_says_how_long_its_nodes_shall_linger_and_sees_its_own_setting() {
     let server = Server::start_of_our_own(|_| {}).await;
     let (mut one, _) = Raw::open(server.address()).await;
     let (mut two, _) = Raw::open(server.address()).await;
     let path = || "/zookeeper/loggos/linger".to_owned();
-    let wish = |text: &'static str| Request::SetData {
+    let set_linger = |text: &'static str| Request::SetData {
         path: path(),
         data: Some(Bytes::from_static(text.as_bytes())),
         version: -1,
     };
-    one.send(&[(1, wish("700")), (2, wish("never")), (3, Request::GetData { path: path(), watch: false })])
-        .await;
+    one.send(&[
+        (1, set_linger("700")),
+        (2, set_linger("never")),
+        (3, Request::GetData { path: path(), watch: false }),
+    ])
+    .await;
     assert_eq!(one.outcome().await, (1, ErrorCode::OK));
     assert_eq!(one.outcome().await, (2, ErrorCode::BAD_ARGUMENTS));
     let (_, mut body) = one.reply().await;
@@ -303,7 +307,7 @@ async fn a_session_says_how_long_its_nodes_shall_linger_and_sees_its_own_wish() 
 }
 
 #[tokio::test]
-async fn a_write_that_the_ledger_can_t_hold_is_refused_and_the_next_one_is_not() {
+async fn a_write_that_the_ledger_can_t_hold_is_rejected_and_the_next_one_is_not() {
     let server = Server::start_of_our_own(|options| options.frame_limit = 32 << 20).await;
     let (mut raw, _) = Raw::open(server.address()).await;
     let path = server.folder().to_owned();
@@ -314,7 +318,7 @@ async fn a_write_that_the_ledger_can_t_hold_is_refused_and_the_next_one_is_not()
 }
 
 #[tokio::test]
-async fn whoever_hoards_identities_is_sent_away() {
+async fn a_client_with_too_many_identities_is_disconnected() {
     let server = Server::start_of_our_own(|_| {}).await;
     // Too many, besides the address, and too long ones.
     for (width, admitted) in [(1, 63), (3000, 1)] {
@@ -330,7 +334,7 @@ async fn whoever_hoards_identities_is_sent_away() {
 }
 
 #[tokio::test]
-async fn a_multi_read_is_answered_as_long_as_a_client_takes_it() {
+async fn a_multi_read_reply_is_limited_to_what_a_client_accepts() {
     let server = Server::start_of_our_own(|_| {}).await;
     let (mut raw, _) = Raw::open(server.address()).await;
     let path = server.folder().to_owned();
@@ -344,7 +348,7 @@ async fn a_multi_read_is_answered_as_long_as_a_client_takes_it() {
 }
 
 #[tokio::test]
-async fn hard_quotas_refuse_only_where_they_are_enforced() {
+async fn hard_quotas_reject_only_where_they_are_enforced() {
     for (enforced, third) in [(false, ErrorCode::OK), (true, ErrorCode::QUOTA_EXCEEDED)] {
         let server = Server::start_of_our_own(|options| options.enforce_quota = enforced).await;
         let (mut raw, _) = Raw::open(server.address()).await;

@@ -1,4 +1,5 @@
-//! The answers of a server that can't serve: one that waits for its cell to form, and one that has lost its peers.
+//! The responses of a server that can't serve: one that waits for its ensemble to form, and one that has lost
+//! its peers.
 
 mod support;
 
@@ -14,26 +15,26 @@ use support::raw::{Raw, connect_request};
 
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
-async fn ask(address: &str, word: &str) -> String {
+async fn send_word(address: &str, word: &str) -> String {
     let mut raw = Raw::connect(address).await;
     raw.send_bytes(word.as_bytes()).await;
     raw.text().await
 }
 
-/// Asks until the answer is this one.
-async fn comes_to_say(address: &str, word: &str, answer: &str) {
+/// Polls until the word's output is `expected`.
+async fn wait_for_output(address: &str, word: &str, expected: &str) {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let said = ask(address, word).await;
-        if said == answer {
+        let output = send_word(address, word).await;
+        if output == expected {
             return;
         }
-        assert!(Instant::now() < deadline, "{word}: {said}");
+        assert!(Instant::now() < deadline, "{word}: {output}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Only one server of three is left; gives its number.
+/// Stops two servers of three, and returns the index of the third.
 async fn survivor(ensemble: &mut Ensemble) -> usize {
     let leader = ensemble.leader().await;
     ensemble.stop((leader + 1) % 3).await;
@@ -46,26 +47,26 @@ async fn monitors_see_that_a_server_has_lost_the_others() {
     let mut ensemble = Ensemble::form(|_| {}).await;
     let left = survivor(&mut ensemble).await;
     let address = ensemble.address(left);
-    comes_to_say(&address, "srvr", NOT_SERVING).await;
+    wait_for_output(&address, "srvr", NOT_SERVING).await;
     for word in
         ["stat", "mntr", "conf", "cons", "dump", "wchs", "wchc", "wchp", "dirs", "crst", "srst", "hash"]
     {
-        assert_eq!(ask(&address, word).await, NOT_SERVING, "{word}");
+        assert_eq!(send_word(&address, word).await, NOT_SERVING, "{word}");
     }
-    assert_eq!([ask(&address, "ruok").await, ask(&address, "isro").await], ["imok", "null"]);
-    assert!(ask(&address, "envi").await.starts_with("Environment:"));
+    assert_eq!([send_word(&address, "ruok").await, send_word(&address, "isro").await], ["imok", "null"]);
+    assert!(send_word(&address, "envi").await.starts_with("Environment:"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_told_that_a_read_only_server_has_the_newest() {
+async fn a_read_only_server_rejects_sync() {
     let mut ensemble = Ensemble::form(|options| options.read_only = true).await;
     let left = survivor(&mut ensemble).await;
     let address = ensemble.address(left);
-    comes_to_say(&address, "isro", "ro").await;
-    assert!(ask(&address, "srvr").await.contains("\nMode: read-only\n"));
+    wait_for_output(&address, "isro", "ro").await;
+    assert!(send_word(&address, "srvr").await.contains("\nMode: read-only\n"));
     let mut raw = Raw::connect(&address).await;
     raw.send_connect(&ConnectRequest { read_only: Some(true), ..connect_request() }).await;
-    let opened = ConnectResponse::decode(raw.frame().await.expect("an answer")).expect("a response");
+    let opened = ConnectResponse::decode(raw.frame().await.expect("a frame")).expect("a response");
     assert_eq!(opened.read_only, Some(true));
     let root = || "/".to_owned();
     raw.send(&[(1, Request::Sync { path: root() }), (2, Request::Exists { path: root(), watch: false })])
@@ -75,8 +76,8 @@ async fn nobody_is_told_that_a_read_only_server_has_the_newest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_are_answered_while_the_others_are_waited_for() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn probes_get_a_response_while_the_ensemble_forms() {
+    let dir = tempfile::tempdir().expect("a directory");
     let addresses = [(); 4].map(|()| free_address());
     let options = CoordinatorOptions {
         data_dir: dir.path().to_owned(),
@@ -93,8 +94,8 @@ async fn probes_are_answered_while_the_others_are_waited_for() {
         assert!(Instant::now() < deadline, "it doesn't listen");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(ask(&address, "ruok").await, "imok");
-    assert_eq!(ask(&address, "srvr").await, NOT_SERVING);
+    assert_eq!(send_word(&address, "ruok").await, "imok");
+    assert_eq!(send_word(&address, "srvr").await, NOT_SERVING);
     assert!(!starting.is_finished(), "the others aren't there");
     starting.abort();
 }

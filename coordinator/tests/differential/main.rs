@@ -1,9 +1,9 @@
-//! The same random operations on a server of ours and on a real ZooKeeper: results, stats, errors, events and their
-//! order must be equal, but for what docs/internals/registry.md lists as deliberate.
+//! The same random operations on a server of ours and on a real ZooKeeper: results, stats, errors, events and
+//! their order must be equal, but for what docs/internals/registry.md lists as deliberate.
 //!
-//! `LOGGOS_DIFFERENTIAL_SEEDS=N` runs N seeds, from `LOGGOS_DIFFERENTIAL_FIRST` on; `LOGGOS_DIFFERENTIAL_SEED=S`
-//! runs that one alone, and tells all of it. Skipped where there is
-//! no Java or no ZooKeeper.
+//! `LOGGOS_DIFFERENTIAL_SEEDS=N` runs N seeds, from `LOGGOS_DIFFERENTIAL_FIRST` on;
+//! `LOGGOS_DIFFERENTIAL_SEED=S` runs that one alone, and prints every step. Skipped where there is no Java or
+//! no ZooKeeper.
 
 mod operations;
 #[path = "../support/mod.rs"]
@@ -39,19 +39,26 @@ async fn random_operations_give_what_a_real_zookeeper_gives() {
     };
     let mut different = Vec::new();
     for seed in seeds {
-        match run(seed, ours.address(), &zookeeper.address()).await {
-            Ok(told) => eprint!("{told}"),
-            Err(difference) => {
-                eprintln!("seed {seed}: {difference}\nagain: LOGGOS_DIFFERENTIAL_SEED={seed}");
-                different.push(seed);
-            }
+        if let Err(difference) = run(seed, ours.address(), &zookeeper.address()).await {
+            eprintln!("seed {seed}: {difference}\nagain: LOGGOS_DIFFERENTIAL_SEED={seed}");
+            different.push(seed);
         }
     }
     assert!(different.is_empty(), "seeds that differ: {different:?}");
 }
 
+/// The first step whose results differ between the two servers.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", report(*number, step, ours, theirs))]
+struct Difference {
+    number: usize,
+    step: Step,
+    ours: Vec<String>,
+    theirs: Vec<String>,
+}
+
 /// One seed on both servers, up to the first difference.
-async fn run(seed: u64, ours: &str, zookeeper: &str) -> Result<String, String> {
+async fn run(seed: u64, ours: &str, zookeeper: &str) -> Result<(), Difference> {
     let mut operations = Operations::new(seed);
     let (mut left, mut right) = (World::begin(ours).await, World::begin(zookeeper).await);
     let result = compare(&mut operations, &mut left, &mut right).await;
@@ -60,22 +67,21 @@ async fn run(seed: u64, ours: &str, zookeeper: &str) -> Result<String, String> {
     result
 }
 
-async fn compare(operations: &mut Operations, left: &mut World, right: &mut World) -> Result<String, String> {
-    // A seed that is looked at alone tells all that happened.
-    let aloud = std::env::var_os("LOGGOS_DIFFERENTIAL_SEED").is_some();
-    let mut told = String::new();
+async fn compare(operations: &mut Operations, left: &mut World, right: &mut World) -> Result<(), Difference> {
+    // A single seed prints every step.
+    let is_verbose = std::env::var_os("LOGGOS_DIFFERENTIAL_SEED").is_some();
     for number in 0..STEPS {
         let step = if number == 0 { operations.first() } else { operations.next() };
         let (mine, theirs) = (left.step(&step).await, right.step(&step).await);
         if mine != theirs {
-            return Err(told + &report(number, &step, &mine, &theirs));
+            return Err(Difference { number, step, ours: mine, theirs });
         }
         operations.learn(&mine);
-        if aloud {
-            told += &report(number, &step, &mine, &theirs);
+        if is_verbose {
+            eprint!("{}", report(number, &step, &mine, &theirs));
         }
     }
-    Ok(told)
+    Ok(())
 }
 
 /// The lines that differ, and the step that made them.

@@ -1,4 +1,4 @@
-//! Random steps: requests of every kind on a few paths, so that they meet; some of them wrong on purpose.
+//! Random steps: requests of every kind on a few paths, so that they conflict. Some are invalid on purpose.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use loggos_protocol::ids::Zxid;
@@ -41,7 +41,7 @@ impl Step {
 pub enum Sent {
     /// As a client would send it.
     Request { xid: i32, request: Request },
-    /// As no client should: cut short, or with more behind it.
+    /// Malformed: truncated, or with trailing bytes.
     Bytes { xid: i32, code: i32, payload: Bytes },
 }
 
@@ -66,10 +66,10 @@ impl Sent {
 /// Makes the steps of one seed.
 pub struct Operations {
     rng: StdRng,
-    folder: String,
+    root: String,
     /// Paths that creates gave.
     known: Vec<String>,
-    /// ZooKeeper holds against a quota what is applied, not what is on its way: with quotas, one write at a time.
+    /// ZooKeeper counts only applied writes against a quota, so with quotas one write is sent at a time.
     quotas: bool,
     steps: i64,
     xid: i32,
@@ -77,21 +77,21 @@ pub struct Operations {
 
 impl Operations {
     pub fn new(seed: u64) -> Self {
-        let folder = format!("/d{seed}");
-        let (rng, known) = (StdRng::seed_from_u64(seed), vec![folder.clone()]);
-        Self { rng, known, folder, quotas: seed.is_multiple_of(3), steps: 0, xid: 10 }
+        let root = format!("/d{seed}");
+        let (rng, known) = (StdRng::seed_from_u64(seed), vec![root.clone()]);
+        Self { rng, known, root, quotas: seed.is_multiple_of(3), steps: 0, xid: 10 }
     }
 
-    /// The run's first step: its folder.
+    /// The run's first step, which creates its root node.
     pub fn first(&mut self) -> Step {
-        let request = self.create(self.folder.clone(), Acl::open(), 0);
+        let request = self.create(self.root.clone(), Acl::open(), 0);
         Step::Send { client: 0, sent: vec![self.sent(request)] }
     }
 
     /// Remembers the paths in a reply, so that later steps can use sequential nodes.
     pub fn learn(&mut self, seen: &[String]) {
         for line in seen {
-            let made = line.split(' ').find(|word| word.starts_with(&self.folder));
+            let made = line.split(' ').find(|word| word.starts_with(&self.root));
             if line.contains(": op 1")
                 && let Some(path) = made
                 && self.known.len() < 40
@@ -119,7 +119,7 @@ impl Operations {
         match self.below(60) {
             0..=2 => return Step::Reconnect { client },
             3 => return Step::Renew { client },
-            // Auth is answered out of band by ZooKeeper: alone, its place is clear.
+            // ZooKeeper responds to auth out of order, so it is sent alone.
             4..=6 => return Step::Send { client, sent: vec![self.auth()] },
             7 => return Step::Send { client, sent: vec![self.wrong()] },
             8..=9 if self.quotas => return Step::Send { client, sent: self.quota() },
@@ -129,7 +129,7 @@ impl Operations {
         let ahead = if self.quotas { 1 } else { AHEAD };
         for _ in 0..=self.below(ahead) {
             let request = self.request();
-            // ZooKeeper 3.9 checks what is sent right behind a setACL by the ACL of before.
+            // ZooKeeper 3.9 checks a request right after a setACL against the old ACL.
             let last = matches!(request, Request::SetAcl { .. });
             sent.push(self.sent(request));
             if last {
@@ -152,11 +152,11 @@ impl Operations {
         match self.below(40) {
             0 => return self.odd_path(),
             1 => return self.pick(&["/", "/zookeeper", "/zookeeper/config", QUOTAS]).to_owned(),
-            2 => return format!("{QUOTAS}{}", self.folder),
+            2 => return format!("{QUOTAS}{}", self.root),
             3..=12 => return self.pick(&self.known.clone()),
             _ => {}
         }
-        let mut path = self.folder.clone();
+        let mut path = self.root.clone();
         for _ in 0..self.pick(&[1, 1, 2, 2, 2, 3]) {
             path.push('/');
             path.push_str(self.pick(&["a", "a", "b"]));
@@ -165,22 +165,22 @@ impl Operations {
     }
 
     fn odd_path(&mut self) -> String {
-        let folder = &self.folder;
+        let root = &self.root;
         let paths = [
             String::new(),
             "a".to_owned(),
             "//".to_owned(),
-            format!("{folder}/"),
-            format!("{folder}//a"),
-            format!("{folder}/./a"),
-            format!("{folder}/.."),
-            format!("{folder}/a\0b"),
-            format!("{folder}/\u{1}"),
-            format!("{folder}/\u{85}"),
-            format!("{folder}/\u{e000}"),
-            format!("{folder}/\u{fff0}"),
-            format!("{folder}/\u{e9}"),
-            format!("{folder}/..a"),
+            format!("{root}/"),
+            format!("{root}//a"),
+            format!("{root}/./a"),
+            format!("{root}/.."),
+            format!("{root}/a\0b"),
+            format!("{root}/\u{1}"),
+            format!("{root}/\u{85}"),
+            format!("{root}/\u{e000}"),
+            format!("{root}/\u{fff0}"),
+            format!("{root}/\u{e9}"),
+            format!("{root}/..a"),
             "/zookeeper/b".to_owned(),
         ];
         self.pick(&paths)
@@ -262,7 +262,7 @@ impl Operations {
         match self.below(100) {
             0..=34 => self.write(),
             35..=38 => {
-                // Nobody can shut everybody out of the root.
+                // Never the root, or all clients could be locked out.
                 let path = self.pick(&self.known.clone());
                 Request::SetAcl { path, acl: self.acl(), version: self.version() }
             }
@@ -291,7 +291,7 @@ impl Operations {
             95 => Request::Sync { path: self.path() },
             96 => Request::WhoAmI,
             97 => Request::GetEphemerals {
-                prefix: self.pick(&["/".to_owned(), self.folder.clone(), String::new()]),
+                prefix: self.pick(&["/".to_owned(), self.root.clone(), String::new()]),
             },
             _ => Request::GetAllChildrenNumber { path: self.path() },
         }
@@ -350,7 +350,7 @@ impl Operations {
         self.xid += 1;
         let xid = self.xid;
         match self.below(6) {
-            0 => self.sent(Request::Check { path: self.folder.clone(), version: -1 }),
+            0 => self.sent(Request::Check { path: self.root.clone(), version: -1 }),
             1 => {
                 let code = self.pick(&[999, 10, -7, 0]);
                 let mut payload = BytesMut::new();
@@ -359,7 +359,7 @@ impl Operations {
                 Sent::Bytes { xid, code, payload: payload.freeze() }
             }
             2 => {
-                // Reads only between writes, and the other way about.
+                // A read in a multi, or a write in a multiRead.
                 let parts = vec![Request::GetData { path: self.path(), watch: false }, self.part()];
                 let request = if self.one_in(2) { Request::Multi(parts) } else { Request::MultiRead(parts) };
                 self.sent(request)
@@ -381,7 +381,7 @@ impl Operations {
 
     /// Limits for a node of ours, as zkCli's setquota makes them; or changes of them.
     fn quota(&mut self) -> Vec<Sent> {
-        let limited = self.pick(&[self.folder.clone(), format!("{}/a", self.folder)]);
+        let limited = self.pick(&[self.root.clone(), format!("{}/a", self.root)]);
         let kept = format!("{QUOTAS}{limited}");
         let text = self.pick(&[
             "count=3,bytes=-1",
@@ -395,7 +395,7 @@ impl Operations {
         };
         let requests = match self.below(5) {
             0..=2 => vec![
-                open(format!("{QUOTAS}{}", self.folder), None),
+                open(format!("{QUOTAS}{}", self.root), None),
                 open(kept.clone(), None),
                 open(format!("{kept}/zookeeper_limits"), limits),
                 open(format!("{kept}/zookeeper_stats"), Some(Bytes::from_static(b"count=0,bytes=0"))),

@@ -1,6 +1,5 @@
-//! One of the two servers, with its clients: sends the same steps, and writes down what came back in words that
-//! don't depend on which server it was. Zxids become distances from where the run began, sessions become the
-//! client's number, times are left out.
+//! One of the two servers, with its clients. It performs the steps, and records the responses in a form that
+//! doesn't depend on the server: zxids relative to the run's start, sessions as client numbers, and no times.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -16,9 +15,9 @@ use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Rep
 use crate::operations::{CLIENTS, Sent, Step};
 use crate::support::raw::{Raw, connect_request};
 
-/// A server that says nothing for so long has hung.
+/// A server that sends nothing for this long has hung.
 const SILENCE: Duration = Duration::from_secs(60);
-/// Answers that are a connection's last.
+/// The errors after which a connection closes.
 const LAST: [&str; 2] = ["UNIMPLEMENTED (-6)", "AUTH_FAILED (-115)"];
 /// The xid of the request with which a client waits for all earlier notifications.
 const BARRIER_XID: i32 = 1 << 20;
@@ -27,7 +26,7 @@ const BARRIER_XID: i32 = 1 << 20;
 pub struct World {
     address: String,
     clients: Vec<Client>,
-    /// Which client a session is or was of.
+    /// The client number of each session.
     sessions: BTreeMap<i64, usize>,
     base: i64,
 }
@@ -104,7 +103,7 @@ impl World {
         self.take(number, seen).await;
     }
 
-    /// Takes what comes until everything is answered or the connection has ended.
+    /// Reads until all requests have their response or the connection has ended.
     async fn take(&mut self, number: usize, seen: &mut Vec<String>) {
         while !self.clients[number].pending.is_empty() {
             let client = &mut self.clients[number];
@@ -117,9 +116,9 @@ impl World {
                     client.pending.clear();
                     "closed".to_owned()
                 }
-                Err(_) => panic!("{} says nothing to client {number}; so far {seen:#?}", self.address),
+                Err(_) => panic!("{} sends nothing to client {number}; so far {seen:#?}", self.address),
             };
-            // A barrier that went as it should says nothing.
+            // A successful barrier is not recorded.
             if line.is_empty() {
                 continue;
             }
@@ -130,7 +129,7 @@ impl World {
         }
     }
 
-    /// The server closes the connection behind such an answer: sooner or later.
+    /// Waits for the server to close the connection after such an error.
     async fn wait_for_the_end(&mut self, number: usize, seen: &mut Vec<String>) {
         let client = &mut self.clients[number];
         client.pending.clear();
@@ -160,7 +159,7 @@ impl World {
     async fn connect(&mut self, number: usize, request: &ConnectRequest, seen: &mut Vec<String>) {
         let mut raw = Raw::connect(&self.address).await;
         raw.send_connect(request).await;
-        let frame = tokio::time::timeout(SILENCE, raw.frame()).await.expect("an answer in time");
+        let frame = tokio::time::timeout(SILENCE, raw.frame()).await.expect("a response in time");
         let Some(frame) = frame else {
             seen.push(format!("client {number}: not connected"));
             return;
@@ -172,14 +171,14 @@ impl World {
             if response.session == request.session { "the same" } else { "another" }
         ));
         if response.timeout_ms <= 0 {
-            assert_ne!(request.session.raw(), 0, "a new session is never refused");
+            assert_ne!(request.session.raw(), 0, "a new session is never rejected");
             return Box::pin(self.connect(number, &connect_request(), seen)).await;
         }
         self.sessions.insert(response.session.raw(), number);
         self.clients[number] = Client { raw: Some(raw), own: response, pending: VecDeque::new() };
     }
 
-    /// A frame in words; empty for a barrier's reply.
+    /// A frame as text; empty for a barrier's reply.
     fn line(&mut self, number: usize, frame: Bytes) -> String {
         let mut reader = Reader::new(frame);
         let header = ReplyHeader::decode(&mut reader).expect("a header");
@@ -189,8 +188,10 @@ impl World {
             return format!("event {event:?} at {zxid}");
         }
         let client = &mut self.clients[number];
-        // A malformed request's answer may carry another xid; the order tells which it is.
-        let Some((xid, code)) = client.pending.pop_front() else { return format!("unasked {}", header.xid) };
+        // The reply to a malformed request may carry another xid, so replies are matched by their order.
+        let Some((xid, code)) = client.pending.pop_front() else {
+            return format!("unexpected {}", header.xid);
+        };
         if xid == BARRIER_XID && header.xid == xid && header.error == ErrorCode::OK {
             return String::new();
         }
@@ -278,7 +279,7 @@ impl World {
     }
 }
 
-/// A session's ephemeral nodes go in an order that ZooKeeper's hash table gives: what one client is told in a row is
+/// ZooKeeper deletes a session's ephemeral nodes in hash order, so each client's consecutive events are
 /// sorted.
 fn order_events(seen: &mut [String]) {
     let is_event = |line: &String| line.contains(": event ");

@@ -17,7 +17,7 @@ use loggos_coordinator::paxos::mutation::Mutations;
 pub use loggos_coordinator::paxos::value::Value;
 use loggos_protocol::ids::Timestamp;
 
-/// The wall clock stands still.
+/// The wall clock is fixed.
 pub const WALL: Timestamp = Timestamp::new(5000);
 /// The first ballot of the server under test.
 pub const OURS: Ballot = Ballot::of(1, id(1));
@@ -25,7 +25,7 @@ pub const OURS: Ballot = Ballot::of(1, id(1));
 pub const THEIRS: Ballot = Ballot::of(1, id(2));
 /// The slot of the snapshot that server 2 offers.
 pub const OFFERED: Slot = slot(9);
-const CELL: EnsembleId = EnsembleId::new(7);
+const ENSEMBLE: EnsembleId = EnsembleId::new(7);
 const INCARNATION: Incarnation = Incarnation::new(1);
 
 /// An engine and its monotonic clock.
@@ -37,8 +37,8 @@ pub struct Server {
 impl Server {
     /// Before `Event::Start`.
     pub fn with(disk: Recovered) -> Self {
-        let identity = Identity { ensemble: CELL, server: id(1), incarnation: INCARNATION };
-        // A fixed election time-out keeps the tests independent of the seed.
+        let identity = Identity { ensemble: ENSEMBLE, server: id(1), incarnation: INCARNATION };
+        // A fixed election timeout keeps the tests independent of the seed.
         let election_min = Options::default().election_max;
         // The third applied entry makes a snapshot due at the earliest, the sixth at the latest.
         let options = Options { snapshot_entries: 6, keep_slots: 0, election_min, ..Options::default() };
@@ -93,7 +93,7 @@ impl Server {
         server
     }
 
-    /// A follower that has asked for a snapshot of slot 1.
+    /// A follower that has requested a snapshot of slot 1.
     pub fn snapshotting() -> Self {
         let mut server = Self::follower();
         assert!(server.receive(2, chosen(1, large_batch())).contains(&take_snapshot(1)));
@@ -204,7 +204,7 @@ pub fn large_batch() -> Value {
 
 pub fn envelope(from: u16, to: u16, message: Message) -> Envelope {
     Envelope {
-        ensemble: CELL,
+        ensemble: ENSEMBLE,
         from: id(from),
         from_incarnation: INCARNATION,
         to: id(to),
@@ -269,7 +269,7 @@ pub fn apply(at: u64, value: Value) -> Action {
     Action::Apply { slot: slot(at), value }
 }
 
-/// The owner of `ballot` leads, or nobody does.
+/// The owner of `ballot` leads; `Ballot::NONE` means no leader.
 pub fn leader_is(ballot: Ballot) -> Action {
     Action::Leader(LeaderView { leader: ballot.owner(), ballot, leading: false })
 }

@@ -5,7 +5,7 @@ use crate::fixture::*;
 const READ: ReadId = ReadId(7);
 
 #[test]
-fn a_leader_with_a_lease_answers_at_once() {
+fn a_leader_with_a_lease_serves_a_read_at_once() {
     let mut server = Server::leader();
     assert_eq!(server.step(Event::Read(READ)), [Action::ReadReady(READ)]);
 }
@@ -31,14 +31,14 @@ fn a_follower_waits_until_it_has_applied_the_read_index() {
 }
 
 #[test]
-fn a_refusal_of_the_leader_is_passed_on() {
+fn a_rejection_by_the_leader_is_passed_on() {
     let mut server = Server::follower();
     server.step(Event::Read(READ));
     assert_eq!(server.receive(2, Message::ReadIndexNo { id: 1 }), [Action::ReadRejected(READ)]);
 }
 
 #[test]
-fn a_read_is_refused_without_a_leader() {
+fn a_read_is_rejected_without_a_leader() {
     let mut server = Server::leaderless();
     assert_eq!(server.step(Event::Read(READ)), [Action::ReadRejected(READ)]);
 }

@@ -11,7 +11,7 @@ fn reject(ballot: Ballot, promised: Ballot, lease_left: Duration) -> Message {
 }
 
 #[test]
-fn a_message_of_another_cell_is_ignored() {
+fn a_message_of_another_ensemble_is_ignored() {
     let mut server = Server::leaderless();
     let foreign = Envelope { ensemble: EnsembleId::new(8), ..envelope(2, 1, prepare(THEIRS)) };
     assert_eq!(server.step(Event::Received(foreign)), []);
@@ -35,7 +35,7 @@ fn a_majority_of_pre_votes_persists_the_own_promise() {
 }
 
 #[test]
-fn a_pre_vote_refused_by_a_peer_that_is_ahead_starts_a_catch_up() {
+fn a_pre_vote_rejected_by_a_peer_that_is_ahead_starts_a_catch_up() {
     let mut server = Server::leaderless();
     server.tick();
     let no = Message::CanvassNo { ballot: OURS, promised: THEIRS, chosen_upto: slot(5) };
@@ -178,9 +178,12 @@ fn only_a_leader_takes_forwarded_entries() {
 
 #[test]
 fn only_a_leader_gives_a_read_index() {
-    let ask = Message::ReadIndex { id: 4 };
-    assert_eq!(Server::follower().receive(3, ask.clone()), [send(3, Message::ReadIndexNo { id: 4 })]);
-    assert_eq!(Server::leader().receive(3, ask), [send(3, Message::ReadIndexOk { id: 4, slot: slot(1) })]);
+    let request = Message::ReadIndex { id: 4 };
+    assert_eq!(Server::follower().receive(3, request.clone()), [send(3, Message::ReadIndexNo { id: 4 })]);
+    assert_eq!(
+        Server::leader().receive(3, request),
+        [send(3, Message::ReadIndexOk { id: 4, slot: slot(1) })]
+    );
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn a_sole_voter_runs_for_leader_at_once() {
 }
 
 #[test]
-fn a_restart_applies_the_chosen_votes_and_asks_the_peers_for_more() {
+fn a_restart_applies_the_chosen_votes_and_fetches_more_from_the_peers() {
     let records = vec![vote(THEIRS, 1, batch("chosen")), vote(THEIRS, 2, batch("open"))];
     let mut server =
         Server::with(Recovered { promised: THEIRS, records, chosen_upto: slot(1), ..empty_disk(3) });

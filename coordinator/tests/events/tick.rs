@@ -1,4 +1,4 @@
-//! `Event::Tick`: time-outs.
+//! `Event::Tick`: timeouts.
 
 use crate::fixture::*;
 

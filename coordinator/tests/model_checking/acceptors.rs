@@ -1,5 +1,4 @@
-//! The acceptors of the model of choosing: real engines, their disks, and what is remembered of what they
-//! said.
+//! The acceptors of the consensus model: real engines, their disks, and the history of their messages.
 
 use std::sync::Arc;
 
@@ -12,9 +11,9 @@ use crate::ensemble::{Ensemble, NOW};
 use crate::state::{Acceptor, State};
 
 impl Ensemble {
-    /// Begins a life with what is on disk.
+    /// Starts an incarnation from the disk.
     pub fn start(&self, server: u16, acceptor: &mut Acceptor) -> Vec<Action> {
-        acceptor.life += 1;
+        acceptor.incarnation += 1;
         acceptor.writes.clear();
         let disk = &acceptor.disk;
         let recovered = Recovered {
@@ -29,7 +28,7 @@ impl Ensemble {
         let identity = Identity {
             ensemble: EnsembleId::new(1),
             server: ServerId::new(server),
-            incarnation: Incarnation::new(acceptor.life),
+            incarnation: Incarnation::new(acceptor.incarnation),
         };
         let mut engine = Engine::new(identity, recovered, self.options(), self.mutations, 0);
         let mut actions = Actions::new();
@@ -38,8 +37,8 @@ impl Ensemble {
         actions.take()
     }
 
-    /// Something happens to an acceptor.
-    pub fn feed(&self, state: &mut State, server: u16, event: Event, answered: bool) {
+    /// Feeds an event to an acceptor.
+    pub fn feed(&self, state: &mut State, server: u16, event: Event, delivered: bool) {
         let mut actions = Actions::new();
         let promised = state.acceptor(server).change(|acceptor| {
             let engine = acceptor.engine.as_mut()?;
@@ -54,11 +53,11 @@ impl Ensemble {
                 state.judge_votes(promised, write);
             }
         }
-        self.perform(state, server, actions, answered);
+        self.perform(state, server, actions, delivered);
     }
 
-    /// Does what an engine says; with `answered`, its answers reach their proposers.
-    pub fn perform(&self, state: &mut State, server: u16, actions: Vec<Action>, answered: bool) {
+    /// Performs an engine's actions. With `delivered`, its responses reach their proposers.
+    pub fn perform(&self, state: &mut State, server: u16, actions: Vec<Action>, delivered: bool) {
         let id = ServerId::new(server);
         let mut durable = Vec::new();
         for action in actions {
@@ -85,12 +84,12 @@ impl Ensemble {
                             }
                             *ballot
                         }
-                        // The proposers of this model want nothing else.
+                        // The proposers of this model need no other message.
                         _ => continue,
                     };
                     let promised = state.promised.entry(id).or_default();
                     *promised = left.max(*promised);
-                    if answered {
+                    if delivered {
                         self.promise_or_vote(state, &envelope);
                     }
                 }
@@ -102,14 +101,14 @@ impl Ensemble {
             }
         }
         for ticket in durable {
-            self.feed(state, server, Event::Persisted(ticket), answered);
+            self.feed(state, server, Event::Persisted(ticket), delivered);
         }
     }
 
     /// An acceptor restarts; votes above a slot may be lost with their records.
-    pub fn crash(&self, state: &mut State, server: u16, damaged_above: Option<u64>) {
+    pub fn crash(&self, state: &mut State, server: u16, corrupt_above: Option<u64>) {
         let actions = state.acceptor(server).change(|acceptor| {
-            if let Some(above) = damaged_above.map(Slot::new) {
+            if let Some(above) = corrupt_above.map(Slot::new) {
                 acceptor.disk.records.retain(|record| record.slot() <= above);
                 acceptor.disk.uncertain_above = Some(above);
             }

@@ -1,12 +1,11 @@
-//! A model of choosing: real engines as acceptors, real promises and tallies in the proposers, and between
-//! them a network that delivers in any order, not at all, or twice.
+//! The consensus model: real engines as acceptors, real promises and tallies in the proposers, and a network
+//! that delivers in any order, not at all, or twice.
 //!
-//! An answer reaches its proposer at once or never. That loses no behaviour that matters: a proposer acts on
-//! what it has heard only when it proposes or announces, which may be at any later time.
+//! A response reaches its proposer at once or never. That loses no behaviour that matters: a proposer acts on
+//! its responses only when it proposes or announces, which may be at any later time.
 //!
-//! The engines' clock stands still and leases have no length, so that nothing but messages, disks and crashes
-//! moves them. Sent messages, issued proposals and applied values are recorded beside the state, for the
-//! properties.
+//! The engines' clock is fixed and leases have no length, so that only messages, disks and crashes move them.
+//! Sent messages, issued proposals and applied values are recorded beside the state, for the properties.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use crate::properties;
 use crate::script::Scene;
 use crate::state::{Acceptor, Disk, Proposer, Shared, State};
 
-/// The engines' clock stands still.
+/// The engines' clock is fixed.
 pub const NOW: Now = Now { at: Moment::from_millis(1), wall: Timestamp::new(1) };
 /// Proposers are numbered from here, apart from the acceptors.
 pub const PROPOSERS: u16 = 100;
@@ -39,21 +38,20 @@ pub struct Ensemble {
     pub acceptors: u16,
     /// The rounds of the proposers, one each.
     pub rounds: Vec<u64>,
-    /// Proposers that begin with everybody's promise.
+    /// The number of proposers that begin with the promises of all acceptors.
     pub led: usize,
     /// Slots that anything is proposed in.
     pub slots: u64,
     pub alpha: u64,
-    /// How far beyond its chosen prefix a proposer goes: no further than alpha, or it may not know who votes
-    /// there.
+    /// How far beyond its chosen prefix a proposer goes. Beyond alpha it may not know the voters.
     pub window: u64,
-    /// A membership that the first proposer wants in the first slot.
+    /// A membership that the first proposer proposes in the first slot.
     pub next_config: Option<Vec<u16>>,
     /// Writes take time, so that a crash can lose them; otherwise they are durable at once.
     pub slow_disks: bool,
     pub crashes: u32,
-    /// A crash may damage the records above a slot.
-    pub damage: bool,
+    /// A crash may corrupt the records above a slot.
+    pub corruption: bool,
     /// A crash may take the whole disk.
     pub disk_loss: bool,
     pub duplicates: u32,
@@ -77,7 +75,7 @@ impl Ensemble {
             next_config: None,
             slow_disks: false,
             crashes: 0,
-            damage: false,
+            corruption: false,
             disk_loss: false,
             duplicates: 0,
             announces: None,
@@ -128,18 +126,18 @@ fn config(voters: &[u16]) -> Config {
 /// A transition of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// A proposer asks for promises.
+    /// A proposer sends its prepares.
     Prepare(usize),
     /// A proposer proposes in a slot.
     Propose(usize, u64),
-    /// A proposer tells the acceptors what is chosen.
+    /// A proposer announces its chosen prefix.
     Announce(usize),
-    /// A message arrives; it may stay under way, too.
-    Deliver { message: u64, again: bool, answered: bool },
+    /// A message arrives. With `again`, a duplicate stays in flight.
+    Deliver { message: u64, again: bool, delivered: bool },
     /// The oldest write of an acceptor is durable; what was held back for it may be lost.
-    Persist { acceptor: u16, answered: bool },
-    /// An acceptor restarts; writes not yet durable are lost, and with damage the records above a slot.
-    Crash { acceptor: u16, damaged_above: Option<u64> },
+    Persist { acceptor: u16, delivered: bool },
+    /// An acceptor restarts; writes not yet durable are lost, and with corruption the records above a slot.
+    Crash { acceptor: u16, corrupt_above: Option<u64> },
     /// An acceptor's disk is gone.
     LoseDisk(u16),
     /// It votes again under its old identity.
@@ -169,7 +167,7 @@ impl Ensemble {
             return None;
         }
         let voters = proposer.configs.at(slot).voters();
-        // Phase 1 comes first: nobody leads before a majority of the first open slot's voters has promised.
+        // Phase 1 comes first: a proposer needs the promises of a majority of the first open slot's voters.
         if !proposer.promises.is_majority_of(&proposer.configs.at(Slot::FIRST).voters()) {
             return None;
         }
@@ -181,12 +179,12 @@ impl Ensemble {
                 Some(voters) if slot == Slot::FIRST && number == 0 => {
                     Some(Value::Config { config: Arc::new(config(voters)), time: Timestamp::new(0) })
                 }
-                _ => Some(wish(number)),
+                _ => Some(own_value(number)),
             },
         }
     }
 
-    /// An answer has reached its proposer.
+    /// A response has reached its proposer.
     pub fn promise_or_vote(&self, state: &mut State, envelope: &Envelope) {
         let Some(proposer) = state.proposers.iter_mut().find(|proposer| proposer.id() == envelope.to) else {
             return;
@@ -206,12 +204,12 @@ impl Ensemble {
     }
 }
 
-fn wish(number: usize) -> Value {
+fn own_value(number: usize) -> Value {
     Value::batch(Timestamp::new(0), vec![Bytes::from(vec![number as u8])])
 }
 
-/// Whether an entry is one that a proposer wishes for.
-pub fn is_wish(entry: &Bytes, proposers: usize) -> bool {
+/// Whether an entry is a proposer's own.
+pub fn is_own_entry(entry: &Bytes, proposers: usize) -> bool {
     entry.len() == 1 && usize::from(entry[0]) < proposers
 }
 
@@ -238,7 +236,7 @@ impl Model for Ensemble {
                 engine: None,
                 disk: Disk::default(),
                 writes: VecDeque::new(),
-                life: 0,
+                incarnation: 0,
                 chosen_before_loss: None,
             };
             self.start(server, &mut acceptor);
@@ -248,7 +246,7 @@ impl Model for Ensemble {
             let ballot = Ballot::of(*round, ServerId::new(PROPOSERS + number as u16));
             state.proposers.push(Shared::new(Proposer {
                 ballot,
-                asked: false,
+                prepared: false,
                 promises: Promises::new(ballot, Slot::FIRST, self.mutations),
                 issued: BTreeMap::new(),
                 tallies: BTreeMap::new(),
@@ -258,15 +256,15 @@ impl Model for Ensemble {
             }));
         }
         for number in 0..self.led {
-            state = self.next_state(&state, Step::Prepare(number)).expect("it asks");
-            state = self.settle(state);
+            state = self.next_state(&state, Step::Prepare(number)).expect("it prepares");
+            state = self.deliver_all(state);
         }
         vec![self.play(state, &self.script)]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         for (number, proposer) in state.proposers.iter().enumerate() {
-            if !proposer.asked {
+            if !proposer.prepared {
                 steps.push(Step::Prepare(number));
             }
             let next = proposer.issued.keys().next_back().map_or(1, |last| last.raw() + 1);
@@ -280,29 +278,29 @@ impl Model for Ensemble {
         for (message, envelope) in &state.network {
             let message = *message;
             let prepare = matches!(envelope.message, Message::Prepare { .. });
-            for answered in [true, false] {
-                // Votes count whether their proposer hears of them or not, and slow disks answer later.
-                if answered || (prepare && !self.slow_disks) {
-                    steps.push(Step::Deliver { message, again: false, answered });
+            for delivered in [true, false] {
+                // Votes count whether or not their proposer receives them, and slow disks respond later.
+                if delivered || (prepare && !self.slow_disks) {
+                    steps.push(Step::Deliver { message, again: false, delivered });
                     if state.duplicates < self.duplicates {
-                        steps.push(Step::Deliver { message, again: true, answered });
+                        steps.push(Step::Deliver { message, again: true, delivered });
                     }
                 }
             }
         }
         for (server, acceptor) in &state.acceptors {
             if !acceptor.writes.is_empty() {
-                steps.push(Step::Persist { acceptor: *server, answered: true });
+                steps.push(Step::Persist { acceptor: *server, delivered: true });
                 if acceptor.writes[0].promise.is_some() {
-                    steps.push(Step::Persist { acceptor: *server, answered: false });
+                    steps.push(Step::Persist { acceptor: *server, delivered: false });
                 }
             }
             if acceptor.engine.is_some() && state.crashes < self.crashes {
                 if !acceptor.writes.is_empty() {
-                    steps.push(Step::Crash { acceptor: *server, damaged_above: None });
+                    steps.push(Step::Crash { acceptor: *server, corrupt_above: None });
                 }
-                if self.damage && !acceptor.disk.records.is_empty() {
-                    steps.push(Step::Crash { acceptor: *server, damaged_above: Some(0) });
+                if self.corruption && !acceptor.disk.records.is_empty() {
+                    steps.push(Step::Crash { acceptor: *server, corrupt_above: Some(0) });
                 }
                 if self.disk_loss {
                     steps.push(Step::LoseDisk(*server));
@@ -319,7 +317,7 @@ impl Model for Ensemble {
         match step {
             Step::Prepare(number) => {
                 let proposer = &mut state.proposers[number];
-                proposer.change(|proposer| proposer.asked = true);
+                proposer.change(|proposer| proposer.prepared = true);
                 let message = Message::Prepare {
                     ballot: proposer.ballot,
                     from_slot: Slot::FIRST,
@@ -360,7 +358,7 @@ impl Model for Ensemble {
                     Self::send(&mut state, number, to, Message::Heartbeat(heartbeat.clone()));
                 }
             }
-            Step::Deliver { message, again, answered } => {
+            Step::Deliver { message, again, delivered } => {
                 let envelope = Envelope::clone(state.network.get(&message)?);
                 if again {
                     state.duplicates += 1;
@@ -368,20 +366,20 @@ impl Model for Ensemble {
                     state.network.remove(&message);
                 }
                 let server = envelope.to.raw();
-                self.feed(&mut state, server, Event::Received(envelope), answered);
+                self.feed(&mut state, server, Event::Received(envelope), delivered);
             }
-            Step::Persist { acceptor: server, answered } => {
+            Step::Persist { acceptor: server, delivered } => {
                 let ticket = state.acceptor(server).change(|acceptor| {
                     let write = acceptor.writes.pop_front()?;
                     let ticket = write.ticket;
                     acceptor.disk.take(write);
                     Some(ticket)
                 })?;
-                self.feed(&mut state, server, Event::Persisted(ticket), answered);
+                self.feed(&mut state, server, Event::Persisted(ticket), delivered);
             }
-            Step::Crash { acceptor, damaged_above } => {
+            Step::Crash { acceptor, corrupt_above } => {
                 state.crashes += 1;
-                self.crash(&mut state, acceptor, damaged_above);
+                self.crash(&mut state, acceptor, corrupt_above);
             }
             Step::LoseDisk(server) => {
                 state.crashes += 1;
@@ -392,7 +390,7 @@ impl Model for Ensemble {
                     acceptor.writes.clear();
                     acceptor.chosen_before_loss = Some(chosen);
                 });
-                // Its promise died with its memory: what is checked is the promise of what has one.
+                // Its promise is lost with its disk, so it is no longer checked.
                 state.promised.remove(&ServerId::new(server));
             }
             Step::Rejoin(server) => {

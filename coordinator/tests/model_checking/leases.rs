@@ -1,6 +1,6 @@
-//! A model of leases: the real grants of three acceptors and the real tenure of a leader, clocks that tick, and a
-//! candidate that asks whenever it likes. Messages take any time; one acceptor may restart; leadership may be handed
-//! over.
+//! The lease model: the real grants of three acceptors and the real lease of a leader, clocks that tick, and
+//! a candidate that prepares at any time. Messages take any time; one acceptor may restart; the leadership
+//! may be transferred.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use loggos_coordinator::paxos::mutation::Mutations;
 use loggos_coordinator::paxos::quorum::Tally;
 use stateright::{Model, Property};
 
-pub const I14: &str = "I14: nobody else is elected while the lease holds";
+pub const I14: &str = "I14: no other server is elected while the lease holds";
 pub const I15: &str = "I15: no promise within a lease of a restart";
 
 const LEADER: Ballot = Ballot::of(1, ServerId::new(1));
@@ -62,8 +62,8 @@ impl Leases {
         Moment::from_millis(1000).after(TICK * ticks * tenths / 10)
     }
 
-    /// States that differ in what is over alone are one.
-    fn forget_the_past(&self, state: &mut State) {
+    /// Merges states that differ only in what has expired.
+    fn normalise(&self, state: &mut State) {
         for acceptor in 1..=3 {
             let now = self.clock(acceptor, state.ticks);
             let grant = &mut state.grants[usize::from(acceptor) - 1];
@@ -81,7 +81,7 @@ impl Leases {
     }
 
     fn lease_until(&self, state: &State) -> Moment {
-        state.tenure.lease_until(self.configs().open(Slot::ZERO), &self.options())
+        state.leader_lease.lease_until(self.configs().open(Slot::ZERO), &self.options())
     }
 
     fn lease_holds(&self, state: &State) -> bool {
@@ -98,13 +98,13 @@ impl Leases {
 pub struct State {
     ticks: u32,
     grants: Vec<Grant>,
-    tenure: LeaderLease,
+    leader_lease: LeaderLease,
     heartbeats: BTreeSet<(u64, u16)>,
     acknowledgements: BTreeSet<(u64, u16)>,
-    /// Those who promised the candidate's ballot.
+    /// The acceptors that have promised the candidate's ballot.
     promised: Tally,
-    /// The leader has asked the candidate to stand.
-    handed_over: bool,
+    /// The leader has sent the candidate `TransferNow`.
+    transferred: bool,
     restarted: Option<(u16, Moment)>,
     /// An acceptor promised within a lease's length of its restart.
     hasty: bool,
@@ -119,7 +119,7 @@ pub enum Step {
     Acknowledge(u64, u16),
     Prepare(u16),
     Restart(u16),
-    HandOver,
+    Transfer,
 }
 
 impl Model for Leases {
@@ -132,11 +132,11 @@ impl Model for Leases {
         vec![State {
             ticks: 0,
             grants: vec![fresh; 3],
-            tenure: LeaderLease::new(self.clock(1, 0), self.mutations),
+            leader_lease: LeaderLease::new(self.clock(1, 0), self.mutations),
             heartbeats: BTreeSet::new(),
             acknowledgements: BTreeSet::new(),
             promised: Tally::new(),
-            handed_over: false,
+            transferred: false,
             restarted: None,
             hasty: false,
         }]
@@ -146,7 +146,7 @@ impl Model for Leases {
         if state.ticks < TICKS {
             steps.push(Step::Tick);
         }
-        if state.tenure.round() < ROUNDS {
+        if state.leader_lease.round() < ROUNDS {
             steps.push(Step::Round);
         }
         steps.extend(state.heartbeats.iter().map(|(round, to)| Step::Hear(*round, *to)));
@@ -157,8 +157,8 @@ impl Model for Leases {
                 steps.push(Step::Restart(acceptor));
             }
         }
-        if !state.handed_over {
-            steps.push(Step::HandOver);
+        if !state.transferred {
+            steps.push(Step::Transfer);
         }
     }
 
@@ -169,9 +169,9 @@ impl Model for Leases {
             Step::Tick => state.ticks += 1,
             Step::Round => {
                 let now = self.clock(1, state.ticks);
-                let round = state.tenure.begin_round(now);
+                let round = state.leader_lease.begin_round(now);
                 state.grants[0].extend(LEADER, now, &options);
-                state.tenure.acknowledge(ServerId::new(1), round, now);
+                state.leader_lease.acknowledge(ServerId::new(1), round, now);
                 state.heartbeats.extend([(round, 2), (round, 3)]);
             }
             Step::Hear(round, to) => {
@@ -184,19 +184,19 @@ impl Model for Leases {
             }
             Step::Acknowledge(round, from) => {
                 state.acknowledgements.remove(&(round, from));
-                state.tenure.acknowledge(ServerId::new(from), round, self.clock(1, state.ticks));
+                state.leader_lease.acknowledge(ServerId::new(from), round, self.clock(1, state.ticks));
             }
             Step::Prepare(acceptor) => {
                 let now = self.clock(acceptor, state.ticks);
                 let grant = &mut state.grants[usize::from(acceptor) - 1];
-                if state.handed_over {
+                if state.transferred {
                     grant.release(LEADER);
                 }
                 if grant.left(CANDIDATE, now) == Duration::ZERO
                     && !state.promised.has(ServerId::new(acceptor))
                 {
                     state.promised.add(ServerId::new(acceptor));
-                    let foreign = !state.handed_over;
+                    let foreign = !state.transferred;
                     let restarted = state.restarted.filter(|(who, _)| *who == acceptor);
                     state.hasty |= foreign && restarted.is_some_and(|(_, at)| now < at.after(options.lease));
                 }
@@ -209,12 +209,12 @@ impl Model for Leases {
                     Grant::after_start(promised, now, &options, self.mutations);
                 state.restarted = Some((acceptor, now));
             }
-            Step::HandOver => {
-                state.tenure.give_up();
-                state.handed_over = true;
+            Step::Transfer => {
+                state.leader_lease.give_up();
+                state.transferred = true;
             }
         }
-        self.forget_the_past(&mut state);
+        self.normalise(&mut state);
         (state != *last).then_some(state)
     }
 
@@ -224,10 +224,10 @@ impl Model for Leases {
             Property::always(I15, |_, state: &State| !state.hasty),
             Property::sometimes("the lease holds", |model: &Self, state: &State| model.lease_holds(state)),
             Property::sometimes("the lease ends and another is elected", |model: &Self, state: &State| {
-                model.elected(state) && !state.handed_over && state.tenure.round() > 0
+                model.elected(state) && !state.transferred && state.leader_lease.round() > 0
             }),
             Property::sometimes("leadership is handed over at once", |model: &Self, state: &State| {
-                model.elected(state) && state.handed_over && state.ticks == 0
+                model.elected(state) && state.transferred && state.ticks == 0
             }),
         ]
     }

@@ -1,5 +1,6 @@
-//! Rules about moments: that a vote was cast below a promise, say, can't be seen any more in the state that comes of
-//! it. They are judged when it happens, and the state keeps the names of those that were broken, for `properties`.
+//! Rules about transitions. A vote below a promise, say, can't be seen in the resulting state. So these rules
+//! are checked when the transition happens, and the state keeps the names of the violated ones for
+//! `properties`.
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
 use loggos_coordinator::paxos::event::{Record, Write};
@@ -17,21 +18,23 @@ impl State {
         }
     }
 
-    /// I1: whatever happened to a server, it knows of every promise that has left it.
+    /// I1: a server keeps every promise that it has sent.
     pub fn judge_memory(&mut self, server: ServerId, promised: Ballot) {
         let left = self.promised.get(&server).copied().unwrap_or_default();
         self.note(I1, promised >= left);
     }
 
-    /// I2 (P1a): a vote raises the promise to its own ballot, so that only a forbidden one is below it afterwards.
+    /// I2 (P1a): a vote raises the promise to its own ballot, so that only a forbidden one is below it
+    /// afterwards.
     pub fn judge_votes(&mut self, promised: Ballot, write: &Write) {
         let forbidden =
             |record: &Record| matches!(record, Record::Accepted { ballot, .. } if *ballot < promised);
         self.note(I2, !write.records.iter().any(forbidden));
     }
 
-    /// I4 (P2c): of some majority that has promised, nobody has accepted anything in the slot, or the value is that of
-    /// the highest ballot that any of them has accepted. Votes count as they were cast, whatever became of their disks.
+    /// I4 (P2c): in some majority that has promised, no server has accepted anything in the slot, or the
+    /// value is that of their highest vote. Votes count as they were cast, even if a disk has lost them
+    /// since.
     pub fn judge_proposal(&mut self, number: usize, slot: Slot, value: &Value) {
         let proposer = &self.proposers[number];
         let voters = proposer.configs.at(slot).voters();
@@ -48,11 +51,11 @@ impl State {
         self.note(I4, follows);
     }
 
-    /// I13: a promise tells of every vote that its server ever cast, or says that it isn't certain there.
+    /// I13: a promise reports every vote that its server ever cast, or is marked uncertain for that slot.
     pub fn judge_promise(&mut self, server: ServerId, promise: &Promise) {
-        let told = |slot: Slot| promise.items.iter().any(|(reported, _)| *reported == slot);
+        let is_reported = |slot: Slot| promise.items.iter().any(|(reported, _)| *reported == slot);
         let cast = self.votes.iter().filter(|(voter, _, _)| *voter == server).map(|(_, _, slot)| *slot);
-        let denied = cast.into_iter().any(|slot| slot < promise.certain_below && !told(slot));
+        let denied = cast.into_iter().any(|slot| slot < promise.certain_below && !is_reported(slot));
         self.note(I13, !denied);
     }
 }

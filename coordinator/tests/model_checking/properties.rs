@@ -6,7 +6,7 @@ use loggos_coordinator::paxos::event::Record;
 use loggos_coordinator::paxos::value::Value;
 use stateright::Property;
 
-use crate::ensemble::{Ensemble, is_wish};
+use crate::ensemble::{Ensemble, is_own_entry};
 use crate::state::State;
 
 pub const I1: &str = "I1: a promise that has left is never taken back";
@@ -15,13 +15,13 @@ pub const I3: &str = "I3: a ballot carries one value per slot";
 pub const I4: &str = "I4: a proposal follows from a majority's promises";
 pub const I5: &str = "I5: one value per slot is chosen";
 pub const I6: &str = "I6: above a chosen ballot nothing else is issued";
-pub const I7: &str = "I7: only what was wished for is chosen";
+pub const I7: &str = "I7: only what was proposed is chosen";
 pub const I8: &str = "I8: what is applied is chosen";
-pub const I9: &str = "I9: a disk covers every word that has left";
+pub const I9: &str = "I9: a disk covers every message that was sent";
 pub const I10: &str = "I10: what is announced is applied where it was accepted at that ballot";
 pub const I11: &str = "I11: a slot is proposed under the membership that governs it";
-pub const I12: &str = "I12: an identity has one memory";
-pub const I13: &str = "I13: a lost vote is never told as none";
+pub const I12: &str = "I12: a server id has one disk";
+pub const I13: &str = "I13: a lost vote is never reported as none";
 
 pub const CHOSEN: &str = "a value is chosen";
 pub const HOLE_FILLED: &str = "a hole is filled";
@@ -46,7 +46,9 @@ pub fn all() -> Vec<Property<Ensemble>> {
         }),
         Property::always(I7, |model, state: &State| {
             state.chosen().all(|(_, _, value)| match value {
-                Value::Batch(batch) => batch.entries.iter().all(|entry| is_wish(entry, model.rounds.len())),
+                Value::Batch(batch) => {
+                    batch.entries.iter().all(|entry| is_own_entry(entry, model.rounds.len()))
+                }
                 _ => true,
             })
         }),
@@ -56,7 +58,7 @@ pub fn all() -> Vec<Property<Ensemble>> {
             };
             state.applied.iter().all(|((_, slot), value)| chosen(*slot, value))
         }),
-        Property::always(I9, |_, state: &State| disks_cover_words(state)),
+        Property::always(I9, |_, state: &State| disks_cover_messages(state)),
         Property::always(I10, |_, state: &State| {
             state.applied.keys().all(|(server, slot)| {
                 let announcers = state.proposers.iter().filter(|proposer| proposer.announced >= *slot);
@@ -68,7 +70,7 @@ pub fn all() -> Vec<Property<Ensemble>> {
             state.acceptors.values().all(|one| one.engine.is_none() || one.chosen_before_loss.is_none())
         }),
         Property::always(I13, |_, state: &State| !state.breaches.contains(I13)),
-        Property::always("nobody finds proof of broken safety", |_, state: &State| !state.stopped),
+        Property::always("no server detects a safety violation", |_, state: &State| !state.stopped),
         Property::sometimes(CHOSEN, |_, state: &State| {
             state.chosen().any(|(_, _, value)| matches!(value, Value::Batch(_)))
         }),
@@ -100,7 +102,7 @@ fn one_value_per_proposal(state: &State) -> bool {
 }
 
 /// A server that has lost its disk is exempt: it sends nothing.
-fn disks_cover_words(state: &State) -> bool {
+fn disks_cover_messages(state: &State) -> bool {
     let promises = state.acceptors.iter().all(|(server, acceptor)| {
         let left = state.promised.get(&ServerId::new(*server)).copied().unwrap_or_default();
         acceptor.engine.is_none() || acceptor.disk.promised >= left

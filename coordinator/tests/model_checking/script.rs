@@ -14,23 +14,23 @@ pub enum Scene {
     Step(Step),
     /// A proposer's messages of this kind reach an acceptor.
     Deliver(usize, u16, &'static str),
-    /// All that is under way to an acceptor is lost.
+    /// All messages in flight to an acceptor are lost.
     LoseTo(u16),
-    /// All that is under way is lost.
+    /// All messages in flight are lost.
     LoseMessages,
 }
 
 impl Ensemble {
-    /// Delivers everything that is under way.
-    pub fn settle(&self, mut state: State) -> State {
+    /// Delivers all messages in flight, and completes all writes.
+    pub fn deliver_all(&self, mut state: State) -> State {
         while let Some(message) = state.network.keys().next().copied() {
-            let step = Step::Deliver { message, again: false, answered: true };
+            let step = Step::Deliver { message, again: false, delivered: true };
             state = self.next_state(&state, step).expect("a message is gone");
         }
         let servers: Vec<u16> = state.acceptors.keys().copied().collect();
         for server in servers {
             while !state.acceptors[&server].writes.is_empty() {
-                let step = Step::Persist { acceptor: server, answered: true };
+                let step = Step::Persist { acceptor: server, delivered: true };
                 state = self.next_state(&state, step).expect("a write is gone");
             }
         }
@@ -78,7 +78,7 @@ impl Ensemble {
         assert!(!waiting.is_empty(), "no {kind} from {from} to {to}");
         let mut state = state.clone();
         for message in waiting {
-            let step = Step::Deliver { message, again: false, answered: true };
+            let step = Step::Deliver { message, again: false, delivered: true };
             state = self.next_state(&state, step).expect("a message is gone");
         }
         state

@@ -1,5 +1,5 @@
-//! A state of the model of choosing: servers, what is under way between them, and what is remembered of how it came
-//! about, for the properties.
+//! A state of the consensus model: the servers, the messages in flight, and the history that the properties
+//! need.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -48,7 +48,7 @@ pub struct Acceptor {
     pub engine: Option<Engine>,
     pub disk: Disk,
     pub writes: VecDeque<Write>,
-    pub life: u64,
+    pub incarnation: u64,
     /// Once it has lost its disk: the slots that were chosen before.
     pub chosen_before_loss: Option<BTreeSet<Slot>>,
 }
@@ -56,7 +56,7 @@ pub struct Acceptor {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer {
     pub ballot: Ballot,
-    pub asked: bool,
+    pub prepared: bool,
     pub promises: Promises,
     pub issued: BTreeMap<Slot, Value>,
     pub tallies: BTreeMap<Slot, Tally>,
@@ -147,7 +147,7 @@ fn digest(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A state of the whole cell, and what is remembered of how it came about.
+/// A state of the whole ensemble, with its history.
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub struct State {
     pub acceptors: BTreeMap<u16, Shared<Acceptor>>,
@@ -163,7 +163,7 @@ pub struct State {
     /// The highest promise that left each server.
     pub promised: BTreeMap<ServerId, Ballot>,
     pub applied: BTreeMap<(ServerId, Slot), Value>,
-    /// Rules about moments that were broken (`moments`).
+    /// The violated rules about transitions (see `moments`).
     pub breaches: BTreeSet<&'static str>,
     pub stopped: bool,
 }

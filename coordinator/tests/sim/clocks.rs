@@ -1,7 +1,7 @@
 //! Clocks that run at their own rate, jump, and disagree about the date.
 //!
-//! A server's monotonic clock is a line over true time; a jump moves it forward, never back. The wall clock is the
-//! monotonic one plus an offset that may change in either direction.
+//! A server's monotonic clock is a line over true time; a jump moves it forward, never back. The wall clock
+//! is the monotonic one plus an offset that may change in either direction.
 
 use loggos_coordinator::paxos::moment::{Moment, Now};
 use loggos_protocol::ids::Timestamp;
@@ -24,7 +24,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows `shown` at the world's beginning.
+    /// A clock that shows `shown` at the start of the run.
     pub fn new(shown: u64, drift_ppm: i64, wall_offset_ms: i64) -> Self {
         Self { shown, since: 0, drift_ppm, wall_offset_ms }
     }
@@ -58,7 +58,7 @@ impl Clock {
         Some(at)
     }
 
-    /// Leaps ahead.
+    /// Jumps ahead.
     pub fn jump(&mut self, at: True, micros: u64) {
         self.shown = self.read(at).as_micros() + micros;
         self.since = at;
@@ -70,7 +70,7 @@ impl Clock {
         self.drift_ppm = drift_ppm;
     }
 
-    /// The date is set anew, backwards or forwards.
+    /// Sets the wall clock, backwards or forwards.
     pub fn set_wall(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
     }

@@ -19,14 +19,14 @@ macro_rules! seen {
 
 seen! {
     // Faults of the network.
-    Loss, Duplicate, LongDelay, Overtaking, OneWayCut, PartialPartition, FullPartition, Ambush, CutMessage,
+    Loss, Duplicate, LongDelay, Overtaking, OneWayPartition, PartialPartition, FullPartition, DropProposals, BlockedMessage,
     // Faults of servers and their disks.
-    CrashIdle, CrashWhileWriting, TornGroup, WriteLostWhole, WriteKeptUnacknowledged, BitRot, LiveRot, FailedWrite, SlowDisk,
+    CrashIdle, CrashWhileWriting, TornGroup, WriteLostWhole, WriteKeptUnacknowledged, BitRot, LiveCorruption, FailedWrite, SlowDisk,
     VotesWithoutSpace, SnapshotWithoutSpace, PieceWithoutSpace, DiskLoss, Pause, ClockDrift, ClockBeyondBound, ClockJump, WallJump,
-    // Situations of the cell.
-    Election, Canvass, CanvassRefused, Transfer, Rejected, NoopFilled, Recovered, CertainAgain, ReadIndexRead,
-    LeaseRead, ReadRejected, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotCutShort, CaughtUpByLog,
-    ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRefused, WitnessVoted, Touched, Repaired,
+    // Situations of the ensemble.
+    Election, Canvass, CanvassRejected, Transfer, Rejected, NoopFilled, Recovered, CertainAgain, ReadIndexRead,
+    LeaseRead, ReadRejected, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotInterrupted, CaughtUpByLog,
+    ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRejected, WitnessVoted, Touched, Repaired,
     // Situations of clients.
     SessionOpened, SessionMoved, SessionExpired, SessionClosed, Written, MultiWritten, ReadLocally, SyncRead,
     OutcomeUnknown, DuplicateEntry, LockPassedOn, WatchFired, QuotaExceeded,

@@ -1,8 +1,8 @@
-//! A server's durable memory: the promise block, the ledger's records, snapshots.
+//! A server's disk: the promise block, the ledger's records, snapshots.
 //!
 //! Writes are made durable in groups, one at a time: the promise first, then the records in order, as the
-//! real ledger does. A crash in between leaves any state on that way. Damage of what was durable is known to
-//! be damage: the server then starts uncertain, and stays so until its engine says otherwise.
+//! real ledger does. A crash in between leaves any intermediate state. Corruption of durable records is
+//! always detected: the server then starts uncertain, and stays so until its engine clears that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub struct Blob {
 }
 
 impl Blob {
-    /// As one piece, with a checksum, for the way to another server.
+    /// Encodes it with a checksum, for a peer.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u32(u32::try_from(self.head.len()).expect("a small head"));
@@ -51,7 +51,7 @@ impl Blob {
         out
     }
 
-    /// Reads it back; `None` if it was damaged on the way.
+    /// Decodes it; `None` if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (bytes, crc) = bytes.split_last_chunk::<4>()?;
         if crc32fast::hash(bytes).to_be_bytes() != *crc {
@@ -72,22 +72,22 @@ pub enum Torn {
     Lost,
     /// A part of it.
     Part,
-    /// All of it, though nobody was told.
+    /// All of it is durable, but unacknowledged.
     Whole,
 }
 
-/// Damage found while the server runs.
+/// Corruption found while the server runs.
 #[derive(Clone, Debug)]
-struct Rotten {
+struct Corruption {
     /// Records of slots above this one may be missing.
     above: Slot,
-    /// How many records stood when it was found.
+    /// The number of records when it was found.
     stood: usize,
     /// The votes that memory alone holds.
     lost: BTreeSet<(Slot, Ballot)>,
 }
 
-/// The memory of one identity.
+/// The disk of one server id.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     /// The promise block.
@@ -95,16 +95,16 @@ pub struct Disk {
     records: Vec<Kept>,
     /// The highest hint.
     pub chosen_upto: Slot,
-    /// Damage that is not repaired yet.
+    /// Corruption that is not repaired yet.
     pub uncertain_above: Option<Slot>,
-    /// Damage found while the server runs. A start finds it again until it is mended.
-    rotten: Option<Rotten>,
+    /// Corruption found while the server runs. A start finds it again until it is repaired.
+    corruption: Option<Corruption>,
     /// Votes that were durable once and are unreadable now.
     pub lost: BTreeSet<(Slot, Ballot)>,
     /// The highest durable vote of each slot, and the slots whose chosen value is kept.
     votes: BTreeMap<Slot, Ballot>,
     learned: BTreeSet<Slot>,
-    /// Records up to here were let go.
+    /// Records up to here were released.
     pub released: Slot,
     snapshots: BTreeMap<Slot, Blob>,
     waiting: Vec<Write>,
@@ -119,7 +119,7 @@ impl Disk {
         self.waiting.push(write);
     }
 
-    /// Starts the next group; false if one is under way or nothing waits.
+    /// Starts the next group; false if one is in progress or nothing waits.
     pub fn begin_group(&mut self) -> bool {
         if self.group.is_some() || self.waiting.is_empty() {
             return false;
@@ -138,13 +138,13 @@ impl Disk {
         group
     }
 
-    /// The power goes: the group under way is there wholly, partly, or not at all. The writes that are there
-    /// are given out, cut to what is there.
+    /// A power cut: the group in flight is durable wholly, partly, or not at all. Returns the writes,
+    /// truncated to their durable part.
     pub fn crash(&mut self, rng: &mut SmallRng) -> (Torn, Vec<Write>) {
         self.waiting.clear();
         self.receiving = None;
         let end = self.end_group(rng);
-        // Last: the group under way may have been begun before damage was found, and says nothing of it.
+        // Last, because the group in flight may predate the corruption, and must not clear its marker.
         self.lose_memory();
         end
     }
@@ -170,7 +170,7 @@ impl Disk {
             left -= count;
             whole &= count == write.records.len() && torn == Torn::Whole;
             if !whole {
-                // Hints and marks stand behind the records.
+                // Hints and markers come after the records.
                 write.chosen_upto = Slot::ZERO;
                 write.uncertain = true;
             }
@@ -201,8 +201,8 @@ impl Disk {
         match record {
             Record::Accepted { ballot, slot, .. } => {
                 self.lost.remove(&(*slot, *ballot));
-                if let Some(rotten) = &mut self.rotten {
-                    rotten.lost.remove(&(*slot, *ballot));
+                if let Some(corruption) = &mut self.corruption {
+                    corruption.lost.remove(&(*slot, *ballot));
                 }
                 let known = self.votes.entry(*slot).or_default();
                 *known = (*known).max(*ballot);
@@ -222,7 +222,7 @@ impl Disk {
         }
     }
 
-    /// Whether a vote at `ballot` in `slot` is kept, or something that stands for it.
+    /// Whether a vote at `ballot` in `slot` is stored, or something that supersedes it.
     pub fn covers(&self, slot: Slot, ballot: Ballot) -> bool {
         self.votes.get(&slot).is_some_and(|kept| *kept >= ballot)
             || self.learned.contains(&slot)
@@ -230,22 +230,22 @@ impl Disk {
             || self.snapshots.last_key_value().is_some_and(|(covered, _)| *covered >= slot)
     }
 
-    /// Some records rot while the server runs, which notices. False if there is nothing that could.
-    pub fn rot_live(&mut self, rng: &mut SmallRng) -> bool {
+    /// Corrupts some records of a running server, which detects it. False if there are none.
+    pub fn corrupt_live(&mut self, rng: &mut SmallRng) -> bool {
         let Some((above, lost)) = self.take_some(rng) else { return false };
         // The records still count as kept while the process holds them in memory.
-        self.rotten = Some(Rotten { above, stood: self.records.len(), lost: votes(&lost).collect() });
+        self.corruption = Some(Corruption { above, stood: self.records.len(), lost: votes(&lost).collect() });
         true
     }
 
-    /// Whether damage found while the server runs isn't mended.
-    pub fn is_rotten(&self) -> bool {
-        self.rotten.is_some()
+    /// Whether corruption found while the server runs isn't repaired.
+    pub fn is_corrupt(&self) -> bool {
+        self.corruption.is_some()
     }
 
-    /// Drops the records from before the damage was found, and the snapshots that depend on them.
-    pub fn mended(&mut self, upto: Slot) {
-        if let Some(Rotten { stood, .. }) = self.rotten.take() {
+    /// Drops the records from before the corruption was found, and the snapshots that depend on them.
+    pub fn repaired(&mut self, upto: Slot) {
+        if let Some(Corruption { stood, .. }) = self.corruption.take() {
             self.records.drain(..stood);
             self.snapshots = self.snapshots.split_off(&upto);
             self.index_anew();
@@ -254,15 +254,15 @@ impl Disk {
 
     /// The process has ended: what only its memory held is gone.
     fn lose_memory(&mut self) {
-        if let Some(Rotten { above, lost, .. }) = self.rotten.take() {
+        if let Some(Corruption { above, lost, .. }) = self.corruption.take() {
             self.lost.extend(lost);
             self.uncertain_above = Some(self.uncertain_above.map_or(above, |known| known.min(above)));
             self.index_anew();
         }
     }
 
-    /// Some records rot. False if there is nothing that could.
-    pub fn rot(&mut self, rng: &mut SmallRng) -> bool {
+    /// Corrupts some records. False if there are none.
+    pub fn corrupt(&mut self, rng: &mut SmallRng) -> bool {
         let Some((above, lost)) = self.take_some(rng) else { return false };
         self.uncertain_above = Some(self.uncertain_above.map_or(above, |known| known.min(above)));
         self.index_anew();
@@ -270,7 +270,7 @@ impl Disk {
         true
     }
 
-    /// Takes some records away, and says above which slot something may be missing.
+    /// Removes some records, and returns the slot above which votes may be missing.
     fn take_some(&mut self, rng: &mut SmallRng) -> Option<(Slot, Vec<Kept>)> {
         if self.records.is_empty() {
             return None;
@@ -299,14 +299,14 @@ impl Disk {
     pub fn release(&mut self, upto: Slot) {
         self.released = self.released.max(upto);
         if self.snapshots.is_empty() {
-            // A witness notes what it forgets.
+            // A witness records what it releases.
             self.chosen_upto = self.chosen_upto.max(upto);
         }
-        let stood = self.rotten.as_ref().map_or(0, |rotten| rotten.stood);
+        let stood = self.corruption.as_ref().map_or(0, |corruption| corruption.stood);
         let gone = self.records[..stood].iter().filter(|kept| kept.record.slot() <= upto).count();
         self.records.retain(|kept| kept.record.slot() > upto);
-        if let Some(rotten) = &mut self.rotten {
-            rotten.stood -= gone;
+        if let Some(corruption) = &mut self.corruption {
+            corruption.stood -= gone;
         } else {
             self.index_anew();
         }
@@ -336,8 +336,7 @@ impl Disk {
         }
     }
 
-    /// Puts received bytes where they belong. The bytes of the whole, once they are all here; otherwise the
-    /// offset wanted next.
+    /// Stores received bytes. Returns the whole snapshot once it is complete, and otherwise the next offset.
     pub fn receive(&mut self, slot: Slot, offset: u64, total: u64, bytes: &[u8]) -> Result<Vec<u8>, u64> {
         if self.receiving.as_ref().is_none_or(|(known, _)| *known != slot) || offset == 0 {
             self.receiving = Some((slot, Vec::new()));
@@ -368,7 +367,7 @@ mod tests {
 
     use super::*;
 
-    /// A vote in this slot, of a server that knows of no damage.
+    /// A vote in this slot, of a server that knows of no corruption.
     fn vote(slot: u64) -> Write {
         let record = Record::Accepted {
             ballot: Ballot::of(1, ServerId::FIRST),
@@ -385,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_found_while_a_write_is_under_way_is_found_again_after_the_crash() {
+    fn corruption_found_while_a_write_is_in_flight_is_found_again_after_the_crash() {
         for seed in 0..100 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut disk = Disk::default();
@@ -394,7 +393,7 @@ mod tests {
             disk.finish_group();
             disk.push(vote(2));
             assert!(disk.begin_group());
-            assert!(disk.rot_live(&mut rng), "the first vote");
+            assert!(disk.corrupt_live(&mut rng), "the first vote");
             disk.crash(&mut rng);
             assert_eq!(disk.uncertain_above, Some(Slot::ZERO), "seed {seed}");
         }

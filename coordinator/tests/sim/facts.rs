@@ -1,5 +1,5 @@
-//! The global view: every proposal, promise and durable vote of every server, and the values that these have chosen.
-//! The invariants compare the servers with this; no server sees any of it.
+//! The global view: every proposal, promise and durable vote of every server, and the values that these have
+//! chosen. The invariants compare the servers with this; no server sees any of it.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::clocks::True;
 use crate::disk::Disk;
 use crate::replica::{ClientId, Effect, Fence, Replica};
 
-/// Something that was seen.
+/// An event that the invariants observe.
 pub enum Observation<'a> {
     /// A server's process began.
     Started {
-        /// Which.
+        /// The server.
         server: ServerId,
         /// The state recovered from disk at the start.
         recovered: &'a Recovered,
@@ -31,14 +31,14 @@ pub enum Observation<'a> {
         /// Its clock.
         at: Moment,
     },
-    /// A process ended; so did the belief in any lease.
+    /// A process ended, and its lease with it.
     Ended {
-        /// Which.
+        /// The server.
         server: ServerId,
     },
     /// An engine took an event.
     Stepped {
-        /// Which.
+        /// The server.
         server: ServerId,
         /// Its status before.
         before: &'a Status,
@@ -53,9 +53,9 @@ pub enum Observation<'a> {
         /// Its durable state at this moment.
         disk: &'a Disk,
     },
-    /// A write became durable, be it that nobody will be told.
+    /// A write became durable, even if it is never acknowledged.
     Durable {
-        /// Where.
+        /// The server.
         server: ServerId,
         /// The write.
         write: &'a Write,
@@ -71,7 +71,7 @@ pub enum Observation<'a> {
     },
     /// A server has applied a slot.
     Applied {
-        /// Which.
+        /// The server.
         server: ServerId,
         /// The slot.
         slot: Slot,
@@ -82,25 +82,25 @@ pub enum Observation<'a> {
         /// The state after it.
         replica: &'a Replica,
     },
-    /// A server took up a snapshot.
+    /// A server installed a snapshot.
     Restored {
-        /// Which.
+        /// The server.
         server: ServerId,
-        /// The slot that it stands for.
+        /// The last slot that it covers.
         slot: Slot,
         /// The state.
         replica: &'a Replica,
     },
-    /// A client has asked for a read that must be fresh.
-    ReadAsked {
-        /// Of which server.
+    /// A client has requested a read that must be fresh.
+    ReadRequested {
+        /// The server.
         server: ServerId,
         /// Its number there.
         read: u64,
     },
     /// It may be served now, from the state at this slot.
     ReadServed {
-        /// By which server.
+        /// The server.
         server: ServerId,
         /// Its number there.
         read: u64,
@@ -146,12 +146,12 @@ pub enum Observation<'a> {
     },
 }
 
-/// A lease in which a leader believes.
+/// A lease that a leader relies on.
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// When its belief ends.
+    /// The true time at which it stops relying on it.
     pub ends: True,
 }
 
@@ -173,7 +173,7 @@ pub struct Votes {
     pub by: BTreeSet<ServerId>,
 }
 
-/// Everything.
+/// The global view of a run.
 pub struct Facts {
     /// True time.
     pub now: True,
@@ -195,13 +195,13 @@ pub struct Facts {
     pub prefix: Slot,
     /// The memberships chosen in the prefix.
     pub configs: ConfigHistory,
-    /// Entries that were submitted by anyone who may.
+    /// The entries that clients and leaders have submitted.
     pub submitted: HashSet<Bytes>,
     /// The highest durable promise of each identity.
     pub promised: BTreeMap<ServerId, Ballot>,
-    /// Votes that damage has made unreadable.
+    /// Votes that corruption has made unreadable.
     pub lost: BTreeSet<(ServerId, Slot, Ballot)>,
-    /// Which leaders believe in a lease.
+    /// The leases that leaders rely on.
     pub leases: BTreeMap<ServerId, Lease>,
     /// Whether fresh reads may rely on leases.
     pub lease_reads: bool,
@@ -244,7 +244,8 @@ impl Facts {
         (slot.since(self.prefix) <= self.alpha).then(|| self.configs.at(slot))
     }
 
-    /// All memberships that may matter: those that govern slots above `known`, and those proposed and not decided.
+    /// All memberships that may matter: those that govern slots above `known`, and those proposed and not
+    /// decided.
     pub fn live_configs(&self, known: Slot) -> Vec<Arc<Config>> {
         let entries = self.configs.entries();
         let ended = |at: &usize| {
@@ -257,7 +258,7 @@ impl Facts {
         configs
     }
 
-    /// Takes note of a durable write; what is chosen by it comes out.
+    /// Records a durable write, and returns what it has chosen.
     pub fn durable(&mut self, server: ServerId, write: &Write) -> Vec<(Slot, Ballot, Value)> {
         if let Some(ballot) = write.promise {
             self.promises.entry(ballot).or_default().insert(server);
@@ -329,7 +330,7 @@ impl Facts {
         self.clocks_bounded || !self.lease_reads
     }
 
-    /// Takes note of what a slot's entries changed; false if that is known already.
+    /// Records what a slot's entries changed; false if that is known already.
     pub fn applied(&mut self, slot: Slot, effects: &[Effect]) -> bool {
         if slot <= self.changes_upto {
             return false;
@@ -345,8 +346,8 @@ impl Facts {
         true
     }
 
-    /// A client is told that its session was heard of at `from`: it lives for another time-out, a little less for
-    /// what clocks may differ, if the last promise was renewed in time.
+    /// A client has a confirmation that its session was active at `from`. The session is safe for another
+    /// timeout, less the clock drift, if the last guarantee was renewed in time.
     pub fn promise_time(&mut self, session: SessionId, from: True, timeout_ms: u32) {
         let until = from + u64::from(timeout_ms) * 970;
         let known = self.safe_until.entry(session).or_insert(until);
@@ -355,7 +356,7 @@ impl Facts {
         }
     }
 
-    /// Takes note of a proposal.
+    /// Records a proposal.
     pub fn propose(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         self.proposals.entry((slot, ballot)).or_insert_with(|| value.clone());
     }

@@ -1,7 +1,8 @@
 //! Fault injection, and the operator who changes the membership meanwhile.
 //!
-//! Any number of servers may be down at once: memory survives that. Memory itself is lost or damaged only
-//! while every membership that matters keeps a majority of sound ones, since no algorithm survives more.
+//! Any number of servers may be down at once, since their disks survive that. A disk is lost or corrupted
+//! only while every membership that matters keeps a majority of intact ones, since no algorithm survives
+//! more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,30 +17,30 @@ use crate::clocks::True;
 use crate::coverage::Seen;
 use crate::disk::Disk;
 use crate::plan::{Fault, SECOND};
-use crate::world::{Happening, Step, World};
+use crate::world::{SimEvent, Step, World};
 
-/// Between two losses or damages of memory: time for leaders to see who is there.
+/// The least time between two losses or corruptions of a disk, in which leaders see which servers are up.
 const BETWEEN_LOSSES: True = 4 * SECOND;
 
 /// The simulated operator, who adds servers and changes the voters.
 pub struct Operator {
     spares_left: u16,
     tokens: u64,
-    /// Machines that ask to be let in, by token, with their addresses.
-    asking: BTreeMap<u64, String>,
+    /// The machines that wait to join, by token, with their addresses.
+    joining: BTreeMap<u64, String>,
     requests: u64,
-    /// Changes of who votes that are not answered yet.
+    /// The changes of voters that have no outcome yet.
     open: BTreeSet<RequestId>,
     last_loss: True,
 }
 
 impl Operator {
-    /// With so many machines to bring.
+    /// An operator with this many spare machines.
     pub fn new(spares_left: u16) -> Self {
         Self {
             spares_left,
             tokens: 0,
-            asking: BTreeMap::new(),
+            joining: BTreeMap::new(),
             requests: 0,
             open: BTreeSet::new(),
             last_loss: 0,
@@ -51,15 +52,15 @@ impl Operator {
         RequestId(self.requests)
     }
 
-    /// A request was answered; whether it was refused for what it says.
-    pub fn answered(&mut self, id: RequestId, outcome: &Result<(), ChangeError>) -> bool {
+    /// Records a request's outcome. Returns whether the leader rejected the change itself.
+    pub fn on_outcome(&mut self, id: RequestId, outcome: &Result<(), ChangeError>) -> bool {
         self.open.remove(&id);
         matches!(outcome, Err(ChangeError::Invalid(_) | ChangeError::NoQuorum | ChangeError::InProgress))
     }
 
-    /// Whether a machine still waits to be let in.
-    pub fn is_asked(&self) -> bool {
-        !self.asking.is_empty()
+    /// Whether a machine still waits to join.
+    pub fn has_joining(&self) -> bool {
+        !self.joining.is_empty()
     }
 }
 
@@ -71,7 +72,7 @@ impl World {
         }
         let gap = self.plan.gap;
         let next = self.rng.random_range(0..2 * gap);
-        self.after(next, Happening::Fault);
+        self.after(next, SimEvent::Fault);
         let total: u32 = self.plan.faults.iter().map(|(_, weight)| weight).sum();
         if total == 0 {
             return Ok(());
@@ -91,8 +92,10 @@ impl World {
         self.judge.say(|| format!("FAULT {fault:?} {victim}"));
         let now = self.now();
         match fault {
-            Fault::CutOneWay | Fault::CutPartly | Fault::CutFully => self.cut(fault, victim),
-            Fault::Ambush => self.network.ambush = self.rng.random_range(1..8),
+            Fault::PartitionOneWay | Fault::PartitionPartly | Fault::PartitionFully => {
+                self.partition(fault, victim)
+            }
+            Fault::DropProposals => self.network.proposals_to_drop = self.rng.random_range(1..8),
             Fault::Crash => return self.crash(victim),
             Fault::CrashAll => {
                 let all: Vec<ServerId> = self.servers.keys().copied().collect();
@@ -134,8 +137,8 @@ impl World {
                     (server.full_until, server.groups_left) = (until, left);
                 }
             }
-            Fault::BitRot => return self.rot(victim),
-            Fault::LiveRot => return self.rot_live(victim),
+            Fault::BitRot => return self.corrupt(victim),
+            Fault::LiveCorruption => return self.corrupt_live(victim),
             Fault::DiskLoss => return self.lose_disk(victim),
             Fault::Transfer => {
                 let to = if self.rng.random_bool(0.5) { self.draw_server() } else { None };
@@ -147,7 +150,7 @@ impl World {
                 if self.operator.spares_left > 0 {
                     self.operator.spares_left -= 1;
                     let peer = format!("spare{}:2888", self.operator.spares_left);
-                    self.bring(peer);
+                    self.add_machine(peer);
                 }
             }
         }
@@ -160,37 +163,37 @@ impl World {
         if there.is_empty() { None } else { Some(there[self.rng.random_range(0..there.len())]) }
     }
 
-    /// A server that believes that it leads.
+    /// The server that considers itself the leader at the highest ballot.
     pub fn leader(&self) -> Option<ServerId> {
         let leads = |server: &&crate::server::Server| {
-            server.life.as_ref().is_some_and(|life| life.status.leader.leading)
+            server.process.as_ref().is_some_and(|process| process.status.leader.leading)
         };
         self.servers
             .values()
             .filter(leads)
-            .max_by_key(|server| server.life.as_ref().map(|life| life.status.leader.ballot))
+            .max_by_key(|server| server.process.as_ref().map(|process| process.status.leader.ballot))
             .map(|server| server.id)
     }
 
-    fn cut(&mut self, fault: Fault, victim: ServerId) {
+    fn partition(&mut self, fault: Fault, victim: ServerId) {
         let until = self.now() + self.rng.random_range(50_000..3 * SECOND);
         let others: Vec<ServerId> = self.servers.keys().copied().filter(|id| *id != victim).collect();
         if others.is_empty() {
             return;
         }
         match fault {
-            Fault::CutOneWay => {
+            Fault::PartitionOneWay => {
                 let other = others[self.rng.random_range(0..others.len())];
-                self.network.cut(victim, other, until);
-                self.judge.coverage.count(Seen::OneWayCut);
+                self.network.partition(victim, other, until);
+                self.judge.coverage.count(Seen::OneWayPartition);
             }
-            Fault::CutPartly => {
+            Fault::PartitionPartly => {
                 let both = self.rng.random_bool(0.5);
                 for other in others {
                     if self.rng.random_bool(0.5) {
-                        self.network.cut(victim, other, until);
+                        self.network.partition(victim, other, until);
                         if both {
-                            self.network.cut(other, victim, until);
+                            self.network.partition(other, victim, until);
                         }
                     }
                 }
@@ -201,8 +204,8 @@ impl World {
                     self.servers.keys().copied().partition(|id| *id == victim || self.rng.random_bool(0.4));
                 for one in &here {
                     for two in &there {
-                        self.network.cut(*one, *two, until);
-                        self.network.cut(*two, *one, until);
+                        self.network.partition(*one, *two, until);
+                        self.network.partition(*two, *one, until);
                     }
                 }
                 self.judge.coverage.count(Seen::FullPartition);
@@ -212,13 +215,13 @@ impl World {
 
     /// A process is killed and comes back after a while.
     pub fn crash(&mut self, id: ServerId) -> Step {
-        if self.servers.get(&id).is_none_or(|server| server.life.is_none()) {
+        if self.servers.get(&id).is_none_or(|server| server.process.is_none()) {
             return Ok(());
         }
         self.kill(id)?;
         let later = if self.rng.random_bool(0.5) { SECOND / 5 } else { 4 * SECOND };
         let later = self.rng.random_range(1_000..later);
-        self.after(later, Happening::Restart(id));
+        self.after(later, SimEvent::Restart(id));
         Ok(())
     }
 
@@ -226,19 +229,19 @@ impl World {
         let span = if self.rng.random_bool(0.7) { SECOND } else { 5 * SECOND };
         let span = self.rng.random_range(10_000..span);
         let Some(server) = self.servers.get_mut(&id) else { return };
-        if server.life.is_some() && server.paused.is_none() {
+        if server.process.is_some() && server.paused.is_none() {
             server.paused = Some(Default::default());
             server.paused_at = self.judge.facts.now;
             self.judge.coverage.count(Seen::Pause);
-            self.after(span, Happening::Resume(id));
+            self.after(span, SimEvent::Resume(id));
         }
     }
 
-    /// Whether `id` may lose memory: every membership that matters keeps a majority of sound voters.
+    /// Whether `id` may lose durable state: every membership that matters keeps a majority of intact voters.
     fn may_lose(&self, id: ServerId) -> bool {
         let weak = |id: &ServerId| {
             let sound = |server: &crate::server::Server| {
-                !server.gone && server.disk.uncertain_above.is_none() && !server.disk.is_rotten()
+                !server.gone && server.disk.uncertain_above.is_none() && !server.disk.is_corrupt()
             };
             !self.servers.get(id).is_some_and(sound)
         };
@@ -256,39 +259,39 @@ impl World {
             })
     }
 
-    fn rot(&mut self, id: ServerId) -> Step {
+    fn corrupt(&mut self, id: ServerId) -> Step {
         if !self.may_lose(id) {
             return Ok(());
         }
         self.kill(id)?;
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
-        if server.disk.rot(&mut self.rng) {
+        if server.disk.corrupt(&mut self.rng) {
             self.judge.coverage.count(Seen::BitRot);
             let lost = server.disk.lost.iter().map(|(slot, ballot)| (id, *slot, *ballot));
             self.judge.facts.lost.extend(lost);
             self.operator.last_loss = self.judge.facts.now;
         }
         let later = self.rng.random_range(1_000..SECOND);
-        self.after(later, Happening::Restart(id));
+        self.after(later, SimEvent::Restart(id));
         Ok(())
     }
 
     /// A running server finds that a part of what it wrote can't be read any more.
-    fn rot_live(&mut self, id: ServerId) -> Step {
+    fn corrupt_live(&mut self, id: ServerId) -> Step {
         if !self.may_lose(id) {
             return Ok(());
         }
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
-        let runs = server.life.is_some() && server.paused.is_none() && !server.disk.is_rotten();
-        if !runs || !server.disk.rot_live(&mut self.rng) {
+        let runs = server.process.is_some() && server.paused.is_none() && !server.disk.is_corrupt();
+        if !runs || !server.disk.corrupt_live(&mut self.rng) {
             return Ok(());
         }
-        self.judge.coverage.count(Seen::LiveRot);
+        self.judge.coverage.count(Seen::LiveCorruption);
         self.operator.last_loss = self.judge.facts.now;
         self.run_server(id, Event::CorruptionFound)
     }
 
-    /// The disk is gone: its identity never starts again, and the machine asks to be let in under a new one.
+    /// The disk is lost: its id never starts again, and the machine joins under a new one.
     fn lose_disk(&mut self, id: ServerId) -> Step {
         if !self.may_lose(id) {
             return Ok(());
@@ -296,40 +299,40 @@ impl World {
         self.kill(id)?;
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         if self.plan.mutations.has(Mutation::RejoinAfterOneInstance) {
-            // The planted error of "Paxos Made Live": after a while it takes part again as if nothing had
+            // The deliberate bug from "Paxos Made Live": after a while it votes again as if nothing had
             // happened.
             server.disk = Disk::default();
-            self.after(SECOND, Happening::Restart(id));
+            self.after(SECOND, SimEvent::Restart(id));
             return Ok(());
         }
         server.gone = true;
         let peer = server.peer.clone();
         self.judge.coverage.count(Seen::DiskLoss);
         self.operator.last_loss = self.judge.facts.now;
-        self.bring(peer);
+        self.add_machine(peer);
         Ok(())
     }
 
-    /// A machine with an empty disk begins to ask.
-    fn bring(&mut self, peer: String) {
+    /// A machine with an empty disk begins to join.
+    fn add_machine(&mut self, peer: String) {
         self.operator.tokens += 1;
         let token = self.operator.tokens;
-        self.operator.asking.insert(token, peer);
+        self.operator.joining.insert(token, peer);
         let soon = self.rng.random_range(1_000..SECOND / 2);
-        self.after(soon, Happening::AskIn(token));
+        self.after(soon, SimEvent::RequestJoin(token));
     }
 
-    /// It asks some server, and starts once the membership names it.
-    pub fn ask_in(&mut self, token: u64) -> Step {
-        let Some(peer) = self.operator.asking.get(&token).cloned() else { return Ok(()) };
+    /// It sends a join request to some server, and starts once the membership names it.
+    pub fn request_join(&mut self, token: u64) -> Step {
+        let Some(peer) = self.operator.joining.get(&token).cloned() else { return Ok(()) };
         let config = self.judge.facts.configs.latest().1.clone();
         if let Some(member) = config.members.iter().find(|member| member.token == token) {
-            self.operator.asking.remove(&token);
+            self.operator.joining.remove(&token);
             self.judge.coverage.count(Seen::Joined);
             self.add_server(member.id, peer);
             return Ok(());
         }
-        self.after(SECOND / 3, Happening::AskIn(token));
+        self.after(SECOND / 3, SimEvent::RequestJoin(token));
         let member = Member {
             id: ServerId::NONE,
             role: Role::Learner,
@@ -339,13 +342,13 @@ impl World {
             bulk_port: 2889,
             token,
         };
-        let whom = if self.rng.random_bool(0.7) { self.leader() } else { self.draw_server() };
-        let Some(whom) = whom else { return Ok(()) };
+        let target = if self.rng.random_bool(0.7) { self.leader() } else { self.draw_server() };
+        let Some(target) = target else { return Ok(()) };
         let id = self.operator.next_request();
-        self.run_server_if_awake(whom, Event::Reconfigure { id, change: Change::Join { member } })
+        self.run_server_if_awake(target, Event::Reconfigure { id, change: Change::Join { member } })
     }
 
-    /// The operator wants other voters, or somebody out.
+    /// The operator changes the voters, or removes a learner.
     fn reconfigure(&mut self) -> Step {
         let config = self.judge.facts.configs.latest().1.clone();
         let alive = |id: &ServerId| self.servers.get(id).is_some_and(|server| !server.gone);
@@ -375,15 +378,15 @@ impl World {
         self.run_server_if_awake(leader, Event::Reconfigure { id, change })
     }
 
-    /// Everything is mended: links, clocks, disks; whoever is down or stands still comes back. Removed
-    /// servers keep running too: the others may need their logs.
+    /// Ends all faults of links, clocks and disks, and restarts or resumes all servers. Removed servers keep
+    /// running too: the others may need their logs.
     ///
     /// # Errors
-    /// A rule that is broken meanwhile.
+    /// A rule that is violated meanwhile.
     pub fn heal(&mut self) -> Step {
         self.judge.say(|| "HEAL".into());
         self.failing = false;
-        self.workload.moody = false;
+        self.workload.misbehaving = false;
         self.network.heal();
         let now = self.now();
         let all: Vec<ServerId> = self.servers.keys().copied().collect();
@@ -392,8 +395,8 @@ impl World {
                 server.clock.set_drift(now, 0);
                 (server.slow_until, server.fail_next_write, server.full_until) = (0, false, 0);
             }
-            self.after(1, Happening::Resume(id));
-            self.after(1_000, Happening::Restart(id));
+            self.after(1, SimEvent::Resume(id));
+            self.after(1_000, SimEvent::Restart(id));
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
-//! Checks the clients' history against the log. Acknowledged writes are replayed through the reference tree in zxid
-//! order, every result is compared, every read is evaluated at its own zxid, and real-time order must hold.
+//! Checks the clients' history against the log. Acknowledged writes are replayed through the reference tree
+//! in zxid order, every result is compared, every read is evaluated at its own zxid, and real-time order must
+//! hold.
 
 use std::collections::HashMap;
 
@@ -10,10 +11,11 @@ use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::ErrorCode;
 
 use crate::facts::Facts;
-use crate::host::{Answer, Request};
+use crate::host::{Request, Response};
 use crate::invariants::ensure;
 use crate::reference::Reference;
 use crate::replica::Fence;
+use crate::violation::Violation;
 use crate::workload::Operation;
 
 type Results = HashMap<(Fence, u64), (Zxid, Result<Outcome, ErrorCode>)>;
@@ -31,7 +33,7 @@ fn replay(facts: &Facts) -> Replay {
         match &decided.value {
             Value::LeaderStart { ballot, time } => tree.lead(ballot.raw(), time.raw()),
             Value::Noop => {}
-            // Brought back into another's window, a membership has no effect.
+            // A membership that was re-proposed inside another's window has no effect.
             Value::Config { time, .. } if with_effect(facts, *slot) => tree.configure(time.raw()),
             Value::Config { .. } => {}
             Value::Batch(batch) => {
@@ -64,46 +66,51 @@ impl Replay {
     }
 }
 
-/// Compares.
+/// Compares the history with the log.
 ///
 /// # Errors
-/// A client received an answer that the log doesn't allow.
-pub fn check(facts: &Facts, history: &[Operation]) -> Result<(), String> {
+/// If a client received a response that the log doesn't allow.
+pub fn check(facts: &Facts, history: &[Operation]) -> Result<(), Violation> {
     let replay = replay(facts);
     for operation in history {
-        let Some((_, answer, zxid)) = &operation.completed else { continue };
-        let name = |expected: &dyn std::fmt::Debug| {
-            format!("{operation:?}\nwas answered as above at {zxid}; the reference says {expected:?}")
+        let Some((_, response, zxid)) = &operation.completed else { continue };
+        let wrong = |expected: Option<(Zxid, Response)>| Violation::WrongReply {
+            operation: Box::new(operation.clone()),
+            expected: expected.map(Box::new),
         };
-        match (&operation.request, answer) {
-            (Request::Write(_) | Request::Close, Answer::Applied(result)) => {
+        match (&operation.request, response) {
+            (Request::Write(_) | Request::Close, Response::Applied(result)) => {
                 let number = operation.number.expect("writes are numbered");
                 let expected = replay.results.get(&(operation.fence, number));
                 let same = expected.is_some_and(|(at, expected)| at == zxid && expected == result);
-                ensure(same, || name(&expected))?;
+                ensure(same, || {
+                    wrong(expected.map(|(at, result)| (*at, Response::Applied(result.clone()))))
+                })?;
             }
-            (Request::Get { path, .. }, Answer::Data(data)) => {
+            (Request::Get { path, .. }, Response::Data(data)) => {
                 let state = state_at(&replay, *zxid)?;
-                ensure(state.data(path) == *data, || name(&state.data(path)))?;
+                ensure(state.data(path) == *data, || wrong(Some((*zxid, Response::Data(state.data(path))))))?;
             }
-            (Request::Children { path, .. }, Answer::Children(children)) => {
+            (Request::Children { path, .. }, Response::Children(children)) => {
                 let state = state_at(&replay, *zxid)?;
-                ensure(state.children(path) == *children, || name(&state.children(path)))?;
+                ensure(state.children(path) == *children, || {
+                    wrong(Some((*zxid, Response::Children(state.children(path)))))
+                })?;
             }
-            (request, answer) => return Err(format!("{request:?} was answered by {answer:?}")),
+            _ => return Err(Violation::WrongReplyKind { operation: Box::new(operation.clone()) }),
         }
     }
     real_time(facts, history)
 }
 
-fn state_at(replay: &Replay, zxid: Zxid) -> Result<&Reference, String> {
+fn state_at(replay: &Replay, zxid: Zxid) -> Result<&Reference, Violation> {
     let at = usize::try_from(zxid.raw()).unwrap_or(usize::MAX);
-    replay.states.get(at).ok_or_else(|| format!("a reply shows zxid {zxid}, which the log does not have"))
+    replay.states.get(at).ok_or(Violation::UnknownZxid { zxid })
 }
 
-/// An operation that was answered before another began precedes it: strictly among writes, weakly among fresh reads and
-/// writes.
-fn real_time(facts: &Facts, history: &[Operation]) -> Result<(), String> {
+/// An operation that completed before another began precedes it: strictly among writes, weakly among fresh
+/// reads and writes.
+fn real_time(facts: &Facts, history: &[Operation]) -> Result<(), Violation> {
     let mut ends: Vec<(u64, Zxid)> = history
         .iter()
         .filter(|operation| operation.number.is_some())
@@ -126,7 +133,10 @@ fn real_time(facts: &Facts, history: &[Operation]) -> Result<(), String> {
             Request::Get { fresh: true, .. } | Request::Children { fresh: true, .. }
         );
         let holds = if write { *zxid > known } else { !fresh || !facts.reads_trusted() || *zxid >= known };
-        ensure(holds, || format!("{operation:?}\ncame after zxid {known} was acknowledged"))?;
+        ensure(holds, || Violation::NotInRealTimeOrder {
+            operation: Box::new(operation.clone()),
+            zxid: known,
+        })?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The simulated driver of one server: connections with their ordered requests, watches, touches, and session expiry.
-//! The driver's rules in small, for virtual time.
+//! The simulated driver of one server: connections with their ordered requests, watches, touches, and session
+//! expiry. It is a small model of the real driver, in virtual time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub enum Request {
         path: String,
         /// Whether every write acknowledged before must be seen.
         fresh: bool,
-        /// Whether the next change is to be told.
+        /// Whether it sets a watch.
         watch: bool,
     },
     /// A node's children.
@@ -51,7 +51,7 @@ pub enum Request {
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum Response {
     /// A write, or the end.
     Applied(Result<Outcome, ErrorCode>),
     /// Data.
@@ -85,7 +85,7 @@ pub enum ToServer {
         /// The request.
         request: Request,
     },
-    /// A sign of life.
+    /// A ping.
     Ping {
         /// On which connection.
         fence: Fence,
@@ -104,9 +104,9 @@ pub enum ToServer {
 pub enum ToClient {
     /// The session is there; `None` if it is no more.
     Opened(Option<SessionId>),
-    /// An answer.
-    Reply(OperationId, Answer, Zxid),
-    /// A sign of life was registered.
+    /// A reply.
+    Reply(OperationId, Response, Zxid),
+    /// A ping was registered.
     Pong,
     /// A watched node has changed.
     Event,
@@ -123,19 +123,19 @@ pub enum Output {
     Propose(Vec<Bytes>),
     /// For a client.
     Client(ClientId, Fence, ToClient),
-    /// A fresh read is asked for under this number.
-    ReadAsked(u64),
+    /// A fresh read is requested under this number.
+    ReadRequested(u64),
     /// It was served.
     ReadServed(u64),
     /// A write of this slot is acknowledged.
     Acknowledged(Slot),
-    /// A reply stands on a connection.
+    /// A reply is queued on a connection.
     Replied(Fence, Zxid),
     /// A watch was set.
     Watching(Fence, String, Zxid),
     /// A watch fired.
     WatchFired(Fence, String, Zxid),
-    /// The client of this session is promised a further time-out from then on.
+    /// The client of this session is promised a further timeout from then on.
     Safe(SessionId, True, u32),
 }
 
@@ -144,13 +144,13 @@ pub enum Output {
 struct Pending {
     operation: OperationId,
     request: Request,
-    /// Its place among the connection's writes.
+    /// Its position among the connection's writes.
     number: Option<u64>,
-    /// Its entry, as long as a read before it is not answered.
+    /// Its entry, while an earlier read is pending.
     held: Option<Bytes>,
     /// The open read of this number serves it.
     read: Option<u64>,
-    ready: Option<(Answer, Zxid, Slot)>,
+    ready: Option<(Response, Zxid, Slot)>,
 }
 
 /// A client's connection.
@@ -166,10 +166,10 @@ struct Connection {
     unapplied: BTreeMap<u64, Bytes>,
 }
 
-/// Sessions heard of, with when their clients spoke.
+/// The active sessions, with the times of their pings.
 type Heard = Vec<(Fence, SessionId, True)>;
 
-/// All connections of one life of a server.
+/// All connections of one incarnation of a server.
 #[derive(Default)]
 pub struct Host {
     connections: BTreeMap<Fence, Connection>,
@@ -178,7 +178,7 @@ pub struct Host {
     reads: BTreeMap<u64, Fence>,
     next_read: u64,
     heard: Heard,
-    under_way: Option<(u64, Heard)>,
+    in_flight: Option<(u64, Heard)>,
     batches: u64,
     leading: Option<(Ballot, SessionExpiry)>,
     leader_known: bool,
@@ -192,7 +192,7 @@ impl Host {
         std::mem::take(&mut self.out)
     }
 
-    /// Has the engine told of something.
+    /// Queues an event for the engine.
     pub fn say(&mut self, event: Event) {
         self.out.push(Output::Engine(event));
     }
@@ -268,8 +268,8 @@ impl Host {
         self.pump(fence, replica);
     }
 
-    /// Proposes the writes that stand behind no read: such a read must not see them.
-    fn let_out(&mut self, fence: Fence) {
+    /// Proposes the writes that follow no pending read, which must not see them.
+    fn propose_ready(&mut self, fence: Fence) {
         let Some(connection) = self.connections.get_mut(&fence) else { return };
         for pending in connection.queue.iter_mut().take_while(|pending| pending.number.is_some()) {
             if let (Some(entry), Some(number)) = (pending.held.take(), pending.number) {
@@ -279,45 +279,47 @@ impl Host {
         }
     }
 
-    /// Answers what can be answered, in the order of the requests.
+    /// Replies to the requests that are ready, in order.
     fn pump(&mut self, fence: Fence, replica: &Replica) {
-        self.answer(fence, replica);
-        self.let_out(fence);
+        self.reply_to_ready(fence, replica);
+        self.propose_ready(fence);
     }
 
-    fn answer(&mut self, fence: Fence, replica: &Replica) {
+    fn reply_to_ready(&mut self, fence: Fence, replica: &Replica) {
         while let Some(connection) = self.connections.get_mut(&fence)
             && let Some(first) = connection.queue.front_mut()
         {
             if first.number.is_some() {
-                let Some((answer, zxid, slot)) = first.ready.take() else { return };
+                let Some((response, zxid, slot)) = first.ready.take() else { return };
                 self.out.push(Output::Acknowledged(slot));
-                self.reply(fence, answer, zxid);
+                self.reply(fence, response, zxid);
             } else if needs_barrier(&first.request) {
                 if first.read.is_none() {
                     self.next_read += 1;
                     first.read = Some(self.next_read);
                     self.reads.insert(self.next_read, fence);
-                    self.out.push(Output::ReadAsked(self.next_read));
+                    self.out.push(Output::ReadRequested(self.next_read));
                     self.out.push(Output::Engine(Event::Read(ReadId(self.next_read))));
                 }
                 return;
             } else {
-                let answer = read_now(&replica.tree, &first.request);
+                let response = read_now(&replica.tree, &first.request);
                 if let Request::Get { path, watch: true, .. } = &first.request {
-                    self.watches.add(ConnectionId::new(fence.0), WatchKind::Data, path).expect("room");
+                    self.watches
+                        .add(ConnectionId::new(fence.0), WatchKind::Data, path)
+                        .expect("within the limit");
                     self.out.push(Output::Watching(fence, path.clone(), replica.tree.zxid()));
                 }
-                self.reply(fence, answer, replica.tree.zxid());
+                self.reply(fence, response, replica.tree.zxid());
             }
         }
     }
 
-    fn reply(&mut self, fence: Fence, answer: Answer, zxid: Zxid) {
+    fn reply(&mut self, fence: Fence, response: Response, zxid: Zxid) {
         let Some(connection) = self.connections.get_mut(&fence) else { return };
         let Some(first) = connection.queue.pop_front() else { return };
         self.out.push(Output::Replied(fence, zxid));
-        let reply = ToClient::Reply(first.operation, answer, zxid);
+        let reply = ToClient::Reply(first.operation, response, zxid);
         self.out.push(Output::Client(connection.client, fence, reply));
     }
 
@@ -331,20 +333,20 @@ impl Host {
                 self.attached(*fence, applied);
             }
             Some(Command::Write { stamp, .. } | Command::Close { stamp, .. }) if !applied.skipped => {
-                self.answered(*stamp, slot, applied, replica);
+                self.on_write_applied(*stamp, slot, applied, replica);
             }
             _ => {}
         }
         self.hang_up(applied);
     }
 
-    fn answered(&mut self, stamp: Stamp, slot: Slot, applied: &Applied, replica: &Replica) {
+    fn on_write_applied(&mut self, stamp: Stamp, slot: Slot, applied: &Applied, replica: &Replica) {
         let Some(connection) = self.connections.get_mut(&stamp.fence) else { return };
         connection.unapplied.remove(&stamp.number);
         if let Some(waiting) =
             connection.queue.iter_mut().find(|pending| pending.number == Some(stamp.number))
         {
-            waiting.ready = Some((Answer::Applied(applied.outcome.clone()), applied.zxid, slot));
+            waiting.ready = Some((Response::Applied(applied.outcome.clone()), applied.zxid, slot));
         }
         self.pump(stamp.fence, replica);
     }
@@ -365,7 +367,7 @@ impl Host {
         }
     }
 
-    /// The leader's clock of sessions.
+    /// Updates the leader's session deadlines.
     fn keep_time(&mut self, effect: &Effect, applied: &Applied, replica: &Replica, now: Moment) {
         let Some((_, expiry)) = &mut self.leading else { return };
         let opens = matches!(effect.command, Some(Command::CreateSession { .. } | Command::Attach { .. }));
@@ -381,7 +383,7 @@ impl Host {
 
     fn attached(&mut self, fence: Fence, applied: &Applied) {
         if let Some(session) = applied.session() {
-            // An older connection of this session, here, is answered no more.
+            // An older connection of this session to this server is closed.
             let older = self.connections.iter().filter(|(f, c)| c.session == Some(session) && **f != fence);
             let older: Vec<(Fence, ClientId)> = older.map(|(f, c)| (*f, c.client)).collect();
             for (old, client) in older {
@@ -426,8 +428,8 @@ impl Host {
         }
     }
 
-    /// A snapshot replaced the state: whoever waits for what it covers has missed the outcome. Watches are blind to
-    /// what it jumped over. All connections are closed.
+    /// A snapshot has replaced the state. Requests and watches have missed what it skips, so all connections
+    /// are closed.
     pub fn restored(&mut self) {
         for (fence, connection) in std::mem::take(&mut self.connections) {
             self.out.push(Output::Client(connection.client, fence, ToClient::Closed));
@@ -443,18 +445,18 @@ impl Host {
         let Some(first) = connection.queue.front_mut().filter(|first| first.read == Some(read.0)) else {
             return;
         };
-        let (answer, zxid) = (read_now(&replica.tree, &first.request), replica.tree.zxid());
+        let (response, zxid) = (read_now(&replica.tree, &first.request), replica.tree.zxid());
         self.out.push(Output::ReadServed(read.0));
         if let Request::Get { path, watch: true, .. } = &first.request {
-            self.watches.add(ConnectionId::new(fence.0), WatchKind::Data, path).expect("room");
+            self.watches.add(ConnectionId::new(fence.0), WatchKind::Data, path).expect("within the limit");
             self.out.push(Output::Watching(fence, path.clone(), zxid));
         }
-        self.reply(fence, answer, zxid);
+        self.reply(fence, response, zxid);
         self.pump(fence, replica);
     }
 
-    /// The engine could not say; the next tick asks again.
-    pub fn read_refused(&mut self, read: ReadId) {
+    /// The engine has rejected a read. The next tick retries it.
+    pub fn read_rejected(&mut self, read: ReadId) {
         let Some(fence) = self.reads.remove(&read.0) else { return };
         let Some(connection) = self.connections.get_mut(&fence) else { return };
         for pending in connection.queue.iter_mut().filter(|pending| pending.read == Some(read.0)) {
@@ -489,7 +491,7 @@ impl Host {
         }
     }
 
-    /// This leader is told of sessions heard of somewhere.
+    /// This leader has received touches.
     pub fn touched(&mut self, mut payload: &[u8], now: Moment) {
         let Some((_, expiry)) = &mut self.leading else { return };
         while payload.len() >= 8 {
@@ -497,13 +499,13 @@ impl Host {
         }
     }
 
-    /// The leader has this server's touches up to a batch.
+    /// The leader has registered this server's touches up to a batch.
     pub fn touches_registered(&mut self, batch: u64, replica: &Replica) {
-        let Some((under_way, _)) = &self.under_way else { return };
-        if *under_way > batch {
+        let Some((in_flight, _)) = &self.in_flight else { return };
+        if *in_flight > batch {
             return;
         }
-        let (_, heard) = self.under_way.take().expect("it was just looked at");
+        let (_, heard) = self.in_flight.take().expect("it was just looked at");
         for (fence, session, sent) in heard {
             let Some(connection) = self.connections.get(&fence) else { continue };
             let Some(timeout_ms) = replica.tree.session_timeout_ms(session) else { continue };
@@ -512,14 +514,14 @@ impl Host {
         }
     }
 
-    /// Some time has passed.
+    /// Handles the host's timers.
     pub fn tick(&mut self, now: Moment, status: &Status, replica: &Replica) {
-        if self.under_way.is_none() && !self.heard.is_empty() {
+        if self.in_flight.is_none() && !self.heard.is_empty() {
             self.batches += 1;
             let heard = std::mem::take(&mut self.heard);
             let mut payload = Vec::new();
             heard.iter().for_each(|(_, session, _)| payload.put_i64(session.raw()));
-            self.under_way = Some((self.batches, heard));
+            self.in_flight = Some((self.batches, heard));
             self.out.push(Output::Engine(Event::Touches { batch: self.batches, payload: payload.into() }));
         }
         if self.leader_known && now.since(self.proposed_at) >= PROPOSE_AGAIN {
@@ -549,11 +551,11 @@ fn needs_barrier(request: &Request) -> bool {
     matches!(request, Request::Get { fresh: true, .. } | Request::Children { fresh: true, .. })
 }
 
-fn read_now(tree: &Tree, request: &Request) -> Answer {
+fn read_now(tree: &Tree, request: &Request) -> Response {
     match request {
-        Request::Get { path, .. } => Answer::Data(tree.get_data(path, &[])),
-        Request::Children { path, .. } => Answer::Children(tree.children(path, &[])),
-        Request::Write(_) | Request::Close => unreachable!("writes are answered when they are applied"),
+        Request::Get { path, .. } => Response::Data(tree.get_data(path, &[])),
+        Request::Children { path, .. } => Response::Children(tree.children(path, &[])),
+        Request::Write(_) | Request::Close => unreachable!("writes get their reply when they are applied"),
     }
 }
 

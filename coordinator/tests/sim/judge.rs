@@ -1,4 +1,4 @@
-//! Facts, rules and the trace in one hand: everything that is seen passes here.
+//! Passes every observation to the facts, the rules and the trace.
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use loggos_coordinator::paxos::event::{Action, Event, Record, Write};
@@ -26,10 +26,10 @@ impl Judge {
         Self { facts, coverage: Coverage::default(), invariants: Invariants::new(), trace }
     }
 
-    /// Something was seen.
+    /// Handles an observation.
     ///
     /// # Errors
-    /// The rule that it breaks.
+    /// The rule that it violates.
     pub fn see(&mut self, seen: &Observation<'_>) -> Result<(), Broken> {
         if self.trace {
             self.print(seen);
@@ -97,7 +97,7 @@ impl Judge {
             match action {
                 Action::Send(envelope) => match &envelope.message {
                     Message::Canvass { .. } => self.coverage.count(Seen::Canvass),
-                    Message::CanvassNo { .. } => self.coverage.count(Seen::CanvassRefused),
+                    Message::CanvassNo { .. } => self.coverage.count(Seen::CanvassRejected),
                     Message::Reject { .. } => self.coverage.count(Seen::Rejected),
                     Message::TransferNow { .. } => self.coverage.count(Seen::Transfer),
                     Message::Chosen { values, .. } if !values.is_empty() => {
@@ -172,7 +172,7 @@ impl Judge {
                 format!("CHOSEN {slot} at {ballot}: {}", show_value(value))
             }
             Observation::Restored { server, slot, .. } => format!("{server} restored to {slot}"),
-            Observation::ReadAsked { server, read } => format!("{server} asked for fresh read {read}"),
+            Observation::ReadRequested { server, read } => format!("{server} requests fresh read {read}"),
             Observation::ReadServed { server, read, .. } => format!("{server} serves fresh read {read}"),
             _ => return,
         };

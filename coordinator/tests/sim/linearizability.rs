@@ -4,16 +4,18 @@ use loggos_coordinator::tree::{Outcome, Write};
 use loggos_harness::register::{Call, Entry, FOREVER, Observed, Verdict, search};
 use loggos_protocol::zookeeper::ErrorCode;
 
-use crate::host::{Answer, Request};
+use crate::host::{Request, Response};
+use crate::violation::Violation;
 use crate::workload::{Operation, REGISTERS};
 
-/// The operations on one register. A multi that succeeded, or may have, counts as the set in it, its check made.
+/// The operations on one register. A multi that succeeded, or may have, counts as the set in it, its check
+/// made.
 fn entries(register: &str, history: &[Operation], trust_reads: bool) -> Vec<Entry> {
     history.iter().filter_map(|operation| entry(register, operation, trust_reads)).collect()
 }
 
 fn entry(register: &str, operation: &Operation, trust_reads: bool) -> Option<Entry> {
-    let answer = operation.completed.as_ref().map(|(_, answer, _)| answer);
+    let response = operation.completed.as_ref().map(|(_, response, _)| response);
     let call = match &operation.request {
         Request::Write(Write::Create { path, data, .. }) if path == register => Call::Create(data.clone()?),
         Request::Write(Write::SetData { path, data, version }) if path == register => {
@@ -23,16 +25,16 @@ fn entry(register: &str, operation: &Operation, trust_reads: bool) -> Option<Ent
         Request::Get { path, fresh: true, .. } if path == register && trust_reads => Call::Get,
         _ => return None,
     };
-    let observed = match answer {
+    let observed = match response {
         None if call == Call::Get => return None,
         None => Observed::Unknown,
         // A session that had ended already: it took no effect.
-        Some(Answer::Applied(Err(ErrorCode::SESSION_EXPIRED))) => return None,
-        Some(Answer::Applied(Err(code)) | Answer::Data(Err(code))) => Observed::Failed(*code),
-        Some(Answer::Applied(Ok(Outcome::Created { stat, .. } | Outcome::Changed(stat)))) => {
+        Some(Response::Applied(Err(ErrorCode::SESSION_EXPIRED))) => return None,
+        Some(Response::Applied(Err(code)) | Response::Data(Err(code))) => Observed::Failed(*code),
+        Some(Response::Applied(Ok(Outcome::Created { stat, .. } | Outcome::Changed(stat)))) => {
             Observed::Version(stat.version)
         }
-        Some(Answer::Data(Ok((data, stat)))) => Observed::Value(data.clone()?, stat.version),
+        Some(Response::Data(Ok((data, stat)))) => Observed::Value(data.clone()?, stat.version),
         Some(_) => return None,
     };
     let to = operation.completed.as_ref().map_or(FOREVER, |(at, _, _)| *at);
@@ -50,7 +52,7 @@ fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry
     let call = Call::Set { value: data.clone()?, version: *version };
     let (observed, to) = match &operation.completed {
         None => (Observed::Unknown, FOREVER),
-        Some((at, Answer::Applied(Ok(Outcome::Parts(parts))), _)) => match parts.get(1)? {
+        Some((at, Response::Applied(Ok(Outcome::Parts(parts))), _)) => match parts.get(1)? {
             loggos_coordinator::tree::Part::Changed(stat) => (Observed::Version(stat.version), *at),
             // It failed for this or another reason, and changed nothing.
             _ => return None,
@@ -64,17 +66,14 @@ fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry
 ///
 /// # Errors
 /// The register whose history has no order.
-pub fn check(history: &[Operation], trust_reads: bool) -> Result<usize, String> {
+pub fn check(history: &[Operation], trust_reads: bool) -> Result<usize, Violation> {
     let mut undecided = 0;
     for register in REGISTERS {
         let entries = entries(register, history, trust_reads);
         match search(&entries) {
             Verdict::Linearizable => {}
             Verdict::Undecided => undecided += 1,
-            Verdict::Violation => {
-                let list: Vec<String> = entries.iter().map(|entry| format!("{entry:?}")).collect();
-                return Err(format!("the history of {register} has no order:\n{}", list.join("\n")));
-            }
+            Verdict::Violation => return Err(Violation::NotLinearizable { register, entries }),
         }
     }
     Ok(undecided)

@@ -1,20 +1,20 @@
-//! The ensemble in virtual time: whole cells of engines with real state machines, simulated disks, links and clocks,
-//! and clients; everything fails at its own rate, every rule is looked at after every step, and at the end the cell
-//! must live.
+//! The ensemble in virtual time: whole ensembles of engines with real state machines, simulated disks, links
+//! and clocks, and clients; everything fails at its own rate, every rule is looked at after every step, and
+//! at the end the ensemble must live.
 //!
 //! | file | job |
 //! |---|---|
 //! | `plan` | the parameters drawn from a seed: shape, options, rates |
 //! | `world` | the queue of events; servers, disks and links |
-//! | `server`, `disk`, `clocks`, `network` | one server, its memory, its time, the links |
+//! | `server`, `disk`, `clocks`, `network` | one server, its disk, its clocks, the links |
 //! | `replica`, `host` | the state machine with its seals; connections, watches, touches, session clocks |
 //! | `faults` | fault injection, and the operator |
 //! | `workload` | clients and their history |
-//! | `facts`, `judge`, `invariants/` | the global view, its checker, the rules |
+//! | `facts`, `judge`, `invariants/`, `violation` | the global view, its checker, the rules and their errors |
 //! | `history`, `reference`, `linearizability` | the clients' history: against the log, and as a black box |
 //! | `liveness/` | conditions to be reached once the faults end |
 //! | `coverage` | how often what happened |
-//! | `mutants` | errors planted on purpose, and which rule finds each |
+//! | `mutants` | deliberate bugs, and which rule finds each |
 //!
 //! One seed is one run: `LOGGOS_PAXOS_SEED=n` replays it, `LOGGOS_PAXOS_TRACE=1` prints every step of it,
 //! `LOGGOS_PAXOS_SEEDS=n` runs that many.
@@ -38,6 +38,7 @@ mod plan;
 mod reference;
 mod replica;
 mod server;
+mod violation;
 mod workload;
 mod world;
 
@@ -60,7 +61,7 @@ const SLICE: u64 = 128;
 const DISTANT: u64 = 1 << 32;
 /// Threads that share the seeds.
 const THREADS: usize = 2;
-/// Seeds that once showed an error: they run always.
+/// Seeds that once found a bug. They always run.
 const KEPT: &[u64] = &[
     67, 81, 169, 324, 463, 513, 800, 1028, 1133, 2226, 2418, 2648, 4377, 4703, 7182, 9457, 10725, 12230,
     13098, 14476,
@@ -76,7 +77,7 @@ fn catching(world: &mut World, run: fn(&mut World) -> Result<(), Broken>) -> Res
 fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
     let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::NONE);
     if seed >= DISTANT {
-        plan.weather.distance = [40_000, 75_000, 150_000][seed as usize % 3];
+        plan.conditions.distance = [40_000, 75_000, 150_000][seed as usize % 3];
         // Elections take longer, and something must happen between them.
         (plan.gap, plan.duration) = (plan.gap * 3, plan.duration * 2);
     }
@@ -84,13 +85,13 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
     world.judge.say(|| format!("{:?}", world.plan));
     let outcome = catching(&mut world, |world| {
         world.run_until(world.plan.duration)?;
-        world.demand_life()?;
-        let told = |rule| move |detail| Broken { rule, detail };
+        world.check_liveness()?;
+        let broken = |rule| move |violation| Broken::new(rule, &violation);
         history::check(&world.judge.facts, &world.workload.history)
-            .map_err(told("replies are as the log says"))?;
+            .map_err(broken("replies are as the log says"))?;
         let trusted = world.judge.facts.reads_trusted();
         linearizability::check(&world.workload.history, trusted)
-            .map_err(told("registers are linearizable"))?;
+            .map_err(broken("registers are linearizable"))?;
         Ok(())
     });
     (world.judge.coverage, outcome)
@@ -126,7 +127,7 @@ fn run_all(seeds: &[u64], trace: bool) -> (Coverage, Vec<(u64, Broken)>) {
 }
 
 #[test]
-fn every_invariant_holds_and_the_cell_lives() {
+fn every_invariant_holds_and_the_ensemble_is_live() {
     let one = number("LOGGOS_PAXOS_SEED");
     let seeds: Vec<u64> = match one {
         Some(seed) => vec![seed],

@@ -1,5 +1,5 @@
-//! Errors planted on purpose (`paxos::mutation`): each must break a rule within a bounded number of seeds, or
-//! the simulation proves nothing.
+//! Deliberate bugs (`paxos::mutation`). Each must violate a rule within a bounded number of seeds, or the
+//! simulation proves nothing.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,10 +12,10 @@ use crate::plan::{Fault, Plan};
 use crate::world::World;
 use crate::{THREADS, catching, number};
 
-/// Seeds that may pass before an error must have shown itself.
+/// The number of seeds within which a bug must be found.
 const SEEDS: u64 = 200;
 
-/// The rules that each error may break: another one says nothing about this error.
+/// The rules that each bug may violate. A violation of another says nothing about this bug.
 fn rules(mutation: Mutation) -> &'static [&'static str] {
     match mutation {
         Mutation::PromiseNotDurable => &["I9 ", "I1 "],
@@ -34,13 +34,13 @@ fn rules(mutation: Mutation) -> &'static [&'static str] {
     }
 }
 
-/// Makes what the error needs to show itself more frequent: the same world, with other weather.
+/// Makes the faults that a bug needs more frequent.
 fn provoke(plan: &mut Plan, mutation: Mutation) {
     let more: &[Fault] = match mutation {
-        Mutation::RecoveryPicksLowest => &[Fault::Ambush],
-        Mutation::CorruptionCountsAsEmpty => &[Fault::BitRot, Fault::Ambush],
+        Mutation::RecoveryPicksLowest => &[Fault::DropProposals],
+        Mutation::CorruptionCountsAsEmpty => &[Fault::BitRot, Fault::DropProposals],
         Mutation::RejoinAfterOneInstance => &[Fault::DiskLoss],
-        Mutation::NoPhaseOneAtNewVoters => &[Fault::Spare, Fault::Reconfigure, Fault::Ambush],
+        Mutation::NoPhaseOneAtNewVoters => &[Fault::Spare, Fault::Reconfigure, Fault::DropProposals],
         Mutation::ServerIdReused => &[Fault::Spare, Fault::Reconfigure],
         Mutation::LeaseFromReceipt => &[Fault::Pause],
         Mutation::LeaseKeptDuringTransfer => &[Fault::Transfer],
@@ -48,16 +48,16 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
     };
     plan.faults.extend(more.iter().map(|fault| (*fault, 15)));
     if mutation == Mutation::LeaseFromReceipt {
-        // Answers that wait while the leader sleeps are received late, and sent in time.
-        plan.weather.long = 0.0;
+        // Acknowledgements that wait while the leader is paused are sent in time, and received late.
+        plan.conditions.long = 0.0;
         plan.gap = 1_000_000;
-        // A leader trusts no lease of a server whose clock it has caught running away or leaping.
+        // A leader trusts no lease of a server whose clock it has seen drift or jump.
         plan.drift_ppm = plan.drift_ppm.min(2_000);
         plan.faults.retain(|(fault, _)| *fault != Fault::ClockJump);
     }
 }
 
-/// The first seed in which the error breaks one of its rules.
+/// The first seed in which the bug violates one of its rules.
 fn catch(mutation: Mutation, seeds: u64) -> Option<(u64, &'static str)> {
     (0..seeds).find_map(|seed| {
         let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::only(mutation));
@@ -69,7 +69,7 @@ fn catch(mutation: Mutation, seeds: u64) -> Option<(u64, &'static str)> {
 }
 
 #[test]
-fn every_planted_error_is_caught() {
+fn every_deliberate_bug_is_caught() {
     let seeds = number("LOGGOS_PAXOS_SEEDS").unwrap_or(SEEDS);
     let (next, missed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! The network: what becomes of a message, link by link and direction by direction.
+//! The simulated network: loss, delay and duplication, per link and direction.
 
 use std::collections::BTreeMap;
 
@@ -11,49 +11,48 @@ use crate::coverage::{Coverage, Seen};
 
 /// How the network of one world behaves.
 #[derive(Clone, Debug, Default)]
-pub struct Weather {
+pub struct Conditions {
     /// Share of messages that vanish.
     pub loss: f64,
     /// Share of messages that arrive twice.
     pub duplication: f64,
-    /// Shortest way, in microseconds.
+    /// The shortest delay, in microseconds.
     pub delay: u64,
-    /// A further delay that no healing takes away, in microseconds.
+    /// A further delay that healing does not remove, in microseconds.
     pub distance: u64,
     /// The largest random extra delay, in microseconds. It reorders messages.
     pub jitter: u64,
-    /// Share of messages that are on their way for up to [`LONG`].
+    /// Share of messages that are delayed by up to [`LONG`].
     pub long: f64,
 }
 
-/// How long a message may be on its way at worst, in microseconds: longer than elections, so that words of former
-/// leaders arrive.
+/// The longest delay, in microseconds. It outlasts elections, so that messages of former leaders arrive.
 const LONG: u64 = 2_000_000;
 
 /// All links.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
-    /// The present weather.
-    pub weather: Weather,
-    /// Directed links that carry nothing, and until when.
-    cuts: BTreeMap<(ServerId, ServerId), True>,
-    /// So many proposals to come are lost, and their links with them.
-    pub ambush: u32,
+    /// The current conditions.
+    pub conditions: Conditions,
+    /// The blocked directed links, and until when.
+    blocked: BTreeMap<(ServerId, ServerId), True>,
+    /// The number of coming proposals that are lost, and whose links are then blocked.
+    pub proposals_to_drop: u32,
 }
 
 impl Network {
-    /// All links are whole.
-    pub fn new(weather: Weather) -> Self {
-        Self { weather, cuts: BTreeMap::new(), ambush: 0 }
+    /// A network without partitions.
+    pub fn new(conditions: Conditions) -> Self {
+        Self { conditions, blocked: BTreeMap::new(), proposals_to_drop: 0 }
     }
 
-    /// Cuts one direction until `until`.
-    pub fn cut(&mut self, from: ServerId, to: ServerId, until: True) {
-        let end = self.cuts.entry((from, to)).or_default();
+    /// Blocks one direction until `until`.
+    pub fn partition(&mut self, from: ServerId, to: ServerId, until: True) {
+        let end = self.blocked.entry((from, to)).or_default();
         *end = (*end).max(until);
     }
 
-    /// A proposal is sent over this link: in an ambush it is the last thing for a while.
+    /// A proposal is sent over this link. If proposals are being dropped, the link is blocked for a while.
     pub fn propose(
         &mut self,
         (from, to): (ServerId, ServerId),
@@ -61,60 +60,64 @@ impl Network {
         rng: &mut SmallRng,
         coverage: &mut Coverage,
     ) {
-        if self.ambush > 0 {
-            self.ambush -= 1;
+        if self.proposals_to_drop > 0 {
+            self.proposals_to_drop -= 1;
             let until = at + rng.random_range(300_000..2_000_000);
-            self.cut(from, to, until);
-            self.cut(to, from, until);
-            coverage.count(Seen::Ambush);
+            self.partition(from, to, until);
+            self.partition(to, from, until);
+            coverage.count(Seen::DropProposals);
         }
     }
 
-    /// Mends all links and calms the weather.
+    /// Ends all partitions, loss and long delays.
     pub fn heal(&mut self) {
-        self.cuts.clear();
-        self.ambush = 0;
-        self.weather =
-            Weather { delay: 300, jitter: 500, distance: self.weather.distance, ..Weather::default() };
+        self.blocked.clear();
+        self.proposals_to_drop = 0;
+        self.conditions = Conditions {
+            delay: 300,
+            jitter: 500,
+            distance: self.conditions.distance,
+            ..Conditions::default()
+        };
     }
 
     /// Whether a message could pass.
     pub fn passes(&self, from: ServerId, to: ServerId, at: True) -> bool {
-        self.cuts.get(&(from, to)).is_none_or(|until| *until <= at)
+        self.blocked.get(&(from, to)).is_none_or(|until| *until <= at)
     }
 
     /// After how many microseconds a message sent now arrives: never, once, or twice.
-    pub fn fate(
+    pub fn delays(
         &self,
         (from, to): (ServerId, ServerId),
         at: True,
         rng: &mut SmallRng,
         coverage: &mut Coverage,
     ) -> Vec<u64> {
-        let weather = &self.weather;
+        let conditions = &self.conditions;
         if !self.passes(from, to, at) {
-            coverage.count(Seen::CutMessage);
+            coverage.count(Seen::BlockedMessage);
             return vec![];
         }
-        if rng.random_bool(weather.loss) {
+        if rng.random_bool(conditions.loss) {
             coverage.count(Seen::Loss);
             return vec![];
         }
         let mut delay = || {
-            if rng.random_bool(weather.long) {
+            if rng.random_bool(conditions.long) {
                 coverage.count(Seen::LongDelay);
                 return rng.random_range(0..=LONG);
             }
-            weather.distance + weather.delay + rng.random_range(0..=weather.jitter)
+            conditions.distance + conditions.delay + rng.random_range(0..=conditions.jitter)
         };
-        let mut fate = vec![delay()];
-        if weather.duplication > 0.0 {
+        let mut delays = vec![delay()];
+        if conditions.duplication > 0.0 {
             let second = delay();
-            if rng.random_bool(weather.duplication) {
+            if rng.random_bool(conditions.duplication) {
                 coverage.count(Seen::Duplicate);
-                fate.push(second);
+                delays.push(second);
             }
         }
-        fate
+        delays
     }
 }

@@ -1,4 +1,4 @@
-//! The parameters that a seed fixes before a run: the cell's shape, its options, and the fault rates.
+//! The parameters that a seed fixes before a run: the ensemble's shape, its options, and the fault rates.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::clocks::True;
-use crate::network::Weather;
+use crate::network::Conditions;
 
 /// One second of true time.
 pub const SECOND: True = 1_000_000;
@@ -17,22 +17,22 @@ pub const SECOND: True = 1_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// One direction of one link carries nothing for a while.
-    CutOneWay,
-    /// One server is cut off from some others.
-    CutPartly,
-    /// Two halves can't hear each other.
-    CutFully,
-    /// The next proposals don't come through, and their senders are cut off: competing values are left behind.
-    Ambush,
+    PartitionOneWay,
+    /// One server is partitioned from some others.
+    PartitionPartly,
+    /// Two halves are partitioned from each other.
+    PartitionFully,
+    /// The next proposals are lost and their links blocked, which leaves competing values behind.
+    DropProposals,
     /// A process is killed.
     Crash,
     /// All processes are killed.
     CrashAll,
-    /// A process stands still.
+    /// A process is paused.
     Pause,
-    /// A monotonic clock leaps ahead.
+    /// A monotonic clock jumps ahead.
     ClockJump,
-    /// A date is set anew.
+    /// A wall clock is set.
     WallJump,
     /// A disk is slow for a while.
     SlowDisk,
@@ -40,17 +40,17 @@ pub enum Fault {
     FailedWrite,
     /// A disk has no space left for a while.
     FullDisk,
-    /// A process is killed and a part of its ledger rots.
+    /// A process is killed, and a part of its ledger is corrupted.
     BitRot,
-    /// A part of a running server's ledger rots, and it notices.
-    LiveRot,
-    /// A disk is lost; a server with an empty one asks to be let in.
+    /// A part of a running server's ledger is corrupted, and it detects that.
+    LiveCorruption,
+    /// A disk is lost, and a server with an empty one joins.
     DiskLoss,
-    /// Leadership is handed over.
+    /// The leadership is transferred.
     Transfer,
     /// An operator changes the membership.
     Reconfigure,
-    /// A new machine asks to be let in.
+    /// A new machine joins.
     Spare,
 }
 
@@ -61,14 +61,14 @@ pub struct Plan {
     pub founders: u16,
     /// Whether a witness is among the founders, besides.
     pub witness: bool,
-    /// Machines that ask to be let in over time.
+    /// Machines that join over time.
     pub spares: u16,
     /// Clients.
     pub clients: u32,
     /// The engines' settings.
     pub options: Options,
     /// The network.
-    pub weather: Weather,
+    pub conditions: Conditions,
     /// Between two faults, on average.
     pub gap: True,
     /// The faults, with their weights.
@@ -83,7 +83,7 @@ pub struct Plan {
     pub disk: (True, True),
     /// Bytes of a snapshot that travel at once.
     pub chunk: usize,
-    /// A planted error.
+    /// A deliberate bug.
     pub mutations: Mutations,
 }
 
@@ -99,10 +99,10 @@ impl Plan {
         let often =
             |rng: &mut SmallRng, most: u32| if rng.random_bool(0.6) { rng.random_range(1..=most) } else { 0 };
         let mut faults = vec![
-            (Fault::CutOneWay, often(rng, 10)),
-            (Fault::CutPartly, often(rng, 8)),
-            (Fault::CutFully, often(rng, 6)),
-            (Fault::Ambush, often(rng, 10)),
+            (Fault::PartitionOneWay, often(rng, 10)),
+            (Fault::PartitionPartly, often(rng, 8)),
+            (Fault::PartitionFully, often(rng, 6)),
+            (Fault::DropProposals, often(rng, 10)),
             (Fault::Crash, often(rng, 12)),
             (Fault::CrashAll, often(rng, 1)),
             (Fault::Pause, often(rng, 8)),
@@ -112,7 +112,7 @@ impl Plan {
             (Fault::FailedWrite, often(rng, 3)),
             (Fault::FullDisk, often(rng, 6)),
             (Fault::BitRot, often(rng, 5)),
-            (Fault::LiveRot, often(rng, 5)),
+            (Fault::LiveCorruption, often(rng, 5)),
             (Fault::DiskLoss, often(rng, 3)),
             (Fault::Transfer, often(rng, 8)),
             (Fault::Reconfigure, often(rng, 8)),
@@ -138,7 +138,7 @@ impl Plan {
                 auto_promote: rng.random_bool(0.9),
                 ..Options::default()
             },
-            weather: Weather {
+            conditions: Conditions {
                 loss: rate(rng, 0.15),
                 duplication: rate(rng, 0.15),
                 delay: rng.random_range(50..5_000),

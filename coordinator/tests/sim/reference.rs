@@ -1,5 +1,6 @@
-//! A tree written a second time, for comparison: one flat map, every rule spelt out, nothing shared with the real
-//! one but the names of requests and outcomes. Open ACLs, and no quota below another, as the workload uses them.
+//! A reference implementation of the tree: one flat map, every rule spelt out, and nothing shared with the
+//! real one but the types of requests and outcomes. It has only open ACLs and no nested quotas, as the
+//! workload does.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ struct Znode {
     owner: i64,
 }
 
-/// The whole.
+/// The reference tree.
 #[derive(Clone, Debug)]
 pub struct Reference {
     nodes: BTreeMap<String, Znode>,
@@ -49,7 +50,7 @@ fn parent(path: &str) -> String {
 }
 
 impl Reference {
-    /// The tree that every cell begins with.
+    /// The tree that every ensemble begins with.
     pub fn new() -> Self {
         let names = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"];
         let empty = || Znode { data: Some(Bytes::new()), ..Znode::default() };
@@ -78,8 +79,9 @@ impl Reference {
         held.fold((0, 0), |(nodes, bytes), (_, node)| (nodes + 1, bytes + length(node.data.as_ref())))
     }
 
-    /// Whether the quota over `path` has room for so many more nodes and bytes. Nobody counts without a node for it.
-    fn has_room(&self, path: &str, more_nodes: i64, more_bytes: i64) -> Result<(), ErrorCode> {
+    /// Checks that the quota over `path` allows so many more nodes and bytes. Without a stats node nothing is
+    /// counted.
+    fn check_quota(&self, path: &str, more_nodes: i64, more_bytes: i64) -> Result<(), ErrorCode> {
         let Some(limited) = self.limited(path) else { return Ok(()) };
         if !self.nodes.contains_key(&format!("{QUOTAS}{limited}/zookeeper_stats")) {
             return Ok(());
@@ -93,11 +95,12 @@ impl Reference {
                 limits.split_once(name).and_then(|(_, rest)| rest.split(';').next()?.parse::<i64>().ok());
             more == 0 || limit.is_none_or(|limit| limit < 0 || held + more <= limit)
         };
-        let room = fits("countHardLimit=", nodes, more_nodes) && fits("byteHardLimit=", bytes, more_bytes);
-        if room { Ok(()) } else { Err(ErrorCode::QUOTA_EXCEEDED) }
+        let is_allowed =
+            fits("countHardLimit=", nodes, more_nodes) && fits("byteHardLimit=", bytes, more_bytes);
+        if is_allowed { Ok(()) } else { Err(ErrorCode::QUOTA_EXCEEDED) }
     }
 
-    /// After a change of `path`: the quota that it concerns says what is there.
+    /// Updates the stats of the quota that covers `path`.
     fn recount(&mut self, path: &str) {
         let own = path.strip_prefix(QUOTAS).and_then(|below| {
             below.strip_suffix("/zookeeper_limits").or_else(|| below.strip_suffix("/zookeeper_stats"))
@@ -142,7 +145,7 @@ impl Reference {
         }
     }
 
-    /// A leader's first word.
+    /// Applies a `LeaderStart`.
     pub fn lead(&mut self, epoch: u64, time_ms: i64) {
         self.epoch = epoch;
         self.time_ms = self.time_ms.max(time_ms);
@@ -154,7 +157,7 @@ impl Reference {
         self.time_ms = self.time_ms.max(time_ms);
     }
 
-    /// Does what a command says; `None` if it is none of its turn, or changes nothing that is counted.
+    /// Applies a command; `None` if it is out of turn, or has no result for a client's write.
     pub fn apply(&mut self, command: &Command, time_ms: i64) -> Option<Result<Outcome, ErrorCode>> {
         self.time_ms = self.time_ms.max(time_ms);
         match command {
@@ -256,7 +259,7 @@ impl Reference {
             Write::SetData { path, data, version } => {
                 let (zxid, time_ms) = (self.zxid, self.time_ms);
                 let node = self.nodes.get(path).ok_or(ErrorCode::NO_NODE)?;
-                self.has_room(path, 0, length(data.as_ref()) - length(node.data.as_ref()))?;
+                self.check_quota(path, 0, length(data.as_ref()) - length(node.data.as_ref()))?;
                 fits(*version, node.version)?;
                 let node = self.nodes.get_mut(path).expect("it was just found");
                 node.data.clone_from(data);
@@ -291,7 +294,7 @@ impl Reference {
         if parent.owner != 0 {
             return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        self.has_room(&path, 1, length(data.as_ref()))?;
+        self.check_quota(&path, 1, length(data.as_ref()))?;
         let ephemeral = matches!(kind, CreateKind::Ephemeral | CreateKind::EphemeralSequential);
         let (zxid, time_ms) = (self.zxid, self.time_ms);
         let node = Znode {
@@ -331,6 +334,6 @@ fn is_within(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|below| below.is_empty() || below.starts_with('/'))
 }
 
-fn fits(wanted: i32, found: i32) -> Result<(), ErrorCode> {
-    if wanted == -1 || wanted == found { Ok(()) } else { Err(ErrorCode::BAD_VERSION) }
+fn fits(expected: i32, found: i32) -> Result<(), ErrorCode> {
+    if expected == -1 || expected == found { Ok(()) } else { Err(ErrorCode::BAD_VERSION) }
 }

@@ -1,5 +1,4 @@
-//! A simulated server: an identity, its disk and clock, and, while its process lives, engine, state and
-//! connections.
+//! A simulated server: an id, its disk and clock, and, while its process runs, engine, state and connections.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,14 +14,14 @@ use crate::disk::Disk;
 use crate::host::Host;
 use crate::plan::Plan;
 use crate::replica::Replica;
-use crate::world::Happening;
+use crate::world::SimEvent;
 
-/// The cell of every world.
-const CELL: EnsembleId = EnsembleId::new(0x51);
+/// The ensemble of every world.
+const ENSEMBLE: EnsembleId = EnsembleId::new(0x51);
 
 /// A process.
-pub struct Life {
-    /// The thing itself.
+pub struct Process {
+    /// The engine under test.
     pub engine: Engine,
     /// Its latest status.
     pub status: Status,
@@ -36,25 +35,25 @@ pub struct Life {
     pub wake_at: True,
 }
 
-/// An identity and its memory.
+/// A server id and its disk.
 pub struct Server {
     /// Its identity.
     pub id: ServerId,
     /// Its address: a machine that lost its disk comes back under the same one.
     pub peer: String,
-    /// Its durable memory.
+    /// Its disk.
     pub disk: Disk,
     /// Its clocks.
     pub clock: Clock,
     /// Its process.
-    pub life: Option<Life>,
-    /// Lives so far.
-    pub lives: u64,
+    pub process: Option<Process>,
+    /// The number of incarnations so far.
+    pub incarnations: u64,
     /// It will never start again: the disk is lost, or it has left.
     pub gone: bool,
-    /// The process stands still; what comes in waits here.
-    pub paused: Option<VecDeque<Happening>>,
-    /// Since when it stands still.
+    /// The events that wait while the process is paused.
+    pub paused: Option<VecDeque<SimEvent>>,
+    /// When the pause began.
     pub paused_at: True,
     /// The disk is slow until then.
     pub slow_until: True,
@@ -62,22 +61,22 @@ pub struct Server {
     pub fail_next_write: bool,
     /// The disk has no space until then.
     pub full_until: True,
-    /// How many groups of writes the journal's present file still has room for.
+    /// How many more groups of writes fit into the journal's current file.
     pub groups_left: u32,
     /// Serial numbers of the messages received last, by sender: whether some overtook others.
     pub received: std::collections::BTreeMap<ServerId, u64>,
 }
 
 impl Server {
-    /// An identity with an empty memory.
+    /// A server with an empty disk.
     pub fn new(id: ServerId, peer: String, clock: Clock) -> Self {
         Self {
             id,
             peer,
             disk: Disk::default(),
             clock,
-            life: None,
-            lives: 0,
+            process: None,
+            incarnations: 0,
             gone: false,
             paused: None,
             paused_at: 0,
@@ -106,7 +105,7 @@ impl Server {
             promised: self.disk.promise,
             records: self.disk.records().cloned().collect(),
             chosen_upto: self.disk.chosen_upto,
-            snapshot: snapshot.map(|(mark, _)| mark),
+            snapshot: snapshot.map(|(meta, _)| meta),
             configs,
             entry: Arc::new(founding.clone()),
             uncertain_above: self.disk.uncertain_above,
@@ -114,16 +113,16 @@ impl Server {
         (recovered, replica)
     }
 
-    /// Begins a new life.
+    /// Starts a new incarnation.
     pub fn begin(&mut self, recovered: Recovered, replica: Replica, plan: &Plan, seed: u64) {
-        self.lives += 1;
-        let incarnation = Incarnation::new(self.lives);
-        let identity = Identity { ensemble: CELL, server: self.id, incarnation };
+        self.incarnations += 1;
+        let incarnation = Incarnation::new(self.incarnations);
+        let identity = Identity { ensemble: ENSEMBLE, server: self.id, incarnation };
         let engine = Engine::new(identity, recovered, plan.options.clone(), plan.mutations, seed);
         let status = engine.status();
         self.received.clear();
-        self.life =
-            Some(Life { engine, status, replica, host: Host::default(), incarnation, wake_at: True::MAX });
+        self.process =
+            Some(Process { engine, status, replica, host: Host::default(), incarnation, wake_at: True::MAX });
     }
 
     /// Whether nothing more fits on the disk: files that are there can be written, and no new one.
@@ -131,8 +130,8 @@ impl Server {
         self.full_until > now
     }
 
-    /// Whether this is its present life.
-    pub fn lives_as(&self, incarnation: Incarnation) -> bool {
-        self.life.as_ref().is_some_and(|life| life.incarnation == incarnation)
+    /// Whether this is its current incarnation.
+    pub fn runs_as(&self, incarnation: Incarnation) -> bool {
+        self.process.as_ref().is_some_and(|process| process.incarnation == incarnation)
     }
 }

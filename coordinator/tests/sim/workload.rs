@@ -1,5 +1,5 @@
-//! Clients: they open sessions, write, read, lock, go silent, hang up and come back elsewhere, and write down what
-//! they asked for and what they were told.
+//! Clients: they open sessions, write, read, lock, go silent, disconnect and reconnect elsewhere, and record
+//! their requests and responses.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,14 +13,15 @@ use rand::rngs::SmallRng;
 
 use crate::clocks::True;
 use crate::coverage::{Coverage, Seen};
-use crate::host::{Answer, OperationId, Request, ToClient, ToServer};
+use crate::host::{OperationId, Request, Response, ToClient, ToServer};
 use crate::replica::{ClientId, Fence};
+use crate::violation::Violation;
 
 /// Registers: written, compared-and-set and read fresh; judged as such by `linearizability`.
 pub const REGISTERS: [&str; 3] = ["/r0", "/r1", "/r2"];
-/// Nodes that have quotas: none below another, since ZooKeeper's own shell refuses that.
+/// Nodes that have quotas. None is below another, since zkCli rejects that.
 pub const LIMITED: [&str; 2] = ["/d", "/e"];
-/// Nodes that the workload lives in.
+/// The nodes that the workload uses.
 const BASE: [&str; 13] = [
     "/r0",
     "/r1",
@@ -36,25 +37,25 @@ const BASE: [&str; 13] = [
     "/zookeeper/quota/e/zookeeper_limits",
     "/zookeeper/quota/e/zookeeper_stats",
 ];
-/// Requests under way on one connection.
+/// The most requests in flight on one connection.
 const PIPELINE: usize = 4;
-/// Patience with a connection and with an answer, in microseconds.
-const OPEN_PATIENCE: u64 = 1_500_000;
-const ANSWER_PATIENCE: u64 = 2_500_000;
+/// The timeouts of a connect and of a request, in microseconds.
+const CONNECT_TIMEOUT: u64 = 1_500_000;
+const REQUEST_TIMEOUT: u64 = 2_500_000;
 
 /// A request and its result.
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// On which connection.
     pub fence: Fence,
-    /// Its place among the connection's writes.
+    /// Its position among the connection's writes.
     pub number: Option<u64>,
     /// The request.
     pub request: Request,
     /// When.
     pub invoked: True,
-    /// When it was answered, how, and as of which zxid. `None`: nobody knows what became of it.
-    pub completed: Option<(True, Answer, Zxid)>,
+    /// The time, content and zxid of its response; `None` if the outcome is unknown.
+    pub completed: Option<(True, Response, Zxid)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,14 +85,14 @@ struct Client {
 /// All clients and their history.
 pub struct Workload {
     clients: Vec<Client>,
-    /// Everything asked so far.
+    /// All operations so far.
     pub history: Vec<Operation>,
     fences: u64,
     values: u64,
-    /// No new requests: what is under way is waited for.
+    /// Whether clients only wait for their pending requests.
     pub quiet: bool,
     /// Whether clients misbehave: silence, hanging up.
-    pub moody: bool,
+    pub misbehaving: bool,
 }
 
 /// Something for a server.
@@ -117,7 +118,7 @@ impl Workload {
                 prepared: if n == 0 { 0 } else { BASE.len() },
             })
             .collect();
-        Self { clients, history: Vec::new(), fences: 0, values: 0, quiet: false, moody: true }
+        Self { clients, history: Vec::new(), fences: 0, values: 0, quiet: false, misbehaving: true }
     }
 
     /// All of them.
@@ -125,7 +126,7 @@ impl Workload {
         self.clients.iter().map(|client| client.id).collect()
     }
 
-    /// Whether nobody waits for anything.
+    /// Whether no client waits for anything.
     pub fn is_idle(&self) -> bool {
         self.clients
             .iter()
@@ -162,7 +163,7 @@ impl Workload {
                 let (fence, session, timeout_ms) = (client.fence, client.session, client.timeout_ms);
                 vec![(server, ToServer::Open { client: id, fence, session, timeout_ms, sent: now })]
             }
-            Phase::Opening { since } if now - since > OPEN_PATIENCE => vec![client.hang_up(now, coverage)],
+            Phase::Opening { since } if now - since > CONNECT_TIMEOUT => vec![client.hang_up(now, coverage)],
             Phase::Opening { .. } => vec![],
             Phase::Open => self.act_open(id, now, rng, coverage),
         }
@@ -178,10 +179,10 @@ impl Workload {
         let oldest = self.clients[id.0 as usize].outstanding.front();
         let oldest = oldest.map(|operation| self.history[operation.0].invoked);
         let client = &mut self.clients[id.0 as usize];
-        if oldest.is_some_and(|invoked| now - invoked > ANSWER_PATIENCE) {
+        if oldest.is_some_and(|invoked| now - invoked > REQUEST_TIMEOUT) {
             return vec![client.hang_up(now, coverage)];
         }
-        if self.moody && rng.random_bool(0.004) {
+        if self.misbehaving && rng.random_bool(0.004) {
             // Sometimes for so long that the session ends.
             let away = rng.random_range(0..3 * u64::from(client.timeout_ms)) * 1000;
             return vec![client.hang_up(now + away, coverage)];
@@ -212,10 +213,10 @@ impl Workload {
         mail
     }
 
-    /// A client is told something; the zxid that it shows, if it is news.
+    /// Delivers a message to a client. Returns the zxid of a reply.
     ///
     /// # Errors
-    /// Answers out of order.
+    /// If a reply is out of order.
     pub fn receive(
         &mut self,
         id: ClientId,
@@ -223,7 +224,7 @@ impl Workload {
         message: ToClient,
         now: True,
         coverage: &mut Coverage,
-    ) -> Result<Option<Zxid>, String> {
+    ) -> Result<Option<Zxid>, Violation> {
         let client = &mut self.clients[id.0 as usize];
         if client.fence != fence || matches!(client.phase, Phase::Away { .. }) {
             return Ok(None);
@@ -241,13 +242,13 @@ impl Workload {
                 client.hang_up(now, coverage);
                 Ok(None)
             }
-            ToClient::Reply(operation, answer, zxid) => {
+            ToClient::Reply(operation, response, zxid) => {
                 if client.outstanding.pop_front() != Some(operation) {
-                    return Err(format!("{id:?} is answered {operation:?} out of order"));
+                    return Err(Violation::ReplyOutOfOrder { client: id, operation });
                 }
-                client.learn(&self.history[operation.0].request, &answer, now, coverage);
+                client.learn(&self.history[operation.0].request, &response, now, coverage);
                 client.seen = client.seen.max(zxid);
-                self.history[operation.0].completed = Some((now, answer, zxid));
+                self.history[operation.0].completed = Some((now, response, zxid));
                 Ok(Some(zxid))
             }
             ToClient::Pong => {
@@ -275,9 +276,9 @@ impl Client {
         (self.server, ToServer::Gone { fence: self.fence })
     }
 
-    fn learn(&mut self, request: &Request, answer: &Answer, now: True, coverage: &mut Coverage) {
-        match (request, answer) {
-            (Request::Get { path, fresh, .. }, Answer::Data(data)) => {
+    fn learn(&mut self, request: &Request, response: &Response, now: True, coverage: &mut Coverage) {
+        match (request, response) {
+            (Request::Get { path, fresh, .. }, Response::Data(data)) => {
                 coverage.count(if *fresh { Seen::SyncRead } else { Seen::ReadLocally });
                 if let Ok((_, stat)) = data {
                     self.versions.insert(path.clone(), stat.version);
@@ -285,7 +286,7 @@ impl Client {
             }
             (
                 Request::Write(Write::Create { path, .. }),
-                Answer::Applied(Ok(Outcome::Created { path: made, .. })),
+                Response::Applied(Ok(Outcome::Created { path: made, .. })),
             ) if path.starts_with("/lock/") => {
                 self.lock = Some(made.clone());
                 coverage.count(Seen::LockPassedOn);
@@ -294,7 +295,7 @@ impl Client {
                 self.lock = None
             }
             (Request::Write(Write::Multi(_)), _) => coverage.count(Seen::MultiWritten),
-            (Request::Close, Answer::Applied(Ok(_))) => {
+            (Request::Close, Response::Applied(Ok(_))) => {
                 (self.session, self.lock) = (None, None);
                 coverage.count(Seen::SessionClosed);
                 self.hang_up(now, coverage);
@@ -303,7 +304,7 @@ impl Client {
         }
         if matches!(request, Request::Write(_)) {
             coverage.count(Seen::Written);
-            if *answer == Answer::Applied(Err(ErrorCode::QUOTA_EXCEEDED)) {
+            if *response == Response::Applied(Err(ErrorCode::QUOTA_EXCEEDED)) {
                 coverage.count(Seen::QuotaExceeded);
             }
         }
@@ -316,21 +317,17 @@ impl Client {
         }
         let register = REGISTERS[rng.random_range(0..REGISTERS.len())].to_owned();
         let known = self.versions.get(&register).copied().unwrap_or(0);
-        let place = format!("/d/n{}", rng.random_range(0..6));
+        let node = format!("/d/n{}", rng.random_range(0..6));
         let limited = LIMITED[rng.random_range(0..LIMITED.len())];
         let write = match rng.random_range(0..112) {
             0..14 => set(&register, value, -1),
             14..28 => set(&register, value, known),
             28..44 => return Request::Get { path: register, fresh: true, watch: false },
             44..52 => return Request::Get { path: register, fresh: false, watch: rng.random_bool(0.5) },
-            52..58 => create(&place, value, CreateKind::Persistent),
-            58..63 => Write::Delete { path: place, version: -1 },
+            52..58 => create(&node, value, CreateKind::Persistent),
+            58..63 => Write::Delete { path: node, version: -1 },
             63..66 => {
-                return Request::Get {
-                    path: place,
-                    fresh: rng.random_bool(0.3),
-                    watch: rng.random_bool(0.5),
-                };
+                return Request::Get { path: node, fresh: rng.random_bool(0.3), watch: rng.random_bool(0.5) };
             }
             66..70 => create(&format!("/e/c{}-{}", self.id.0, value % 4), value, CreateKind::Ephemeral),
             70..75 => return Request::Children { path: "/e".into(), fresh: rng.random_bool(0.5) },
@@ -343,11 +340,11 @@ impl Client {
             87..92 => Write::Multi(vec![
                 Write::Check { path: register.clone(), version: known },
                 set(&register, value, -1),
-                create(&place, value, CreateKind::Persistent),
+                create(&node, value, CreateKind::Persistent),
             ]),
             92..95 => Write::Multi(vec![
-                Write::Delete { path: place.clone(), version: -1 },
-                create(&place, value, CreateKind::Ephemeral),
+                Write::Delete { path: node.clone(), version: -1 },
+                create(&node, value, CreateKind::Ephemeral),
             ]),
             95..98 => create(BASE[rng.random_range(0..BASE.len())], value, CreateKind::Persistent),
             98 => Write::Delete { path: "/q".into(), version: -1 },
@@ -364,13 +361,13 @@ impl Client {
                 return Request::Get { path, fresh: rng.random_bool(0.5), watch: false };
             }
             // Longer and shorter than what is there.
-            _ => set(&place, 10_u64.pow(rng.random_range(0..12)), -1),
+            _ => set(&node, 10_u64.pow(rng.random_range(0..12)), -1),
         };
         Request::Write(write)
     }
 }
 
-/// Where one of the two nodes of a limited node stands.
+/// The path of the limits or stats node of a limited node.
 pub fn quota(limited: &str, name: &str) -> String {
     format!("/zookeeper/quota{limited}/{name}")
 }

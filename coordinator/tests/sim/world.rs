@@ -33,15 +33,15 @@ use crate::replica::{ClientId, Effect, Fence};
 use crate::server::Server;
 use crate::workload::Workload;
 
-/// How often a host looks at its connections.
+/// The interval of a host's timer.
 const HOST_TICK: True = 50_000;
-/// The way between a client and a server.
-const CLIENT_WAY: True = 200;
+/// The delay between a client and a server.
+const CLIENT_DELAY: True = 200;
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
-pub enum Happening {
-    /// A message arrives; the number is its place among all messages sent.
+pub enum SimEvent {
+    /// A message arrives, with its serial number among all messages sent.
     Deliver(Box<Envelope>, u64),
     /// An engine's deadline.
     Wake(ServerId, Incarnation),
@@ -51,7 +51,7 @@ pub enum Happening {
     SnapshotDone(ServerId, Incarnation, Slot, Blob),
     /// A received piece of a snapshot is stored.
     ChunkDone(ServerId, Incarnation, Chunk),
-    /// A host looks around.
+    /// A host's timer.
     Tick(ServerId, Incarnation),
     /// A process begins.
     Restart(ServerId),
@@ -65,8 +65,8 @@ pub enum Happening {
     ToClient(ClientId, Fence, ToClient),
     /// Something fails.
     Fault,
-    /// A machine asks to be let in.
-    AskIn(u64),
+    /// A machine sends a join request.
+    RequestJoin(u64),
 }
 
 /// A piece of a snapshot.
@@ -81,7 +81,7 @@ pub struct Chunk {
 struct Scheduled {
     at: True,
     order: u64,
-    what: Happening,
+    what: SimEvent,
 }
 
 impl PartialEq for Scheduled {
@@ -104,15 +104,15 @@ impl Ord for Scheduled {
     }
 }
 
-/// Everything.
+/// The whole simulation.
 pub struct World {
     /// The parameters of this run.
     pub plan: Plan,
-    /// Chance.
+    /// The seeded randomness.
     pub rng: SmallRng,
     /// Facts and rules.
     pub judge: Judge,
-    /// All identities that ever were.
+    /// All servers that ever existed.
     pub servers: BTreeMap<ServerId, Server>,
     /// The links.
     pub network: Network,
@@ -149,7 +149,7 @@ impl World {
         facts.clocks_bounded = !plan.wild_clocks;
         facts.lease_reads = plan.options.lease_reads;
         let workload = Workload::new(plan.clients, &mut rng);
-        let network = Network::new(plan.weather.clone());
+        let network = Network::new(plan.conditions.clone());
         let mut world = Self {
             operator: Operator::new(plan.spares),
             plan,
@@ -167,9 +167,9 @@ impl World {
             world.add_server(member.id, member.peer);
         }
         for client in world.workload.ids() {
-            world.after(1_000, Happening::Act(client));
+            world.after(1_000, SimEvent::Act(client));
         }
-        world.after(SETTLING, Happening::Fault);
+        world.after(FIRST_FAULT_AT, SimEvent::Fault);
         world
     }
 
@@ -187,7 +187,7 @@ impl World {
         clock.set_drift(self.now(), drift);
         self.servers.insert(id, Server::new(id, peer, clock));
         let soon = self.rng.random_range(0..50_000);
-        self.after(soon, Happening::Restart(id));
+        self.after(soon, SimEvent::Restart(id));
     }
 
     /// True time.
@@ -195,8 +195,8 @@ impl World {
         self.judge.facts.now
     }
 
-    /// Something will happen so many microseconds from now.
-    pub fn after(&mut self, micros: True, what: Happening) {
+    /// Schedules an event so many microseconds from now.
+    pub fn after(&mut self, micros: True, what: SimEvent) {
         self.order += 1;
         self.queue.push(Reverse(Scheduled { at: self.now() + micros, order: self.order, what }));
     }
@@ -209,21 +209,21 @@ impl World {
         while self.queue.peek().is_some_and(|Reverse(next)| next.at <= end) {
             let Some(Reverse(next)) = self.queue.pop() else { break };
             self.judge.facts.now = self.judge.facts.now.max(next.at);
-            self.happen(next.what)?;
+            self.dispatch(next.what)?;
         }
         self.judge.facts.now = end;
         Ok(())
     }
 
-    fn happen(&mut self, what: Happening) -> Step {
+    fn dispatch(&mut self, what: SimEvent) -> Step {
         let concerned = match &what {
-            Happening::Deliver(envelope, _) => Some(envelope.to),
-            Happening::Wake(id, _)
-            | Happening::DiskDone(id, _)
-            | Happening::SnapshotDone(id, ..)
-            | Happening::ChunkDone(id, ..)
-            | Happening::Tick(id, _)
-            | Happening::ToServer(id, _) => Some(*id),
+            SimEvent::Deliver(envelope, _) => Some(envelope.to),
+            SimEvent::Wake(id, _)
+            | SimEvent::DiskDone(id, _)
+            | SimEvent::SnapshotDone(id, ..)
+            | SimEvent::ChunkDone(id, ..)
+            | SimEvent::Tick(id, _)
+            | SimEvent::ToServer(id, _) => Some(*id),
             _ => None,
         };
         if let Some(server) = concerned.and_then(|id| self.servers.get_mut(&id))
@@ -233,28 +233,29 @@ impl World {
             return Ok(());
         }
         match what {
-            Happening::Deliver(envelope, number) => self.deliver(*envelope, number),
-            Happening::Wake(id, life) => self.wake(id, life),
-            Happening::DiskDone(id, life) => self.disk_done(id, life),
-            Happening::SnapshotDone(id, life, slot, blob) => self.snapshot_done(id, life, slot, blob),
-            Happening::ChunkDone(id, life, chunk) => self.chunk_done(id, life, &chunk),
-            Happening::Tick(id, life) => self.tick(id, life),
-            Happening::Restart(id) => self.start(id),
-            Happening::Resume(id) => self.resume(id),
-            Happening::Act(client) => {
+            SimEvent::Deliver(envelope, number) => self.deliver(*envelope, number),
+            SimEvent::Wake(id, process) => self.wake(id, process),
+            SimEvent::DiskDone(id, process) => self.disk_done(id, process),
+            SimEvent::SnapshotDone(id, process, slot, blob) => self.snapshot_done(id, process, slot, blob),
+            SimEvent::ChunkDone(id, process, chunk) => self.chunk_done(id, process, &chunk),
+            SimEvent::Tick(id, process) => self.tick(id, process),
+            SimEvent::Restart(id) => self.start(id),
+            SimEvent::Resume(id) => self.resume(id),
+            SimEvent::Act(client) => {
                 self.act(client);
                 Ok(())
             }
-            Happening::ToServer(id, message) => self.server_receives(id, message),
-            Happening::ToClient(client, fence, message) => self.client_receives(client, fence, message),
-            Happening::Fault => self.fault(),
-            Happening::AskIn(token) => self.ask_in(token),
+            SimEvent::ToServer(id, message) => self.server_receives(id, message),
+            SimEvent::ToClient(client, fence, message) => self.client_receives(client, fence, message),
+            SimEvent::Fault => self.fault(),
+            SimEvent::RequestJoin(token) => self.request_join(token),
         }
     }
 
-    /// A process begins, with what the disk remembers.
+    /// Starts a process from its disk.
     pub fn start(&mut self, id: ServerId) -> Step {
-        let Some(server) = self.servers.get_mut(&id).filter(|server| server.life.is_none() && !server.gone)
+        let Some(server) =
+            self.servers.get_mut(&id).filter(|server| server.process.is_none() && !server.gone)
         else {
             return Ok(());
         };
@@ -263,13 +264,13 @@ impl World {
             self.judge.coverage.count(Seen::Recovered);
         }
         let at = server.clock.read(self.judge.facts.now);
-        let incarnation = Incarnation::new(server.lives + 1);
+        let incarnation = Incarnation::new(server.incarnations + 1);
         let released = server.disk.released;
         let seen = Observation::Started { server: id, recovered: &recovered, released, at };
         self.judge.see(&seen)?;
         let seed = self.rng.random();
         server.begin(recovered, replica, &self.plan, seed);
-        self.after(HOST_TICK, Happening::Tick(id, incarnation));
+        self.after(HOST_TICK, SimEvent::Tick(id, incarnation));
         self.run_server(id, Event::Start)
     }
 
@@ -277,11 +278,11 @@ impl World {
     pub fn kill(&mut self, id: ServerId) -> Step {
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         server.paused = None;
-        let Some(life) = server.life.take() else { return Ok(()) };
+        let Some(process) = server.process.take() else { return Ok(()) };
         self.judge.say(|| format!("{id} is killed"));
         self.judge.facts.leases.remove(&id);
         if server.disk.is_receiving() {
-            self.judge.coverage.count(Seen::SnapshotCutShort);
+            self.judge.coverage.count(Seen::SnapshotInterrupted);
         }
         let (torn, writes) = server.disk.crash(&mut self.rng);
         self.judge.facts.lost.extend(server.disk.lost.iter().map(|(slot, ballot)| (id, *slot, *ballot)));
@@ -297,8 +298,8 @@ impl World {
             self.judge.durable(id, write)?;
         }
         self.judge.see(&Observation::Ended { server: id })?;
-        for (client, fence) in life.host.clients() {
-            self.after(CLIENT_WAY, Happening::ToClient(client, fence, ToClient::Closed));
+        for (client, fence) in process.host.clients() {
+            self.after(CLIENT_DELAY, SimEvent::ToClient(client, fence, ToClient::Closed));
         }
         Ok(())
     }
@@ -311,7 +312,7 @@ impl World {
         let span = self.now() - self.servers[&id].paused_at;
         self.run_server(id, Event::Stalled(Duration::from_micros(span)))?;
         for what in waiting {
-            self.happen(what)?;
+            self.dispatch(what)?;
         }
         Ok(())
     }
@@ -330,15 +331,15 @@ impl World {
     fn step(&mut self, id: ServerId, event: &Event) -> Step {
         let now = self.now();
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
-        let Some(life) = server.life.as_mut() else { return Ok(()) };
+        let Some(process) = server.process.as_mut() else { return Ok(()) };
         let at = server.clock.now(now);
         let mut actions = Actions::new();
-        life.engine.step(at, event.clone(), &mut actions);
+        process.engine.step(at, event.clone(), &mut actions);
         let actions = actions.take();
-        let after = life.engine.status();
-        let before = std::mem::replace(&mut life.status, after);
+        let after = process.engine.status();
+        let before = std::mem::replace(&mut process.status, after);
         self.judge.facts.leases.remove(&id);
-        if let Some(lease) = lease_of(&life.status, &server.clock) {
+        if let Some(lease) = lease_of(&process.status, &server.clock) {
             self.judge.facts.leases.insert(id, lease);
         }
         self.judge.see(&Observation::Stepped {
@@ -346,7 +347,7 @@ impl World {
             before: &before,
             event,
             actions: &actions,
-            after: &life.status,
+            after: &process.status,
             at: at.at,
             disk: &server.disk,
         })?;
@@ -359,8 +360,8 @@ impl World {
     fn perform(&mut self, id: ServerId, action: Action, at: Moment) -> Step {
         let now = self.now();
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
-        let Some(life) = server.life.as_mut() else { return Ok(()) };
-        let incarnation = life.incarnation;
+        let Some(process) = server.process.as_mut() else { return Ok(()) };
+        let incarnation = process.incarnation;
         match action {
             Action::Persist(write) => {
                 server.disk.push(write);
@@ -368,32 +369,32 @@ impl World {
             }
             Action::Send(envelope) => self.send(envelope),
             Action::Apply { slot, value } => {
-                let host = &mut life.host;
-                let effects = life
+                let host = &mut process.host;
+                let effects = process
                     .replica
                     .apply(slot, &value, |effect, replica| host.applied(slot, effect, replica, at));
                 if self.judge.facts.applied(slot, &effects) {
                     self.judge.count_effects(&effects);
                 }
-                let replica = &life.replica;
+                let replica = &process.replica;
                 if slot.raw().is_multiple_of(DIGESTS_EVERY) {
                     let value = replica.digest();
-                    life.host.say(Event::Digest(Digest { slot, value }));
+                    process.host.say(Event::Digest(Digest { slot, value }));
                 }
                 let seen =
                     Observation::Applied { server: id, slot, value: &value, effects: &effects, replica };
                 self.judge.see(&seen)?;
             }
-            Action::Leader(view) => life.host.leader(view, &life.replica, at),
-            Action::ReadReady(read) => life.host.read_ready(read, &life.replica),
-            Action::ReadRejected(read) => life.host.read_refused(read),
-            Action::Touched { payload, .. } => life.host.touched(&payload, at),
-            Action::TouchesRegistered { batch } => life.host.touches_registered(batch, &life.replica),
+            Action::Leader(view) => process.host.leader(view, &process.replica, at),
+            Action::ReadReady(read) => process.host.read_ready(read, &process.replica),
+            Action::ReadRejected(read) => process.host.read_rejected(read),
+            Action::Touched { payload, .. } => process.host.touched(&payload, at),
+            Action::TouchesRegistered { batch } => process.host.touches_registered(batch, &process.replica),
             Action::Reconfigured { id, outcome } => self.reconfigured(id, outcome),
             Action::TakeSnapshot { slot, head } => {
-                let blob = Blob { head, state: life.replica.snapshot() };
+                let blob = Blob { head, state: process.replica.snapshot() };
                 let time = self.rng.random_range(1_000..200_000);
-                self.after(time, Happening::SnapshotDone(id, incarnation, slot, blob));
+                self.after(time, SimEvent::SnapshotDone(id, incarnation, slot, blob));
             }
             Action::Release { upto } => {
                 if !server.is_full(now) {
@@ -404,22 +405,22 @@ impl World {
             Action::StoreSnapshotChunk { slot, offset, total, bytes } => {
                 let time = self.rng.random_range(50..2_000);
                 let chunk = Chunk { slot, offset, total, bytes };
-                self.after(time, Happening::ChunkDone(id, incarnation, chunk));
+                self.after(time, SimEvent::ChunkDone(id, incarnation, chunk));
             }
             Action::Restore { slot } => {
-                let blob = server.disk.snapshot_at(slot).expect("it was stored before it is taken up");
+                let blob = server.disk.snapshot_at(slot).expect("it was stored before it is installed");
                 let configs = codec::decode_history(blob.head.clone(), self.plan.options.alpha)
                     .expect("it was encoded by an engine");
-                life.replica = crate::replica::Replica::restore(configs, &blob.state);
-                life.host.restored();
+                process.replica = crate::replica::Replica::restore(configs, &blob.state);
+                process.host.restored();
                 self.judge.coverage.count(Seen::SnapshotTransferred);
-                self.judge.see(&Observation::Restored { server: id, slot, replica: &life.replica })?;
+                self.judge.see(&Observation::Restored { server: id, slot, replica: &process.replica })?;
             }
             Action::Peers(_) => {}
-            // Without space, a start finds the damage again.
+            // Without space, a start finds the corruption again.
             Action::Repaired { .. } if server.is_full(now) => {}
             Action::Repaired { upto } => {
-                server.disk.mended(upto);
+                server.disk.repaired(upto);
                 self.judge.coverage.count(Seen::Repaired);
             }
             Action::StatesDiffer { slot } => {
@@ -439,11 +440,11 @@ impl World {
     }
 
     fn drain_host(&mut self, id: ServerId, events: &mut VecDeque<Event>) -> Step {
-        let Some(life) = self.servers.get_mut(&id).and_then(|server| server.life.as_mut()) else {
+        let Some(process) = self.servers.get_mut(&id).and_then(|server| server.process.as_mut()) else {
             return Ok(());
         };
-        let applied = life.status.chosen_upto;
-        for output in life.host.take() {
+        let applied = process.status.chosen_upto;
+        for output in process.host.take() {
             match output {
                 Output::Engine(event) => events.push_back(event),
                 Output::Propose(entries) => {
@@ -451,9 +452,11 @@ impl World {
                     events.push_back(Event::Propose(entries));
                 }
                 Output::Client(client, fence, message) => {
-                    self.after(CLIENT_WAY, Happening::ToClient(client, fence, message));
+                    self.after(CLIENT_DELAY, SimEvent::ToClient(client, fence, message));
                 }
-                Output::ReadAsked(read) => self.judge.see(&Observation::ReadAsked { server: id, read })?,
+                Output::ReadRequested(read) => {
+                    self.judge.see(&Observation::ReadRequested { server: id, read })?
+                }
                 Output::ReadServed(read) => {
                     self.judge.see(&Observation::ReadServed { server: id, read, applied })?
                 }
@@ -475,25 +478,25 @@ impl World {
 
     fn schedule_wake(&mut self, id: ServerId) {
         let Some(server) = self.servers.get_mut(&id) else { return };
-        let Some(life) = server.life.as_mut() else { return };
-        let Some(at) = server.clock.when(life.engine.next_deadline()) else { return };
+        let Some(process) = server.process.as_mut() else { return };
+        let Some(at) = server.clock.when(process.engine.next_deadline()) else { return };
         let at = at.max(self.judge.facts.now + 1);
-        if at < life.wake_at || life.wake_at <= self.judge.facts.now {
-            life.wake_at = at;
-            let incarnation = life.incarnation;
-            self.after(at - self.judge.facts.now, Happening::Wake(id, incarnation));
+        if at < process.wake_at || process.wake_at <= self.judge.facts.now {
+            process.wake_at = at;
+            let incarnation = process.incarnation;
+            self.after(at - self.judge.facts.now, SimEvent::Wake(id, incarnation));
         }
     }
 
     fn wake(&mut self, id: ServerId, incarnation: Incarnation) -> Step {
         let now = self.now();
-        let Some(server) = self.servers.get_mut(&id).filter(|server| server.lives_as(incarnation)) else {
+        let Some(server) = self.servers.get_mut(&id).filter(|server| server.runs_as(incarnation)) else {
             return Ok(());
         };
         let due = server.clock.read(now);
-        let life = server.life.as_mut().expect("it lives");
-        life.wake_at = 0;
-        if life.engine.next_deadline() <= due {
+        let process = server.process.as_mut().expect("it runs");
+        process.wake_at = 0;
+        if process.engine.next_deadline() <= due {
             return self.run_server(id, Event::Tick);
         }
         self.schedule_wake(id);
@@ -502,17 +505,17 @@ impl World {
 
     fn tick(&mut self, id: ServerId, incarnation: Incarnation) -> Step {
         let now = self.now();
-        let Some(server) = self.servers.get_mut(&id).filter(|server| server.lives_as(incarnation)) else {
+        let Some(server) = self.servers.get_mut(&id).filter(|server| server.runs_as(incarnation)) else {
             return Ok(());
         };
         let at = server.clock.read(now);
-        let life = server.life.as_mut().expect("it lives");
-        life.host.tick(at, &life.status, &life.replica);
-        self.after(HOST_TICK, Happening::Tick(id, incarnation));
+        let process = server.process.as_mut().expect("it runs");
+        process.host.tick(at, &process.status, &process.replica);
+        self.after(HOST_TICK, SimEvent::Tick(id, incarnation));
         self.run_host(id)
     }
 
-    /// Does what a host wants done.
+    /// Performs a host's outputs.
     fn run_host(&mut self, id: ServerId) -> Step {
         let mut events = VecDeque::new();
         self.drain_host(id, &mut events)?;
@@ -526,9 +529,9 @@ impl World {
 }
 
 /// Time for the first leader, in microseconds.
-const SETTLING: True = 1_000_000;
+const FIRST_FAULT_AT: True = 1_000_000;
 
-/// The lease that a leader may use: before its first word is applied it answers nothing by it.
+/// The lease that a leader may use. It has none before its `LeaderStart` is applied.
 fn lease_of(status: &Status, clock: &Clock) -> Option<Lease> {
     let until = status.lease_until.filter(|_| status.leader.leading)?;
     let ends = clock.when(until).unwrap_or(True::MAX);

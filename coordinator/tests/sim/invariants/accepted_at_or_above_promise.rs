@@ -1,8 +1,8 @@
-//! I2: a vote is cast only at a ballot at or above the promise, and is on disk only behind that promise.
+//! I2: a vote is cast only at a ballot at or above the promise, and is stored only after that promise.
 //!
-//! Source: P1a, "an acceptor can accept a proposal numbered n iff it has not responded to a prepare request having a
-//! number greater than n". The second half matters because a promise stored only in a vote's record is lost with that
-//! record.
+//! Source: P1a, "an acceptor can accept a proposal numbered n iff it has not responded to a prepare request
+//! having a number greater than n". The second half matters because a promise stored only in a vote's record
+//! is lost with that record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,13 @@ use loggos_coordinator::paxos::event::{Action, Record};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The highest durable promise of each identity.
 #[derive(Default)]
 pub struct Rule {
     durable: BTreeMap<ServerId, Ballot>,
-    /// Votes that were kept once: one that is written again, since its record has rotted, isn't cast anew.
+    /// The votes that were durable once. One that a repair rewrites is not cast again.
     kept: BTreeSet<(ServerId, Slot, Ballot)>,
 }
 
@@ -25,7 +26,7 @@ impl Invariant for Rule {
         "I2 nothing is accepted below the promise"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Stepped { server, before, actions, .. } => {
                 for action in *actions {
@@ -35,9 +36,12 @@ impl Invariant for Rule {
                         let again = self.kept.contains(&(*server, *slot, *ballot));
                         ensure(again || *ballot >= before.promised, || {
                             let promised = before.promised;
-                            format!(
-                                "server {server} accepts {ballot} in slot {slot} having promised {promised}"
-                            )
+                            Violation::AcceptedBelowPromise {
+                                server: *server,
+                                ballot: *ballot,
+                                slot: *slot,
+                                promised,
+                            }
                         })?;
                     }
                 }
@@ -52,10 +56,11 @@ impl Invariant for Rule {
                 });
                 for (ballot, slot) in votes {
                     self.kept.insert((*server, slot, ballot));
-                    ensure(ballot <= *promise, || {
-                        format!(
-                            "server {server} keeps a vote {ballot} in slot {slot} over its promise {promise}"
-                        )
+                    ensure(ballot <= *promise, || Violation::VoteAbovePromise {
+                        server: *server,
+                        ballot,
+                        slot,
+                        promised: *promise,
                     })?;
                 }
                 Ok(())

@@ -1,9 +1,9 @@
-//! I10: a follower takes a slot for chosen because of a leader's commit index only if it accepted that slot at that
-//! leader's ballot.
+//! I10: a follower takes a slot for chosen because of a leader's commit index only if it accepted that slot
+//! at that leader's ballot.
 //!
-//! Source: the classic error of Multi-Paxos, where a value of an older ballot is announced as chosen by the number of
-//! its slot alone. A restarted server trusts its own hint instead: below it the last vote, or what was learned since,
-//! is what was chosen.
+//! Source: the classic error of Multi-Paxos, where a value of an older ballot is announced as chosen by the
+//! number of its slot alone. A restarted server trusts its own hint instead: below it the last vote, or what
+//! was learned since, is what was chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,33 +13,34 @@ use loggos_coordinator::paxos::message::{Message, Report};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The history of one incarnation of a server.
 #[derive(Default)]
-struct Life {
+struct History {
     votes: BTreeMap<Slot, BTreeSet<Ballot>>,
-    /// Slots whose value it was told, or knew from its own ledger.
-    told: BTreeSet<Slot>,
-    /// How far each leader said the prefix goes.
+    /// The slots whose chosen value it has received, or has in its ledger.
+    learned: BTreeSet<Slot>,
+    /// Each leader's commit index.
     announced: BTreeMap<Ballot, Slot>,
     /// How far the prefix was known to go before the start.
     hint: Slot,
 }
 
-/// Every server's present life.
+/// Every server's current incarnation.
 #[derive(Default)]
 pub struct Rule {
-    lives: BTreeMap<ServerId, Life>,
+    histories: BTreeMap<ServerId, History>,
 }
 
-impl Life {
+impl History {
     fn keep(&mut self, record: &Record) {
         match record {
             Record::Accepted { slot, ballot, .. } => {
                 self.votes.entry(*slot).or_default().insert(*ballot);
             }
             Record::Learned { slot, .. } => {
-                self.told.insert(*slot);
+                self.learned.insert(*slot);
             }
         }
     }
@@ -49,12 +50,12 @@ impl Life {
             Message::Heartbeat(beat) => self.announce(beat.ballot, beat.chosen_upto),
             Message::Accept { ballot, chosen_upto, .. } => self.announce(*ballot, *chosen_upto),
             Message::Chosen { first, values, .. } => {
-                self.told.extend((0..values.len() as u64).map(|n| first.plus(n)));
+                self.learned.extend((0..values.len() as u64).map(|n| first.plus(n)));
             }
             Message::Promise(promise) => {
                 let known =
                     promise.items.iter().filter(|(_, report)| matches!(report, Report::Chosen { .. }));
-                self.told.extend(known.map(|(slot, _)| *slot));
+                self.learned.extend(known.map(|(slot, _)| *slot));
             }
             _ => {}
         }
@@ -65,13 +66,13 @@ impl Life {
         *known = (*known).max(upto);
     }
 
-    /// Whether it may take `slot` for chosen. Its own ballots' votes it counts itself.
+    /// Whether it may treat `slot` as chosen. It counts the votes of its own ballots itself.
     fn may_apply(&self, server: ServerId, slot: Slot) -> bool {
         let votes = self.votes.get(&slot);
         let confirmed = votes.into_iter().flatten().any(|ballot| {
             ballot.owner() == server || self.announced.get(ballot).is_some_and(|upto| *upto >= slot)
         });
-        confirmed || slot <= self.hint || self.told.contains(&slot)
+        confirmed || slot <= self.hint || self.learned.contains(&slot)
     }
 }
 
@@ -80,30 +81,30 @@ impl Invariant for Rule {
         "I10 the commit index confirms its own ballot only"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Started { server, recovered, .. } => {
-                let mut life = Life::default();
-                recovered.records.iter().for_each(|record| life.keep(record));
-                life.hint = recovered.chosen_upto;
-                self.lives.insert(*server, life);
+                let mut history = History::default();
+                recovered.records.iter().for_each(|record| history.keep(record));
+                history.hint = recovered.chosen_upto;
+                self.histories.insert(*server, history);
                 Ok(())
             }
             Observation::Stepped { server, event, actions, .. } => {
-                let life = self.lives.entry(*server).or_default();
+                let history = self.histories.entry(*server).or_default();
                 if let Event::Received(envelope) = event {
-                    life.hear(&envelope.message);
+                    history.hear(&envelope.message);
                 }
                 let records = actions.iter().filter_map(|action| match action {
                     Action::Persist(write) => Some(&write.records),
                     _ => None,
                 });
-                records.flatten().for_each(|record| life.keep(record));
+                records.flatten().for_each(|record| history.keep(record));
                 for action in *actions {
                     let Action::Apply { slot, .. } = action else { continue };
-                    ensure(life.may_apply(*server, *slot), || {
-                        let votes = life.votes.get(slot);
-                        format!("server {server} takes slot {slot} for chosen; its votes there are {votes:?}")
+                    ensure(history.may_apply(*server, *slot), || {
+                        let votes = history.votes.get(slot);
+                        Violation::UnconfirmedSlot { server: *server, slot: *slot, votes: votes.cloned() }
                     })?;
                 }
                 Ok(())

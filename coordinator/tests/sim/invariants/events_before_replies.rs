@@ -1,8 +1,8 @@
-//! I22: a one-shot watch fires at most once, and its event stands on the connection before any reply that reflects
-//! the change.
+//! I22: a one-shot watch fires at most once, and its event stands on the connection before any reply that
+//! reflects the change.
 //!
-//! Source: ZooKeeper, "a client will see the watch event for a znode it is watching before seeing the new data". The
-//! tables are the real `watches`; the connections are the world's.
+//! Source: ZooKeeper, "a client will see the watch event for a znode it is watching before seeing the new
+//! data". The tables are the real `watches`; the connections are the world's.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use loggos_protocol::ids::Zxid;
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 use crate::replica::Fence;
+use crate::violation::Violation;
 
 /// Watches that a connection set: which path, as of which zxid.
 #[derive(Default)]
@@ -23,7 +24,7 @@ impl Invariant for Rule {
         "I22 events come once, before replies"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Watching { fence, path, zxid } => {
                 self.open.insert((*fence, path.to_string()), *zxid);
@@ -31,8 +32,11 @@ impl Invariant for Rule {
             }
             Observation::WatchFired { fence, path, zxid } => {
                 let set = self.open.remove(&(*fence, path.to_string()));
-                ensure(set.is_some_and(|set| *zxid > set), || {
-                    format!("{fence:?} hears of {path} at {zxid}, watched since {set:?}")
+                ensure(set.is_some_and(|set| *zxid > set), || Violation::UnexpectedEvent {
+                    fence: *fence,
+                    path: path.to_string(),
+                    zxid: *zxid,
+                    since: set,
                 })
             }
             Observation::Replied { fence, zxid, .. } => {
@@ -40,8 +44,11 @@ impl Invariant for Rule {
                     self.open.range((*fence, String::new())..).take_while(|((f, _), _)| f == fence);
                 for ((_, path), set) in of_connection {
                     let changed = facts.changes.get(path).into_iter().flatten().find(|change| *change > set);
-                    ensure(changed.is_none_or(|change| change > zxid), || {
-                        format!("{fence:?} gets a reply of {zxid} before the event on {path} of {changed:?}")
+                    ensure(changed.is_none_or(|change| change > zxid), || Violation::ReplyBeforeEvent {
+                        fence: *fence,
+                        zxid: *zxid,
+                        path: path.clone(),
+                        changed: changed.copied(),
                     })?;
                 }
                 Ok(())

@@ -1,15 +1,16 @@
 //! I23: the fencing tokens of successive holders of a lock ascend.
 //!
-//! Source: Burrows, "The Chubby Lock Service" 2.4 (sequencers); here the lock is ZooKeeper's recipe: the child with
-//! the lowest number holds `/lock`, and its czxid is the token.
+//! Source: Burrows, "The Chubby Lock Service" 2.4 (sequencers); here the lock is ZooKeeper's recipe: the
+//! child with the lowest number holds `/lock`, and its czxid is the token.
 
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_protocol::ids::Zxid;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
-/// Where the world's clients stand in line.
+/// The lock node of the workload.
 pub const LOCK: &str = "/lock";
 
 /// The last holder; each slot is looked at once.
@@ -24,7 +25,7 @@ impl Invariant for Rule {
         "I23 fencing tokens ascend"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Applied { slot, replica, .. } = seen else { return Ok(()) };
         if *slot <= self.upto {
             return Ok(());
@@ -39,8 +40,10 @@ impl Invariant for Rule {
             Some((known, _)) if *known == path => Ok(()),
             holder => {
                 let last = holder.as_ref().map_or(Zxid::new(0), |(_, token)| *token);
-                ensure(stat.czxid > last, || {
-                    format!("{path} holds the lock with {} after {last}", stat.czxid)
+                ensure(stat.czxid > last, || Violation::TokenWentBack {
+                    path: path.clone(),
+                    token: stat.czxid,
+                    last,
                 })?;
                 self.holder = Some((path, stat.czxid));
                 Ok(())

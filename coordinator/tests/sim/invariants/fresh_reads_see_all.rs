@@ -1,7 +1,7 @@
-//! I16: a read that must be fresh sees every write acknowledged, anywhere, before it was asked for.
+//! I16: a read that must be fresh sees every write acknowledged, anywhere, before it was requested.
 //!
-//! Source: linearizability, Herlihy and Wing (1990). Where leases are used under clocks beyond the bound, reads may be
-//! stale, and nothing is demanded.
+//! Source: linearizability, Herlihy and Wing (1990). If leases are used under clocks beyond the bound, reads
+//! may be stale, and nothing is checked.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The writes that each open read must see.
 #[derive(Default)]
@@ -22,24 +23,25 @@ impl Invariant for Rule {
         "I16 fresh reads see what was acknowledged"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Acknowledged { slot } => {
                 self.acknowledged = self.acknowledged.max(*slot);
                 Ok(())
             }
-            Observation::ReadAsked { server, read } => {
+            Observation::ReadRequested { server, read } => {
                 self.open.insert((*server, *read), self.acknowledged);
                 Ok(())
             }
             Observation::ReadServed { server, read, applied } => {
                 let Some(needed) = self.open.remove(&(*server, *read)) else {
-                    return Err(format!("server {server} serves read {read}, which is not open"));
+                    return Err(Violation::UnknownRead { server: *server, read: *read });
                 };
-                ensure(*applied >= needed || !facts.reads_trusted(), || {
-                    format!(
-                        "server {server} serves read {read} at {applied}, asked when {needed} was acknowledged"
-                    )
+                ensure(*applied >= needed || !facts.reads_trusted(), || Violation::StaleRead {
+                    server: *server,
+                    read: *read,
+                    applied: *applied,
+                    acknowledged: needed,
                 })
             }
             _ => Ok(()),

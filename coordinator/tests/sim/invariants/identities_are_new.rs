@@ -1,8 +1,7 @@
-//! I12: an identity is one memory: it is given out once, keeps its meaning, and never comes back.
+//! I12: a server id belongs to one disk: it is assigned once, keeps its meaning, and never returns.
 //!
-//! Source: the test `one_instance_is_not_enough_to_vote_again` shows how a second disk under one identity loses a
-//! value. That votes count only for members of the slot's membership is how the facts count them, so that I8 speaks up
-//! otherwise.
+//! Source: the test `one_instance_is_not_enough_to_vote_again` shows how a second disk under one id loses a
+//! value. The facts count only the votes of a slot's members, so I8 catches a server that counts others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +10,7 @@ use loggos_coordinator::paxos::membership::{Config, Member};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// All past members, and the servers that vote with an empty disk.
 #[derive(Default)]
@@ -23,20 +23,23 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn next(&mut self, before: &Config, config: &Config) -> Result<(), String> {
-        ensure(config.next_id >= before.next_id, || format!("identities are given out anew: {config:?}"))?;
+    fn next(&mut self, before: &Config, config: &Config) -> Result<(), Violation> {
+        ensure(config.next_id >= before.next_id, || Violation::NextIdDecreased { config: config.clone() })?;
         for member in &before.members {
             self.members.entry(member.id).or_insert_with(|| member.clone());
         }
         for member in &config.members {
             let old = before.member(member.id);
             ensure(old.is_some() || (member.id >= before.next_id && member.id < config.next_id), || {
-                format!("member {} comes back: {before:?}, then {config:?}", member.id)
+                Violation::UnassignedId { server: member.id, before: before.clone(), after: config.clone() }
             })?;
-            ensure(!self.left.contains(&member.id), || format!("member {} had left", member.id))?;
+            ensure(!self.left.contains(&member.id), || Violation::RemovedMember { server: member.id })?;
             if let Some(known) = self.members.get(&member.id) {
                 ensure(known.token == member.token && known.peer == member.peer, || {
-                    format!("member {} was {known:?} and is {member:?}", member.id)
+                    Violation::MemberChanged {
+                        before: Box::new(known.clone()),
+                        after: Box::new(member.clone()),
+                    }
                 })?;
             }
         }
@@ -50,7 +53,7 @@ impl Invariant for Rule {
         "I12 identities are never used twice"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Chosen { .. } => {
                 while let Some([(_, before), (_, config)]) =
@@ -72,7 +75,7 @@ impl Invariant for Rule {
                     && recovered.records.is_empty()
                     && recovered.uncertain_above.is_none();
                 ensure(!empty || recovered.snapshot.is_some() || !self.spoke.contains(server), || {
-                    format!("server {server} starts with an empty memory under an identity that had one")
+                    Violation::EmptyDisk { server: *server }
                 })
             }
             _ => Ok(()),

@@ -1,14 +1,15 @@
-//! I14: while a leader believes in its lease, no later leader's first word is chosen, as long as clock rates differ
-//! by no more than the bound.
+//! I14: while a leader relies on its lease, no later leader's `LeaderStart` is chosen, as long as clock rates
+//! differ by no more than the bound.
 //!
-//! Source: Gray and Cheriton, "Leases" (1989). Where the clocks of a world break the bound nothing is demanded here,
-//! and everything else still is.
+//! Source: Gray and Cheriton, "Leases" (1989). If a run's clocks exceed the bound, this rule is skipped and
+//! all others still hold.
 
-use loggos_coordinator::paxos::ballot::{Ballot, ServerId};
+use loggos_coordinator::paxos::ballot::Ballot;
 use loggos_coordinator::paxos::value::Value;
 
-use super::{Invariant, ensure};
+use super::Invariant;
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The highest leader's start chosen.
 #[derive(Default)]
@@ -17,16 +18,11 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn compare(&self, facts: &Facts) -> Result<(), String> {
+    fn compare(&self, facts: &Facts) -> Result<(), Violation> {
         let broken =
             facts.leases.iter().find(|(_, lease)| lease.ballot < self.started && lease.ends > facts.now);
-        let tell = |(server, lease): (&ServerId, &crate::facts::Lease)| {
-            format!(
-                "server {server} trusts its lease at {} though {} has started",
-                lease.ballot, self.started
-            )
-        };
-        ensure(broken.is_none(), || broken.map(tell).unwrap_or_default())
+        let Some((server, lease)) = broken else { return Ok(()) };
+        Err(Violation::StaleLease { server: *server, ballot: lease.ballot, started: self.started })
     }
 }
 
@@ -35,7 +31,7 @@ impl Invariant for Rule {
         "I14 a lease excludes later leaders"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Chosen { value: Value::LeaderStart { ballot, .. }, .. } => {
                 self.started = self.started.max(*ballot);

@@ -1,8 +1,9 @@
 //! I11: all servers agree on the membership of a slot; memberships are at least alpha slots apart; nothing is
-//! proposed further than alpha slots beyond the proposer's chosen prefix; the tree shows the latest with effect.
+//! proposed further than alpha slots beyond the proposer's chosen prefix; the tree shows the latest with
+//! effect.
 //!
-//! Source: "Paxos Made Simple" 3, "letting the set of servers that execute instance i + alpha of the consensus
-//! algorithm be specified by the state after execution of the ith state machine command".
+//! Source: "Paxos Made Simple" 3, "letting the set of servers that execute instance i + alpha of the
+//! consensus algorithm be specified by the state after execution of the ith state machine command".
 
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_coordinator::paxos::event::Action;
@@ -11,6 +12,7 @@ use loggos_coordinator::paxos::message::Message;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The facts hold the memberships chosen.
 #[derive(Default)]
@@ -21,14 +23,16 @@ impl Invariant for Rule {
         "I11 memberships agree"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Stepped { server, before, actions, after, .. } => {
                 for action in *actions {
                     let Action::Send(envelope) = action else { continue };
                     let Message::Accept { slot, .. } = &envelope.message else { continue };
-                    ensure(slot.since(after.chosen_upto) <= facts.alpha, || {
-                        format!("server {server} at {} proposes in slot {slot}", after.chosen_upto)
+                    ensure(slot.since(after.chosen_upto) <= facts.alpha, || Violation::BeyondAlpha {
+                        server: *server,
+                        chosen_upto: after.chosen_upto,
+                        slot: *slot,
                     })?;
                 }
                 let next = after.chosen_upto.next();
@@ -44,10 +48,12 @@ impl Invariant for Rule {
                 }
                 ensure(after.config == **facts.configs.at(next), || {
                     let own = &after.config;
-                    format!(
-                        "server {server} believes in {own:?} for slot {next}, {:?} governs",
-                        facts.configs.at(next)
-                    )
+                    Violation::WrongMembership {
+                        server: *server,
+                        own: own.clone(),
+                        slot: next,
+                        governing: (**facts.configs.at(next)).clone(),
+                    }
                 })
             }
             Observation::Applied { server, slot, value, replica, .. } if value.config().is_some() => {
@@ -55,10 +61,11 @@ impl Invariant for Rule {
                 let Some((_, config)) = with_effect else { return Ok(()) };
                 let (data, _) = replica.tree.get_data("/zookeeper/config", &[]).expect("anybody may read it");
                 let (shown, governs) = (data.unwrap_or_default(), format!("{:?} ", config.voters()));
-                ensure(shown.starts_with(governs.as_bytes()), || {
-                    format!(
-                        "server {server} shows {shown:?} after slot {slot}, where {governs}was chosen last"
-                    )
+                ensure(shown.starts_with(governs.as_bytes()), || Violation::WrongConfigNode {
+                    server: *server,
+                    shown,
+                    slot: *slot,
+                    voters: config.voters(),
                 })
             }
             Observation::Chosen { .. } => {
@@ -67,7 +74,9 @@ impl Invariant for Rule {
                     .entries()
                     .windows(2)
                     .find(|pair| pair[0].0 != Slot::ZERO && pair[1].0.since(pair[0].0) < facts.alpha);
-                ensure(near.is_none(), || format!("memberships with effect stand too near: {near:?}"))
+                ensure(near.is_none(), || Violation::MembershipsTooClose {
+                    pair: near.unwrap_or_default().to_vec(),
+                })
             }
             _ => Ok(()),
         }

@@ -1,5 +1,5 @@
-//! The invariants that hold after every step: one file per rule, each with its source and its state. The numbers are
-//! given here; the documents and failures name rules by them.
+//! The invariants that hold after every step: one file per rule, each with its source and its state. The
+//! numbers are given here; the documents and failures name rules by them.
 //!
 //! | rule | file | looked at |
 //! |---|---|---|
@@ -11,11 +11,11 @@
 //! | I6 P2a: later votes carry the chosen value | `later_votes_carry_the_chosen` | every durable vote |
 //! | I7 only what was submitted is chosen | `only_submitted_is_chosen` | every choice |
 //! | I8 applied prefixes agree | `applied_is_chosen` | every application |
-//! | I9 memory covers what was said | `memory_covers_words` | every word and every start |
+//! | I9 the disk covers what was sent | `disk_covers_messages` | every message and start |
 //! | I10 the commit index confirms its own ballot only | `commit_index_confirms_own_ballot` | every application |
 //! | I11 one membership per slot | `memberships_agree` | every step and choice |
 //! | I12 identities are never used twice | `identities_are_new` | every membership and start |
-//! | I13 damage is never taken for emptiness | `damage_is_not_emptiness` | every promise |
+//! | I13 corruption is never taken for emptiness | `corruption_is_not_emptiness` | every promise |
 //! | I14 a lease excludes later leaders | `lease_excludes_leaders` | every step and leader's start |
 //! | I15 a restarted server waits | `restarted_acceptors_wait` | every promise |
 //! | I16 fresh reads see what was acknowledged | `fresh_reads_see_all` | every read |
@@ -28,13 +28,14 @@
 //! | I23 fencing tokens ascend | `fencing_tokens_ascend` | every application |
 //! | I24 quotas add up | `quotas_add_up` | every 8th slot |
 //!
-//! Real sockets, outboxes and the order of bytes on them are beyond this world: `coordinator/tests/wire.rs` holds
-//! the driver to I22 once more.
+//! Real sockets, outboxes and the order of bytes on them are beyond this world: `coordinator/tests/wire.rs`
+//! holds the driver to I22 once more.
 
 mod accepted_at_or_above_promise;
 mod applied_is_chosen;
 mod commit_index_confirms_own_ballot;
-mod damage_is_not_emptiness;
+mod corruption_is_not_emptiness;
+mod disk_covers_messages;
 mod events_before_replies;
 mod fencing_tokens_ascend;
 mod fresh_reads_see_all;
@@ -42,7 +43,6 @@ mod identities_are_new;
 mod later_votes_carry_the_chosen;
 mod lease_excludes_leaders;
 mod memberships_agree;
-mod memory_covers_words;
 mod one_chosen_value;
 mod one_value_per_proposal;
 mod only_submitted_is_chosen;
@@ -57,6 +57,7 @@ mod states_agree;
 mod zxids_are_dense;
 
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// Slots between two comparisons of states.
 pub const DIGESTS_EVERY: u64 = 8;
@@ -66,11 +67,11 @@ pub trait Invariant {
     /// Its number and name, as failures show it.
     fn name(&self) -> &'static str;
 
-    /// Looks at something that was just seen; the facts include it already.
+    /// Checks an observation, which the facts already include.
     ///
     /// # Errors
-    /// A sentence that describes the violation.
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String>;
+    /// The violation.
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation>;
 }
 
 /// A broken rule.
@@ -80,6 +81,13 @@ pub struct Broken {
     pub rule: &'static str,
     /// The observed violation.
     pub detail: String,
+}
+
+impl Broken {
+    /// Names the rule of a violation.
+    pub fn new(rule: &'static str, violation: &Violation) -> Self {
+        Self { rule, detail: violation.to_string() }
+    }
 }
 
 /// All rules.
@@ -96,12 +104,12 @@ impl Invariants {
             Box::<one_chosen_value::Rule>::default(),
             Box::<later_votes_carry_the_chosen::Rule>::default(),
             Box::<only_submitted_is_chosen::Rule>::default(),
-            Box::<memory_covers_words::Rule>::default(),
+            Box::<disk_covers_messages::Rule>::default(),
             Box::<applied_is_chosen::Rule>::default(),
             Box::<commit_index_confirms_own_ballot::Rule>::default(),
             Box::<memberships_agree::Rule>::default(),
             Box::<identities_are_new::Rule>::default(),
-            Box::<damage_is_not_emptiness::Rule>::default(),
+            Box::<corruption_is_not_emptiness::Rule>::default(),
             Box::<lease_excludes_leaders::Rule>::default(),
             Box::<restarted_acceptors_wait::Rule>::default(),
             Box::<fresh_reads_see_all::Rule>::default(),
@@ -116,19 +124,19 @@ impl Invariants {
         ])
     }
 
-    /// Asks all rules.
+    /// Checks all rules.
     ///
     /// # Errors
-    /// The first that is broken.
+    /// The first that is violated.
     pub fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Broken> {
         for rule in &mut self.0 {
-            rule.check(facts, seen).map_err(|detail| Broken { rule: rule.name(), detail })?;
+            rule.check(facts, seen).map_err(|violation| Broken::new(rule.name(), &violation))?;
         }
         Ok(())
     }
 }
 
-/// Fails with a sentence unless `holds`.
-pub fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+/// Fails with the violation unless `holds`.
+pub fn ensure(holds: bool, otherwise: impl FnOnce() -> Violation) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(otherwise()) }
 }

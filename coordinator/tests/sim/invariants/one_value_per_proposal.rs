@@ -1,7 +1,7 @@
-//! I3: a ballot carries one value per slot, cell-wide and for ever.
+//! I3: a ballot carries one value per slot, ensemble-wide and for ever.
 //!
-//! Source: "Paxos Made Simple" 2.2, "different proposals have different numbers"; here a number is a ballot and a
-//! slot, and the ballot's one owner must remember, crashes included, what it proposed.
+//! Source: "Paxos Made Simple" 2.2, "different proposals have different numbers"; here a number is a ballot
+//! and a slot, and the ballot's one owner must remember, crashes included, what it proposed.
 
 use loggos_coordinator::paxos::ballot::{Ballot, Slot};
 use loggos_coordinator::paxos::event::{Action, Record};
@@ -10,15 +10,16 @@ use loggos_coordinator::paxos::value::Value;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The facts hold the first value of each proposal.
 #[derive(Default)]
 pub struct Rule;
 
-fn same(facts: &Facts, slot: Slot, ballot: Ballot, value: &Value) -> Result<(), String> {
+fn same(facts: &Facts, slot: Slot, ballot: Ballot, value: &Value) -> Result<(), Violation> {
     ensure(facts.proposals.get(&(slot, ballot)).is_none_or(|first| first == value), || {
         let first = facts.proposals.get(&(slot, ballot));
-        format!("ballot {ballot} carries two values in slot {slot}: {first:?} and {value:?}")
+        Violation::TwoValues { ballot, slot, first: first.cloned(), value: value.clone() }
     })
 }
 
@@ -27,7 +28,7 @@ impl Invariant for Rule {
         "I3 one value per ballot and slot"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Stepped { actions, .. } = seen else { return Ok(()) };
         for action in *actions {
             match action {

@@ -1,5 +1,5 @@
-//! I19: per session, the applied operations are exactly 1, 2, 3, … of the current attachment: no gap, no repeat,
-//! none that succeeds after the close.
+//! I19: per session, the applied operations are exactly 1, 2, 3, … of the current attachment: no gap, no
+//! repeat, none that succeeds after the close.
 //!
 //! Source: ZooKeeper's FIFO order per client. Exactly-once as far as servers can give it.
 
@@ -12,6 +12,7 @@ use loggos_protocol::ids::SessionId;
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 use crate::replica::{Effect, Fence};
+use crate::violation::Violation;
 
 /// The progress of each attachment; each slot is checked once.
 #[derive(Default)]
@@ -23,7 +24,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn applied(&mut self, slot: Slot, effect: &Effect) -> Result<(), String> {
+    fn applied(&mut self, slot: Slot, effect: &Effect) -> Result<(), Violation> {
         let applied = &effect.applied;
         match &effect.command {
             Some(Command::CreateSession { fence, .. } | Command::Attach { fence, .. }) => {
@@ -31,8 +32,10 @@ impl Rule {
                 let same = self.attachments.get(&session).is_some_and(|(known, _)| known == fence);
                 if !same {
                     // A session that moves back to a former attachment would take its entries a second time.
-                    ensure(self.used.insert((session, *fence)), || {
-                        format!("{session} comes back to {fence:?} in slot {slot}")
+                    ensure(self.used.insert((session, *fence)), || Violation::FenceReused {
+                        session,
+                        fence: *fence,
+                        slot,
                     })?;
                     self.attachments.insert(session, (*fence, 1));
                 }
@@ -40,12 +43,16 @@ impl Rule {
             Some(Command::Write { session, stamp, .. } | Command::Close { session, stamp })
                 if !applied.skipped =>
             {
-                ensure(!self.ended.contains(session), || {
-                    format!("{session} writes in slot {slot} after its end")
+                ensure(!self.ended.contains(session), || Violation::WriteAfterEnd {
+                    session: *session,
+                    slot,
                 })?;
                 let due = self.attachments.entry(*session).or_default();
-                ensure(*due == (stamp.fence, stamp.number), || {
-                    format!("{session} does {stamp:?} in slot {slot}; due was {due:?}")
+                ensure(*due == (stamp.fence, stamp.number), || Violation::WriteOutOfOrder {
+                    session: *session,
+                    stamp: *stamp,
+                    slot,
+                    due: *due,
                 })?;
                 due.1 += 1;
             }
@@ -61,7 +68,7 @@ impl Invariant for Rule {
         "I19 operations are in order"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Applied { slot, effects, .. } = seen else { return Ok(()) };
         if *slot <= self.upto {
             return Ok(());

@@ -1,10 +1,11 @@
 //! I4: what is proposed follows from the promises of a majority.
 //!
-//! Source: P2c, "if a proposal with value v and number n is issued, then there is a set S consisting of a majority of
-//! acceptors such that either (a) no acceptor in S has accepted any proposal numbered less than n, or (b) v is the
-//! value of the highest-numbered proposal among all proposals numbered less than n accepted by the acceptors in S".
-//! Votes count as they were cast, whether or not damage has made them unreadable since; a lost one is forgiven once
-//! so many have promised more that it can't help to choose anything any more.
+//! Source: P2c, "if a proposal with value v and number n is issued, then there is a set S consisting of a
+//! majority of acceptors such that either (a) no acceptor in S has accepted any proposal numbered less than
+//! n, or (b) v is the value of the highest-numbered proposal among all proposals numbered less than n
+//! accepted by the acceptors in S". Votes count as they were cast, whether or not corruption has made them
+//! unreadable since; a lost one is ignored once so many have promised more that it can't help to choose
+//! anything any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use loggos_coordinator::paxos::value::Value;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// Proposals looked at before.
 #[derive(Default)]
@@ -24,12 +26,12 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn issue(&mut self, facts: &Facts, slot: Slot, ballot: Ballot, value: &Value) -> Result<(), String> {
+    fn issue(&mut self, facts: &Facts, slot: Slot, ballot: Ballot, value: &Value) -> Result<(), Violation> {
         if !self.issued.insert((slot, ballot)) || facts.chosen.get(&slot).is_some_and(|d| d.value == *value) {
             return Ok(());
         }
         let Some(config) = facts.config(slot) else {
-            return Err(format!("ballot {ballot} proposes in slot {slot}, whose membership nobody can know"));
+            return Err(Violation::UnknownMembership { ballot, slot });
         };
         let voters = config.voters();
         let promised: BTreeSet<ServerId> = facts
@@ -52,11 +54,13 @@ impl Rule {
                 promised.iter().filter(|server| highest.get(server).is_none_or(|own| own <= top)).count();
             carries && set >= needed
         });
-        ensure(free || bound, || {
-            format!(
-                "ballot {ballot} proposes {value:?} in slot {slot} of voters {voters:?}; promised by {promised:?}, \
-                 whose highest votes are {highest:?}"
-            )
+        ensure(free || bound, || Violation::UnjustifiedProposal {
+            ballot,
+            value: Box::new(value.clone()),
+            slot,
+            voters,
+            promised,
+            highest,
         })
     }
 }
@@ -66,7 +70,7 @@ impl Invariant for Rule {
         "I4 proposals follow from promises"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Stepped { server, actions, .. } = seen else { return Ok(()) };
         for action in *actions {
             match action {

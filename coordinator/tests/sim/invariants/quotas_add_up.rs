@@ -1,5 +1,5 @@
-//! I24: what a quota says of a subtree is what a walk counts there, however it changed: by a client, in a multi that came
-//! to nothing, by a session's end, or by a snapshot.
+//! I24: a quota's stats equal a walk of its subtree after every kind of change: a client's write, a failed
+//! multi, a session's end, or a snapshot.
 //!
 //! Source: ZooKeeper's "Quotas" (Administrator's Guide).
 
@@ -8,6 +8,7 @@ use loggos_coordinator::tree::Tree;
 
 use super::{DIGESTS_EVERY as EVERY, Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 use crate::workload::{LIMITED, quota};
 
 /// Each slot is looked at once.
@@ -28,13 +29,15 @@ fn count(tree: &Tree, path: &str) -> (usize, i32) {
         })
 }
 
-fn adds_up(tree: &Tree, limited: &str) -> Result<(), String> {
+fn adds_up(tree: &Tree, limited: &str) -> Result<(), Violation> {
     let kept = |name| tree.get_data(&quota(limited, name), &[]);
     let (Ok(_), Ok((said, _))) = (kept("zookeeper_limits"), kept("zookeeper_stats")) else { return Ok(()) };
     let (nodes, bytes) = count(tree, limited);
     let counted = format!("count={nodes},bytes={bytes}");
-    ensure(said.as_deref() == Some(counted.as_bytes()), || {
-        format!("the quota of {limited} says {said:?}, and there is {counted}")
+    ensure(said.as_deref() == Some(counted.as_bytes()), || Violation::WrongQuotaStats {
+        path: limited.to_owned(),
+        shown: said.clone(),
+        counted: counted.clone(),
     })
 }
 
@@ -43,7 +46,7 @@ impl Invariant for Rule {
         "I24 quotas add up"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Applied { slot, replica, .. } = seen else { return Ok(()) };
         if *slot <= self.upto || !slot.raw().is_multiple_of(EVERY) {
             return Ok(());

@@ -1,8 +1,8 @@
-//! I15: a restarted server promises nothing to another candidate than the one it had promised before a whole lease
-//! has passed: it may have granted one in its former life.
+//! I15: for a whole lease after a restart, a server promises nothing to a candidate other than the one that
+//! it had promised: its earlier incarnation may have granted a lease.
 //!
-//! Source: leases aren't stored, so a restarted server must assume that it has just granted one. A candidate that the
-//! leader itself called for, giving its lease up, need not wait.
+//! Source: leases aren't stored, so a restarted server must assume that it has just granted one. A candidate
+//! that the leader has requested, giving up its lease, need not wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +13,24 @@ use loggos_coordinator::paxos::moment::Moment;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
-/// One life.
-struct Life {
-    /// The promise at the start; none once whoever was granted a lease in the former life can't have it any more.
+/// One incarnation of a server.
+struct History {
+    /// The promise at the start; none once a lease granted by the earlier incarnation can't be in use any
+    /// more.
     promised: Ballot,
     since: Moment,
     /// Leaders: leases bar other candidates alone.
     excused: BTreeSet<Ballot>,
-    /// The life in which the leader that was promised was heard.
+    /// The last known incarnation of the promised leader.
     heard: Option<Incarnation>,
 }
 
-impl Life {
+impl History {
     fn hear(&mut self, envelope: &Envelope) {
         let over = match &envelope.message {
-            // It can't be had back at that ballot.
+            // The lease can't be regained at that ballot.
             Message::Prepare { released, .. } => *released == self.promised,
             // A leader at a higher ballot has the promises of a majority, which has waited.
             Message::Accept { ballot, .. } => {
@@ -42,12 +44,12 @@ impl Life {
             _ => false,
         };
         // A lease dies with the process that held it.
-        let reborn = envelope.from == self.promised.owner()
+        let restarted = envelope.from == self.promised.owner()
             && self
                 .heard
                 .replace(envelope.from_incarnation)
-                .is_some_and(|life| life < envelope.from_incarnation);
-        if over || reborn {
+                .is_some_and(|history| history < envelope.from_incarnation);
+        if over || restarted {
             self.promised = Ballot::NONE;
         }
     }
@@ -62,10 +64,10 @@ const fn leads_at(message: &Message) -> Option<Ballot> {
     }
 }
 
-/// Every server's present life.
+/// Every server's current incarnation.
 #[derive(Default)]
 pub struct Rule {
-    lives: BTreeMap<ServerId, Life>,
+    histories: BTreeMap<ServerId, History>,
 }
 
 impl Invariant for Rule {
@@ -73,35 +75,38 @@ impl Invariant for Rule {
         "I15 a restarted server waits"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Started { server, recovered, at, .. } => {
                 let promised = recovered.promised;
-                let life = Life { promised, since: *at, excused: BTreeSet::new(), heard: None };
-                self.lives.insert(*server, life);
+                let history = History { promised, since: *at, excused: BTreeSet::new(), heard: None };
+                self.histories.insert(*server, history);
                 Ok(())
             }
             Observation::Stepped { server, event, actions, at, .. } => {
-                let Some(life) = self.lives.get_mut(server) else { return Ok(()) };
+                let Some(history) = self.histories.get_mut(server) else { return Ok(()) };
                 if let Event::Received(envelope) = event {
-                    life.hear(envelope);
+                    history.hear(envelope);
                 }
                 for action in *actions {
                     let Action::Send(envelope) = action else { continue };
                     // It leads itself by now: a majority has waited for that lease, too.
-                    if leads_at(&envelope.message).is_some_and(|ballot| ballot > life.promised) {
-                        life.promised = Ballot::NONE;
+                    if leads_at(&envelope.message).is_some_and(|ballot| ballot > history.promised) {
+                        history.promised = Ballot::NONE;
                     }
                     let Message::Promise(promise) = &envelope.message else { continue };
-                    let foreign = !life.promised.is_none() && promise.ballot.owner() != life.promised.owner();
+                    let foreign =
+                        !history.promised.is_none() && promise.ballot.owner() != history.promised.owner();
                     let excused =
-                        life.excused.contains(&promise.ballot) || at.since(life.since) >= facts.lease;
+                        history.excused.contains(&promise.ballot) || at.since(history.since) >= facts.lease;
                     ensure(!foreign || excused, || {
-                        let life_so_far = at.since(life.since);
-                        format!(
-                            "server {server}, {life_so_far:?} old, promises {} having promised {}",
-                            promise.ballot, life.promised
-                        )
+                        let uptime = at.since(history.since);
+                        Violation::PromisedTooEarly {
+                            server: *server,
+                            uptime,
+                            ballot: promise.ballot,
+                            promised: history.promised,
+                        }
                     })?;
                 }
                 Ok(())

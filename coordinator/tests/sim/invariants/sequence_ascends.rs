@@ -1,4 +1,4 @@
-//! I21: the number in a sequential child's name is unique and ascending during its parent's life.
+//! I21: the number in a sequential child's name is unique and ascending for as long as its parent exists.
 //!
 //! Source: ZooKeeper's recipes for locks and queues rest on it.
 
@@ -10,6 +10,7 @@ use loggos_protocol::ids::Zxid;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
+use crate::violation::Violation;
 
 /// The last number by parent and its czxid; each slot is looked at once.
 #[derive(Default)]
@@ -41,7 +42,7 @@ impl Invariant for Rule {
         "I21 sequential names ascend"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Applied { slot, effects, replica, .. } = seen else { return Ok(()) };
         if *slot <= self.upto {
             return Ok(());
@@ -50,13 +51,16 @@ impl Invariant for Rule {
         for effect in *effects {
             let (Some(command), Ok(outcome)) = (&effect.command, &effect.applied.outcome) else { continue };
             for path in made(command, outcome) {
-                let (parent, name) = path.rsplit_once('/').ok_or_else(|| format!("{path} is no path"))?;
+                let (parent, name) = path
+                    .rsplit_once('/')
+                    .ok_or_else(|| Violation::NoSequenceNumber { path: path.clone() })?;
                 let digits = name.get(name.len().saturating_sub(10)..).unwrap_or_default();
-                let number: i64 = digits.parse().map_err(|_| format!("{path} has no number"))?;
-                // A parent that went in the same slot can't be told from its successor any more.
+                let number: i64 =
+                    digits.parse().map_err(|_| Violation::NoSequenceNumber { path: path.clone() })?;
+                // A parent that was deleted in the same slot can't be distinguished from its successor.
                 let Some(stat) = replica.tree.stat(parent) else { continue };
                 let last = self.last.entry((parent.to_owned(), stat.czxid)).or_insert(-1);
-                ensure(number > *last, || format!("{path} comes after {last}"))?;
+                ensure(number > *last, || Violation::SequenceWentBack { path: path.clone(), last: *last })?;
                 *last = number;
             }
         }

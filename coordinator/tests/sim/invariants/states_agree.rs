@@ -12,6 +12,7 @@ use crate::facts::{Facts, Observation};
 use crate::replica::Replica;
 
 use super::DIGESTS_EVERY as EVERY;
+use crate::violation::Violation;
 
 /// Digests by slot, with who had it first.
 #[derive(Default)]
@@ -20,12 +21,10 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn compare(&mut self, server: ServerId, slot: Slot, replica: &Replica) -> Result<(), String> {
+    fn compare(&mut self, server: ServerId, slot: Slot, replica: &Replica) -> Result<(), Violation> {
         let digest = replica.digest();
         let (known, first) = *self.digests.entry(slot).or_insert((digest, server));
-        ensure(known == digest, || {
-            format!("the states of servers {first} and {server} differ at slot {slot}")
-        })
+        ensure(known == digest, || Violation::StatesDiffer { first, server, slot })
     }
 }
 
@@ -34,7 +33,7 @@ impl Invariant for Rule {
         "I17 states and snapshots agree"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Applied { server, slot, replica, .. } if slot.raw().is_multiple_of(EVERY) => {
                 self.compare(*server, *slot, replica)
@@ -44,12 +43,12 @@ impl Invariant for Rule {
             Observation::Stepped { server, actions, disk, .. } => {
                 actions.iter().try_for_each(|action| match action {
                     Action::Release { upto } => {
-                        let covered = disk.snapshot().map_or(Slot::ZERO, |(mark, _)| mark.slot);
-                        // A witness holds no state: it lets go what every full voter holds.
+                        let covered = disk.snapshot().map_or(Slot::ZERO, |(meta, _)| meta.slot);
+                        // A witness holds no state, and releases what every full voter holds.
                         let role = facts.configs.at(*upto).role(*server);
                         let witness = role.is_some_and(|role| !role.holds_state());
                         ensure(*upto <= covered || (witness && *upto <= facts.prefix), || {
-                            format!("server {server} lets go up to {upto} with a snapshot of {covered}")
+                            Violation::ReleasedUncovered { server: *server, upto: *upto, covered }
                         })
                     }
                     _ => Ok(()),

@@ -1,5 +1,5 @@
-//! I18: the zxid grows by exactly 1 per counted entry, no stat shows a later one, and no client sees it go back,
-//! whichever server it talks to.
+//! I18: the zxid grows by exactly 1 per counted entry, no stat shows a later one, and no client sees it go
+//! back, whichever server it talks to.
 //!
 //! Source: ZooKeeper's guarantee of a single system image.
 
@@ -13,6 +13,7 @@ use loggos_protocol::zookeeper::Stat;
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 use crate::replica::{ClientId, Effect};
+use crate::violation::Violation;
 
 /// The zxids that servers and clients have seen.
 #[derive(Default)]
@@ -40,7 +41,7 @@ fn stats(outcome: &Outcome) -> Vec<Zxid> {
 }
 
 impl Rule {
-    fn applied(&mut self, server: ServerId, effects: &[Effect]) -> Result<(), String> {
+    fn applied(&mut self, server: ServerId, effects: &[Effect]) -> Result<(), Violation> {
         for effect in effects {
             let applied = &effect.applied;
             let moves_only = matches!(effect.command, Some(Command::Attach { .. } | Command::Noop));
@@ -48,12 +49,14 @@ impl Rule {
             let known =
                 self.servers.entry(server).or_insert(Zxid::new(applied.zxid.raw() - i64::from(counted)));
             let expected = known.raw() + i64::from(counted);
-            ensure(applied.zxid.raw() == expected, || {
-                format!("server {server} gives zxid {} where {expected} is due", applied.zxid)
+            ensure(applied.zxid.raw() == expected, || Violation::ZxidGap {
+                server,
+                zxid: applied.zxid,
+                expected,
             })?;
             *known = applied.zxid;
             for zxid in applied.outcome.iter().flat_map(stats) {
-                ensure(zxid <= applied.zxid, || format!("a stat of zxid {} shows {zxid}", applied.zxid))?;
+                ensure(zxid <= applied.zxid, || Violation::FutureStat { zxid: applied.zxid, shown: zxid })?;
             }
         }
         Ok(())
@@ -65,7 +68,7 @@ impl Invariant for Rule {
         "I18 zxids are dense and never go back"
     }
 
-    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Applied { server, effects, .. } => self.applied(*server, effects),
             Observation::Started { server, .. } | Observation::Restored { server, .. } => {
@@ -74,7 +77,11 @@ impl Invariant for Rule {
             }
             Observation::Seen { client, zxid } => {
                 let known = self.clients.insert(*client, *zxid).unwrap_or_default();
-                ensure(*zxid >= known, || format!("client {client:?} saw zxid {known} and then {zxid}"))
+                ensure(*zxid >= known, || Violation::ZxidWentBack {
+                    client: *client,
+                    before: known,
+                    zxid: *zxid,
+                })
             }
             _ => Ok(()),
         }

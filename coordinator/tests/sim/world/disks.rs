@@ -1,15 +1,15 @@
-//! Writes, snapshots and received pieces on their way to the disks.
+//! Writes, snapshots and received chunks on their way to the disks.
 //!
-//! A full disk is what the real ledger makes of ENOSPC. Promises go into a block that is there. Votes go on
-//! in the journal's present file; when the next one can't be made, they wait for space and nobody is told.
-//! Snapshots and pieces of them are refused, and nothing is let go: a note of that is a new file as well.
+//! A full disk behaves as the real ledger does on ENOSPC. Promises overwrite an existing block. Votes
+//! continue in the journal's current file; if the next one can't be created, they silently wait for space.
+//! Snapshots and their chunks fail, and nothing is released, because recording that needs a new file too.
 
 use loggos_coordinator::paxos::ballot::{Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::event::Event;
 use loggos_coordinator::paxos::message::{Envelope, Message};
 use rand::RngExt;
 
-use super::{Chunk, Happening, Step, World};
+use super::{Chunk, SimEvent, Step, World};
 use crate::coverage::Seen;
 use crate::disk::Blob;
 
@@ -17,7 +17,7 @@ impl World {
     pub(super) fn begin_group(&mut self, id: ServerId) {
         let now = self.now();
         let Some(server) = self.servers.get_mut(&id) else { return };
-        let Some(incarnation) = server.life.as_ref().map(|life| life.incarnation) else { return };
+        let Some(incarnation) = server.process.as_ref().map(|process| process.incarnation) else { return };
         if !server.disk.begin_group() {
             return;
         }
@@ -35,18 +35,18 @@ impl World {
                 }
             }
         }
-        self.after(time, Happening::DiskDone(id, incarnation));
+        self.after(time, SimEvent::DiskDone(id, incarnation));
     }
 
     pub(super) fn disk_done(&mut self, id: ServerId, incarnation: Incarnation) -> Step {
-        let Some(server) = self.servers.get_mut(&id).filter(|server| server.lives_as(incarnation)) else {
+        let Some(server) = self.servers.get_mut(&id).filter(|server| server.runs_as(incarnation)) else {
             return Ok(());
         };
         if std::mem::take(&mut server.fail_next_write) {
             self.judge.coverage.count(Seen::FailedWrite);
             self.kill(id)?;
             let later = self.rng.random_range(100_000..2_000_000);
-            self.after(later, Happening::Restart(id));
+            self.after(later, SimEvent::Restart(id));
             return Ok(());
         }
         let group = server.disk.finish_group();
@@ -69,7 +69,7 @@ impl World {
         blob: Blob,
     ) -> Step {
         let now = self.now();
-        let Some(server) = self.servers.get_mut(&id).filter(|server| server.lives_as(incarnation)) else {
+        let Some(server) = self.servers.get_mut(&id).filter(|server| server.runs_as(incarnation)) else {
             return Ok(());
         };
         if server.is_full(now) {
@@ -97,7 +97,7 @@ impl World {
 
     pub(super) fn chunk_done(&mut self, id: ServerId, incarnation: Incarnation, chunk: &Chunk) -> Step {
         let now = self.now();
-        let Some(server) = self.servers.get_mut(&id).filter(|server| server.lives_as(incarnation)) else {
+        let Some(server) = self.servers.get_mut(&id).filter(|server| server.runs_as(incarnation)) else {
             return Ok(());
         };
         let slot = chunk.slot;
