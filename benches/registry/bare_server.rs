@@ -66,7 +66,7 @@ fn response(xid: i32, quorum: &mut BareQuorum, out: &mut BytesMut) -> io::Result
         // A connect request has its protocol version at this position.
         0 => {
             let (session, timeout_ms) = (SessionId::new(1), SESSION_TIMEOUT.as_millis() as i32);
-            ConnectResponse { session, timeout_ms, ..ConnectResponse::rejected(Some(false)) }.encode(out);
+            ConnectResponse { session, timeout_ms, ..ConnectResponse::refused(Some(false)) }.encode(out);
         }
         XID_PING => encode_reply(out, xid, Zxid::new(0), Ok(&Reply::Empty)),
         _ => {

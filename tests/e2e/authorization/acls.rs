@@ -177,7 +177,7 @@ async fn an_acl_works_on_another_broker_at_once_and_concurrent_ones_are_all_kept
         tokio::task::yield_now().await;
         second.resume();
         assert_eq!(
-            pending.response().await.expect("a response").topics[0].error_code,
+            pending.answer().await.expect("a response").topics[0].error_code,
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw()
         );
     }
