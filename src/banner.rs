@@ -1,5 +1,5 @@
-//! The start-up banner: the listeners, the advertised address, the next commands to type; on stdout for
-//! people, and in `<data-dir>/addresses.json` for programs. Called by `roles`.
+//! The start-up banner, with the listeners, the advertised address and the next commands to type: on stdout
+//! for people, and in `<data-dir>/addresses.json` for programs.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::endpoints::shown;
 
-/// Another, for a port that was free instead of the usual one.
+/// The file that records the peer address, if the default port was in use.
 const PEER_FILE: &str = "peer-address";
 /// Environment variables of other brokers' images, each with our equivalent.
 const FOREIGN: [(&str, &str); 6] = [
@@ -26,71 +26,65 @@ const FOREIGN: [(&str, &str); 6] = [
     ("LOGGOS_ADVERTISED_LISTENERS", "LOGGOS_ADVERTISE=HOST:PORT"),
 ];
 
-/// Where a running process can be reached.
+/// The listeners of a running process.
 #[derive(Serialize)]
 pub struct Addresses {
-    /// Kafka's clients.
+    /// The listener for Kafka clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kafka: Option<SocketAddr>,
     /// The listeners of `--set listeners`; the first of that list is also `kafka`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub listeners: BTreeMap<String, SocketAddr>,
-    /// ZooKeeper's.
+    /// The listener for ZooKeeper clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<SocketAddr>,
-    /// Other coordination servers; what `--join` names.
+    /// The listener for other coordination servers, which `--join` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<SocketAddr>,
-    /// Operators.
+    /// The HTTP port.
     pub http: SocketAddr,
-    /// Its process id.
+    /// The process id.
     pub pid: u32,
 }
 
 impl Addresses {
-    /// Writes them into the data directory.
-    ///
-    /// # Errors
-    /// A sentence.
-    pub fn keep(&self, dir: &Path) -> Result<(), String> {
+    /// Writes the addresses into the data directory.
+    pub fn save(&self, dir: &Path) -> Result<(), String> {
         let path: PathBuf = dir.join(ADDRESSES_FILE);
-        let aside = dir.join("addresses.json.new");
+        let temporary = dir.join("addresses.json.new");
         let text = serde_json::to_string_pretty(self).map_err(|error| error.to_string())?;
-        std::fs::write(&aside, text + "\n")
-            .and_then(|()| std::fs::rename(&aside, &path))
+        std::fs::write(&temporary, text + "\n")
+            .and_then(|()| std::fs::rename(&temporary, &path))
             .map_err(|error| format!("--data-dir: can't write {}: {error}", path.display()))
     }
 }
 
-/// Where other coordination servers reach the one on this directory, if that isn't where it was told to listen.
-pub fn peer_instead(dir: &Path) -> Option<SocketAddr> {
+/// The peer address of an earlier start on this directory, if it was not the configured one.
+pub fn saved_peer(dir: &Path) -> Option<SocketAddr> {
     std::fs::read_to_string(dir.join(PEER_FILE)).ok()?.trim().parse().ok()
 }
 
-/// Has the next start listen there too: whoever joins dials it from then on.
-///
-/// # Errors
-/// A sentence.
-pub fn keep_peer(dir: &Path, peer: SocketAddr) -> Result<(), String> {
+/// Records the peer address for the next start, because servers that join will dial it.
+pub fn save_peer(dir: &Path, peer: SocketAddr) -> Result<(), String> {
     let path = dir.join(PEER_FILE);
     std::fs::write(&path, format!("{peer}\n"))
         .map_err(|error| format!("--data-dir: can't write {}: {error}", path.display()))
 }
 
 /// The advertised addresses, as one line.
-pub fn told_by_all(given: &BrokerOptions, listeners: &[ListenerSpec]) -> String {
+pub fn describe_advertised(given: &BrokerOptions, listeners: &[ListenerSpec]) -> String {
     let named = |listener: &ListenerSpec| {
         let (host, port) = given.advertised(listener);
         format!("{} on {} ({})", shown(&host, port), listener.name, listener.protocol_name())
     };
     match listeners {
-        [default] if default.protocol.is_none() => told(given, default.listen),
+        [default] if default.protocol.is_none() => describe_default(given, default.listen),
         _ => format!("are told {}", listeners.iter().map(named).collect::<Vec<_>>().join(", ")),
     }
 }
 
-/// That of the default listener.
-fn told(given: &BrokerOptions, bound: SocketAddr) -> String {
+/// The advertised address of the default listener.
+fn describe_default(given: &BrokerOptions, bound: SocketAddr) -> String {
     let (host, port) = given.registered(bound);
     let address = shown(&host, port);
     if given.advertise.is_some() {
@@ -107,27 +101,33 @@ fn told(given: &BrokerOptions, bound: SocketAddr) -> String {
     }
 }
 
-/// Whether clients may come by an address that isn't known in here.
+/// In a container, clients may use a mapped address that this process does not know.
 fn in_container() -> bool {
     ["/.dockerenv", "/run/.containerenv"].iter().any(|sign| Path::new(sign).exists())
 }
 
 /// Warns that other brokers' variables are ignored, which explains an unexpected advertised address.
-pub fn name_foreign_variables() {
+pub fn warn_of_foreign_variables() {
     for (name, instead) in FOREIGN.iter().filter(|(name, _)| std::env::var_os(name).is_some()) {
         tracing::warn!("{name} is set and means nothing to Loggos; give {instead}");
     }
 }
 
-/// The first lines of stdout: where we are, where the data is, what to type next.
-#[expect(clippy::print_stdout, reason = "a server's greeting goes to whoever started it")]
-pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, trust: &Trust, elapsed: Duration) {
+/// Prints the listeners, the data directory and the next commands to type.
+#[expect(clippy::print_stdout, reason = "the banner is for the user who started the server")]
+pub fn announce(
+    dir: &Path,
+    addresses: &Addresses,
+    advertised: Option<&str>,
+    trust: &Trust,
+    elapsed: Duration,
+) {
     println!("Loggos {} is up, {} ms after its start", env!("CARGO_PKG_VERSION"), elapsed.as_millis());
     if let Some(kafka) = addresses.kafka {
         println!("  kafka        {kafka}");
     }
-    if let Some(told) = told {
-        println!("  clients      {told}");
+    if let Some(advertised) = advertised {
+        println!("  clients      {advertised}");
     }
     match (addresses.coordinator, addresses.peer) {
         (Some(coordinator), _) => println!("  coordinator  {coordinator}   (ZooKeeper's protocol)"),
@@ -142,7 +142,7 @@ pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, trust: &T
         format!(" --data-dir {}", loggos_protocol::printable::shell_word(&dir.to_string_lossy()))
     };
     announce_security(trust, &data_dir);
-    let Some(kafka) = addresses.kafka.map(from_here) else { return };
+    let Some(kafka) = addresses.kafka.map(local_address) else { return };
     let is_default = kafka == SocketAddr::from((Ipv4Addr::LOCALHOST, 9092));
     let mut at = if is_default { String::new() } else { format!(" --bootstrap {kafka}") };
     if trust.mode() == Mode::Required {
@@ -156,8 +156,8 @@ pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, trust: &T
     println!("  loggos consume orders --from beginning{at}");
 }
 
-/// Says what clients need. An open cluster is also a warning in the log, where a service's operator looks.
-#[expect(clippy::print_stdout, reason = "a part of the greeting")]
+/// Prints what clients need. An open cluster is also logged as a warning, for the operator of a service.
+#[expect(clippy::print_stdout, reason = "part of the banner")]
 fn announce_security(trust: &Trust, data_dir: &str) {
     match (trust.mode(), trust.credentials()) {
         (Mode::Required, Some(own)) if own.secret().is_witness() => {
@@ -182,8 +182,8 @@ fn announce_security(trust: &Trust, data_dir: &str) {
     }
 }
 
-/// How this machine itself reaches a listener.
-fn from_here(listener: SocketAddr) -> SocketAddr {
+/// The address at which this machine reaches a listener.
+fn local_address(listener: SocketAddr) -> SocketAddr {
     let ip = listener.ip();
     SocketAddr::new(if ip.is_unspecified() { IpAddr::from(Ipv4Addr::LOCALHOST) } else { ip }, listener.port())
 }
@@ -193,19 +193,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_says_what_a_client_hears() {
-        let said = |advertise: Option<&str>, bound: &str| {
+    fn the_line_shows_the_advertised_address() {
+        let line = |advertise: Option<&str>, bound: &str| {
             let advertise = advertise.map(|host| (host.to_owned(), 9092));
             let given =
                 BrokerOptions { advertise, host: Some("10.0.0.5".to_owned()), ..BrokerOptions::default() };
-            told(&given, bound.parse().expect("an address"))
+            describe_default(&given, bound.parse().expect("an address"))
         };
-        assert_eq!(said(Some("b1.example"), "0.0.0.0:9000"), "are told b1.example:9092");
-        assert_eq!(said(None, "192.0.2.1:9000"), "are told 192.0.2.1:9000");
+        assert_eq!(line(Some("b1.example"), "0.0.0.0:9000"), "are told b1.example:9092");
+        assert_eq!(line(None, "192.0.2.1:9000"), "are told 192.0.2.1:9000");
         assert!(
-            said(None, "0.0.0.0:9000")
+            line(None, "0.0.0.0:9000")
                 .contains("by which they reach this server, by other brokers 10.0.0.5:9000")
         );
-        assert!(said(None, "[::1]:9000").contains("[::1]:9000, which only this machine"));
+        assert!(line(None, "[::1]:9000").contains("[::1]:9000, which only this machine"));
     }
 }

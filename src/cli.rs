@@ -1,4 +1,4 @@
-//! The command line: what `loggos` can be asked for, and nothing about how it is done.
+//! Parses the command line, the environment and the config file into a [`Command`].
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ use loggos_tools::{ClientTool, OperatorTool};
 use crate::access_tools::AccessTool;
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
 
-/// A partitioned log broker that speaks Kafka's protocol, kept in order by a Paxos ensemble that speaks
-/// ZooKeeper's. Without a command it serves on its defaults.
+/// A partitioned log broker that speaks Kafka's protocol, coordinated by a Paxos ensemble that speaks
+/// ZooKeeper's. Without a command it serves with its defaults.
 #[derive(Parser)]
 #[command(name = "loggos", version, max_term_width = 100, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
-    asked: Option<Asked>,
+    command: Option<Subcommands>,
 }
 
 const EXAMPLES: &str = "Examples:
@@ -25,15 +25,15 @@ const EXAMPLES: &str = "Examples:
   loggos consume orders --from beginning
   loggos serve --servers a:2888,b:2888,c:2888       the same line on three machines is a cluster
   loggos serve --secure --servers a,b,c             the same with TLS and logins
-  loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an ensemble that is there";
+  loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an existing ensemble";
 
 #[derive(Subcommand)]
-enum Asked {
+enum Subcommands {
     /// Run a broker and a coordination server (or a broker alone, with --coordinator)
     Serve(Role<ServeOptions>),
-    /// Run a coordination server alone, or show and change the membership of its cell
+    /// Run a coordination server alone, or show and change the membership of its ensemble
     #[command(after_help = COORDINATOR_EXAMPLES)]
-    Coordinator(CoordinatorAsked),
+    Coordinator(CoordinatorArgs),
     /// Serve the web console for a Loggos or Apache Kafka cluster
     Console(Box<loggos_console::standalone::Options>),
     /// Ship log files, syslog, the journal and this machine's metrics to a topic
@@ -42,7 +42,7 @@ enum Asked {
     Mirror(Box<loggos_mirror::Options>),
     /// Drain a topic into Parquet, JSON lines or raw files, each record once
     Load(Box<loggos_load::Options>),
-    /// List the metrics that /metrics can show, with their meanings
+    /// List the metrics of /metrics, with their descriptions
     Metrics,
     /// Write shell completions, man pages, a configuration file, alerts or a dashboard
     #[command(subcommand)]
@@ -62,12 +62,12 @@ pub enum Tool {
     Operator(OperatorTool),
 }
 
-/// A coordination server to run, or a question for one.
+/// A coordination server to run, or a command for a running one.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true)]
-struct CoordinatorAsked {
+struct CoordinatorArgs {
     #[command(subcommand)]
-    tool: Option<loggos_tools::cell::Command>,
+    tool: Option<loggos_tools::ensemble::Command>,
 
     #[command(flatten)]
     role: Role<CoordinatorRoleOptions>,
@@ -77,21 +77,21 @@ const COORDINATOR_EXAMPLES: &str = "Examples:
   loggos coordinator --servers a:2888,b:2888,c:2888   one of three coordination servers
   loggos coordinator --witness --servers a:2888,b:2888,c:2888   the third, which only votes
   loggos coordinator status --http a:9644             who leads, who follows
-  loggos coordinator transfer 2 --http a:9644         server 2 shall lead
+  loggos coordinator transfer 2 --http a:9644         make server 2 the leader
   loggos coordinator replace 2 4 --http a:9644        spare 4 votes in place of server 2
   loggos coordinator recover --data-dir DIR           after the loss of a majority: what would be lost";
 
-/// A long-running role's options, and the two that are about options.
+/// A long-running role's options, with `--config` and `--dump-config`.
 #[derive(Args)]
 struct Role<O: Args> {
     #[command(flatten)]
     options: O,
 
-    /// Read options from this TOML file; flags and environment variables win over it
+    /// Read options from this TOML file; flags and environment variables override it
     #[arg(long, env = "LOGGOS_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Print the options in force as a TOML file, and end
+    /// Print the effective options as a TOML file, and exit
     #[arg(long)]
     dump_config: bool,
 }
@@ -104,7 +104,7 @@ pub enum Command {
     Coordinator(Box<CoordinatorRoleOptions>),
     /// Serve the console alone.
     Console(Box<loggos_console::standalone::Options>),
-    /// Ship what this machine writes.
+    /// Ship this machine's logs and metrics.
     Agent(Box<loggos_agent::Options>),
     /// Copy another cluster's topics.
     Mirror(Box<loggos_mirror::Options>),
@@ -112,7 +112,7 @@ pub enum Command {
     Load(Box<loggos_load::Options>),
     /// Write a file for another program.
     Generate(crate::generate::Artifact),
-    /// Print this text and end.
+    /// Print this text and exit.
     Print(String),
     /// Run a short-lived command.
     Tool(Tool),
@@ -120,9 +120,9 @@ pub enum Command {
 
 /// Why there is no command.
 pub enum Exit {
-    /// Clap's own: help, version, or a bad flag (exit code 2).
+    /// Help, the version, or a bad flag (exit code 2).
     Usage(clap::Error),
-    /// A sentence about an option's value.
+    /// An invalid config file or option value.
     Sentence(String),
 }
 
@@ -140,21 +140,23 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     let matches = without_empty(Cli::command()).try_get_matches_from(arguments).map_err(Exit::Usage)?;
     let cli = Cli::from_arg_matches(&matches).map_err(Exit::Usage)?;
     let role_matches = matches.subcommand().map(|(_, matches)| matches);
-    match cli.asked {
-        Some(Asked::Serve(role)) => settle(role, role_matches, |options| Command::Serve(Box::new(options))),
-        Some(Asked::Coordinator(CoordinatorAsked { tool: Some(tool), .. })) => {
-            Ok(Command::Tool(Tool::Operator(OperatorTool::Cell(tool))))
+    match cli.command {
+        Some(Subcommands::Serve(role)) => {
+            resolve(role, role_matches, |options| Command::Serve(Box::new(options)))
         }
-        Some(Asked::Coordinator(CoordinatorAsked { tool: None, role })) => {
-            settle(role, role_matches, |options| Command::Coordinator(Box::new(options)))
+        Some(Subcommands::Coordinator(CoordinatorArgs { tool: Some(tool), .. })) => {
+            Ok(Command::Tool(Tool::Operator(OperatorTool::Ensemble(tool))))
         }
-        Some(Asked::Mirror(options)) => Ok(Command::Mirror(options)),
-        Some(Asked::Console(options)) => Ok(Command::Console(options)),
-        Some(Asked::Load(options)) => Ok(Command::Load(options)),
-        Some(Asked::Agent(options)) => Ok(Command::Agent(options)),
-        Some(Asked::Metrics) => Ok(Command::Print(loggos_runtime::http::metrics::list())),
-        Some(Asked::Generate(artifact)) => Ok(Command::Generate(artifact)),
-        Some(Asked::Tool(tool)) => Ok(Command::Tool(tool)),
+        Some(Subcommands::Coordinator(CoordinatorArgs { tool: None, role })) => {
+            resolve(role, role_matches, |options| Command::Coordinator(Box::new(options)))
+        }
+        Some(Subcommands::Mirror(options)) => Ok(Command::Mirror(options)),
+        Some(Subcommands::Console(options)) => Ok(Command::Console(options)),
+        Some(Subcommands::Load(options)) => Ok(Command::Load(options)),
+        Some(Subcommands::Agent(options)) => Ok(Command::Agent(options)),
+        Some(Subcommands::Metrics) => Ok(Command::Print(loggos_runtime::http::metrics::list())),
+        Some(Subcommands::Generate(artifact)) => Ok(Command::Generate(artifact)),
+        Some(Subcommands::Tool(tool)) => Ok(Command::Tool(tool)),
         None => Err(Exit::Usage(Cli::command().error(
             clap::error::ErrorKind::MissingSubcommand,
             "name a command, or give no argument at all to serve on the defaults",
@@ -172,7 +174,7 @@ fn without_empty(command: clap::Command) -> clap::Command {
     command.mut_args(unless_empty).mut_subcommands(without_empty)
 }
 
-fn settle<O: Args + RoleOptions>(
+fn resolve<O: Args + RoleOptions>(
     role: Role<O>,
     matches: Option<&clap::ArgMatches>,
     command: impl FnOnce(O) -> Command,

@@ -1,6 +1,6 @@
-//! The options of the long-running roles, each named once: its flag, its environment variable, its key in the
-//! TOML file, its default and its unit all come from one field. A flag wins over the environment, that over the
-//! file, that over the default.
+//! The options of the long-running roles. One field declares an option's flag, environment variable, TOML
+//! key, default and unit. A flag overrides the environment, which overrides the file, which overrides the
+//! default.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ pub struct ServeOptions {
     pub common: CommonOptions,
     #[command(flatten)]
     #[serde(flatten)]
-    pub cell: CellOptions,
+    pub ensemble: EnsembleOptions,
 
     /// Where Kafka clients connect, as ADDRESS:PORT; port 0 takes a free one
     #[arg(
@@ -37,7 +37,7 @@ pub struct ServeOptions {
     )]
     pub listen: SocketAddr,
 
-    /// The HOST:PORT that clients are told to connect to; empty means the one that we listen on
+    /// The HOST:PORT advertised to clients; empty means the listen address
     #[arg(
         long,
         env = "LOGGOS_ADVERTISE",
@@ -47,7 +47,7 @@ pub struct ServeOptions {
     )]
     pub advertise: String,
 
-    /// The HOST:PORT that other brokers are told to connect to, where it isn't the clients'; empty means the same
+    /// The HOST:PORT advertised to other brokers, if it differs from the clients'; empty means the same
     #[arg(
         long,
         env = "LOGGOS_REPLICATION_ADVERTISE",
@@ -57,7 +57,8 @@ pub struct ServeOptions {
     )]
     pub replication_advertise: String,
 
-    /// Run a broker alone, against this ensemble (Loggos' or ZooKeeper's, 3.5 or newer), as HOST:PORT,…[/chroot]
+    /// Run a broker alone, against this ensemble (Loggos' or ZooKeeper's, 3.5 or newer), as
+    /// HOST:PORT,…[/chroot]
     #[arg(
         long,
         env = "LOGGOS_COORDINATOR",
@@ -78,7 +79,7 @@ pub struct ServeOptions {
     #[serde(default)]
     pub coordinator_config: String,
 
-    /// This broker's id; -1 has one assigned through the registry and remembered in the data directory
+    /// This broker's id; with -1 the registry assigns one, which is stored in the data directory
     #[arg(long, env = "LOGGOS_BROKER_ID", value_name = "ID", default_value_t = -1, allow_negative_numbers = true)]
     pub broker_id: i32,
 
@@ -91,7 +92,8 @@ pub struct ServeOptions {
     #[arg(long, env = "LOGGOS_SESSION_TIMEOUT_MS", value_name = "MS", default_value_t = 600)]
     pub session_timeout_ms: u32,
 
-    /// One of Kafka's broker configs, as KEY=VALUE, KEY=@FILE or KEY=env:NAME; may be given many times (env: separated by ';')
+    /// One of Kafka's broker configs, as KEY=VALUE, KEY=@FILE or KEY=env:NAME; may be given many times (env:
+    /// separated by ';')
     #[arg(
         long = "set",
         env = "LOGGOS_SET",
@@ -116,7 +118,7 @@ pub struct CoordinatorRoleOptions {
     pub common: CommonOptions,
     #[command(flatten)]
     #[serde(flatten)]
-    pub cell: CellOptions,
+    pub ensemble: EnsembleOptions,
 
     /// Be a witness: vote and store votes, hold no tree, take no clients. Two full servers and a witness
     /// survive the loss of one. Decided at the first start, with --servers or --join
@@ -143,19 +145,20 @@ pub struct CommonOptions {
     )]
     pub http_listen: SocketAddr,
 
-    /// An extra host name that /commands/ accepts, such as a proxy's, besides this server's addresses and own names
+    /// An extra host name that /commands/ accepts, such as a proxy's, besides this server's addresses and own
+    /// names
     #[arg(long, env = "LOGGOS_HTTP_HOST", value_name = "NAME,…", value_delimiter = ',')]
     #[serde(default)]
     pub http_host: Vec<String>,
 
-    /// Require TLS and a login on every port. Takes effect in a new cluster or on a single server; a running cluster
-    /// changes with `loggos security`
+    /// Require TLS and a login on every port. Takes effect in a new cluster or on a single server; a running
+    /// cluster changes with `loggos security`
     #[arg(long, env = "LOGGOS_SECURE", value_parser = FalseyValueParser::new())]
     #[serde(default)]
     pub secure: bool,
 
-    /// A file with the cluster secret, from `loggos secret new` or another server's data directory; it is copied into
-    /// a data directory that has none
+    /// A file with the cluster secret, from `loggos secret new` or another server's data directory; it is
+    /// copied into a data directory that has none
     #[arg(
         long,
         env = "LOGGOS_SECRET",
@@ -172,8 +175,8 @@ pub struct CommonOptions {
     #[serde(default)]
     pub names: Vec<String>,
 
-    /// The log level on stderr: error, warn, info, debug, or a filter like warn,loggos_broker=debug; with
-    /// json among these words a JSON object per line
+    /// The log level on stderr: error, warn, info, debug, or a filter like warn,loggos_broker=debug; add json
+    /// for one JSON object per line
     #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
     pub log: String,
 
@@ -188,7 +191,7 @@ pub struct CommonOptions {
     #[serde(default = "text")]
     pub log_format: String,
 
-    /// Threads that serve the network; 0 means one per processor, and one for `loggos coordinator`
+    /// Network threads; 0 means one per processor, and one for `loggos coordinator`
     #[arg(long, env = "LOGGOS_THREADS", value_name = "N", default_value_t = 0)]
     pub threads: usize,
 
@@ -216,8 +219,8 @@ fn text() -> String {
 /// The options of a coordination server, combined with a broker or alone.
 #[derive(Args, Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct CellOptions {
-    /// Where ZooKeeper clients, our brokers among them, connect
+pub struct EnsembleOptions {
+    /// Where ZooKeeper clients, including brokers, connect
     #[arg(
         long,
         env = "LOGGOS_COORDINATOR_LISTEN",
@@ -227,7 +230,8 @@ pub struct CellOptions {
     )]
     pub coordinator_listen: SocketAddr,
 
-    /// Where the other servers of the ensemble connect; a server that is alone takes the next free port if 2888 is in use
+    /// Where the other servers of the ensemble connect; a standalone server takes the next free port if 2888
+    /// is in use
     #[arg(
         long,
         env = "LOGGOS_PEER_LISTEN",
@@ -247,13 +251,13 @@ pub struct CellOptions {
     )]
     pub bulk_listen: String,
 
-    /// All servers of a new ensemble by their peer addresses, the same list on each machine: the cell forms once,
-    /// when all of them are there. Without it (and without --join) a server is a cell of its own
+    /// The peer addresses of all servers of a new ensemble, the same list on each machine: the ensemble forms
+    /// once, when all of them are up. Without it (and without --join) the server is standalone
     #[arg(long, env = "LOGGOS_SERVERS", value_name = "HOST[:PORT],…", value_delimiter = ',')]
     #[serde(default)]
     pub servers: Vec<String>,
 
-    /// A server of a running ensemble, by its peer address: ask to be let in as a new server
+    /// Join a running ensemble as a new server, through the server with this peer address
     #[arg(
         long,
         env = "LOGGOS_JOIN",
@@ -263,8 +267,8 @@ pub struct CellOptions {
     )]
     pub join: String,
 
-    /// The zone of this machine in the ensemble: of the servers that stand by, one in a lost server's zone takes its
-    /// place. Empty means the --rack of a combined server
+    /// The zone of this machine in the ensemble: a lost server is replaced by a spare in the same zone, if
+    /// there is one. Empty means the --rack of a combined server
     #[arg(long, env = "LOGGOS_ZONE", value_name = "NAME", default_value = "", hide_default_value = true)]
     pub zone: String,
 
@@ -272,15 +276,17 @@ pub struct CellOptions {
     #[arg(long, env = "LOGGOS_HEARTBEAT_MS", value_name = "MS", default_value_t = 50)]
     pub heartbeat_ms: u64,
 
-    /// How long the leader's lease runs, in milliseconds: the others wait that long before they elect another
+    /// The duration of the leader's lease, in milliseconds: the others wait that long before they elect
+    /// another
     #[arg(long, env = "LOGGOS_LEASE_MS", value_name = "MS", default_value_t = 300)]
     pub lease_ms: u64,
 
-    /// To how many voters the ensemble grows by itself as servers join: 1, 3, 5 or 7; further ones stand by
+    /// The number of voters to which the ensemble grows as servers join: 1, 3, 5 or 7; further servers are
+    /// spares
     #[arg(long, env = "LOGGOS_GROW_TO", value_name = "N", default_value_t = 5)]
     pub grow_to: usize,
 
-    /// A voter that is silent for so long gives its place to a server that stands by, in milliseconds
+    /// How long a voter may be unreachable before a spare replaces it, in milliseconds
     #[arg(long, env = "LOGGOS_REPLACE_AFTER_MS", value_name = "MS", default_value_t = 10_800_000)]
     pub replace_after_ms: u64,
 
@@ -289,27 +295,27 @@ pub struct CellOptions {
     #[serde(default)]
     pub read_only_mode: bool,
 
-    /// Let ZooKeeper's clients change the ensemble by `reconfig`, with WRITE on /zookeeper/config; then its voters are
-    /// what clients and operators say, and it doesn't grow by itself
+    /// Let ZooKeeper clients change the ensemble by `reconfig`, with WRITE on /zookeeper/config; then only
+    /// clients and operators change its voters, and it doesn't grow by itself
     #[arg(long, env = "LOGGOS_RECONFIG_ENABLED", value_parser = FalseyValueParser::new())]
     #[serde(default)]
     pub reconfig_enabled: bool,
 
-    /// Refuse writes beyond a hard quota, as ZooKeeper's enforceQuota; without it they are only logged
+    /// Reject writes beyond a hard quota, as ZooKeeper's enforceQuota; without it they are only logged
     #[arg(long, env = "LOGGOS_ENFORCE_QUOTA", value_parser = FalseyValueParser::new())]
     #[serde(default)]
     pub enforce_quota: bool,
 
-    /// The shortest session that a client can ask for, in milliseconds. Left at its default it holds for Loggos' own
-    /// clients, and others get 4000 at least, as from a ZooKeeper
+    /// The shortest session timeout that a client can request, in milliseconds. The default applies to
+    /// Loggos' own clients; others get at least 4000, as from ZooKeeper
     #[arg(long, env = "LOGGOS_SESSION_MIN_MS", value_name = "MS", default_value_t = 500)]
     pub session_min_ms: u32,
 
-    /// The longest session that a client can ask for, in milliseconds
+    /// The longest session timeout that a client can request, in milliseconds
     #[arg(long, env = "LOGGOS_SESSION_MAX_MS", value_name = "MS", default_value_t = 60_000)]
     pub session_max_ms: u32,
 
-    /// Clients of the coordinator that may be connected from one address; 0 is no limit
+    /// The most client connections to the coordinator from one address; 0 is no limit
     #[arg(long, env = "LOGGOS_CONNECTIONS_PER_ADDRESS", value_name = "N", default_value_t = 0)]
     pub connections_per_address: usize,
 
@@ -329,7 +335,7 @@ pub struct CellOptions {
     pub super_digest: String,
 }
 
-impl CellOptions {
+impl EnsembleOptions {
     /// `--servers`, each with its port.
     pub fn server_addresses(&self) -> Vec<String> {
         self.servers.iter().map(|server| with_peer_port(server)).collect()
@@ -348,7 +354,7 @@ fn with_peer_port(server: &str) -> String {
     if lacks_port { format!("{server}:2888") } else { server.to_owned() }
 }
 
-/// Options as text that `Display` and the file share.
+/// The options of a role, which can be read from and written to TOML.
 pub trait RoleOptions: Serialize + for<'de> Deserialize<'de> {
     /// The options that every role has.
     fn common(&mut self) -> &mut CommonOptions;
@@ -375,7 +381,7 @@ pub struct Origins {
 }
 
 impl Origins {
-    /// Adds to an error where the options that it names are set.
+    /// Appends to an error the file and line of each option that it names.
     pub fn annotate(&self, error: &str) -> String {
         let words: Vec<&str> =
             error.split(|sign: char| !sign.is_alphanumeric() && !"-._".contains(sign)).collect();
@@ -390,8 +396,7 @@ impl Origins {
     }
 }
 
-/// Lays the file's keys under what flags and environment gave: a key of the file counts where the command line
-/// and the environment were silent.
+/// Merges the config file into the options: a key applies unless a flag or an environment variable sets it.
 pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path) -> Result<O, String> {
     let mut merged = Table::try_from(&options).map_err(|error| format!("--config: {error}"))?;
     let known: Vec<String> = merged.keys().cloned().collect();
@@ -401,7 +406,7 @@ pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path)
         for (key, node) in config_file::match_keys(root, &known)? {
             if key == "set" {
                 merged[key] = merge_settings(node, matches, &known, &mut lines)?;
-            } else if is_silent(matches, &key.replace('-', "_")) {
+            } else if is_unset(matches, &key.replace('-', "_")) {
                 merged[key] = node.locate(convert(key, node, &merged[key]))?;
                 lines.insert(format!("--{key}"), node.line);
             }
@@ -448,11 +453,11 @@ pub fn dump<O: RoleOptions>(options: &O) -> Result<String, String> {
     toml::to_string(&table).map_err(|error| error.to_string())
 }
 
-fn is_silent(matches: &ArgMatches, id: &str) -> bool {
+fn is_unset(matches: &ArgMatches, id: &str) -> bool {
     matches!(matches.value_source(id), None | Some(ValueSource::DefaultValue))
 }
 
-/// The file's `[set]` table under the pairs of the command line, which come later and so win.
+/// The file's `[set]` table, followed by the pairs of the command line, which override it.
 fn merge_settings(
     table: &Node,
     matches: &ArgMatches,

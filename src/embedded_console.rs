@@ -1,5 +1,5 @@
-//! The console and the lag sampler of `loggos serve`. They reach brokers at the addresses that followers use, because
-//! those that clients are given may not work from inside a container.
+//! The console and the lag sampler of `loggos serve`. They reach brokers at the replication addresses,
+//! because the advertised ones may not work from inside a container.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -9,7 +9,7 @@ use axum::http::Extensions;
 use loggos_broker::facts::Collector;
 use loggos_broker::{BrokerHandle, Dialer, delegation, security};
 use loggos_client::{Cluster, ClusterConfig};
-use loggos_console::{Backend, Cell, Console, Policy, User, cluster_config, routes};
+use loggos_console::{Backend, BrokerStopping, Console, Ensemble, Policy, User, cluster_config, routes};
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_runtime::http::Port;
@@ -33,7 +33,13 @@ pub struct Embedded(JoinHandle<()>);
 
 impl Embedded {
     /// Adds the console and the broker's metrics to `port`, and starts sampling.
-    pub fn start(broker: &BrokerHandle, port: &Port, policy: Policy, data_dir: &Path, cell: Cell) -> Self {
+    pub fn start(
+        broker: &BrokerHandle,
+        port: &Port,
+        policy: Policy,
+        data_dir: &Path,
+        ensemble: Ensemble,
+    ) -> Self {
         let (id, facts) = (broker.broker_id(), broker.facts());
         facts.keep_history(data_dir.join("history"));
         let sampler = Sampler::new(id, Arc::clone(&facts));
@@ -48,14 +54,19 @@ impl Embedded {
             security: broker.security(),
         });
         let weak = Arc::downgrade(&local);
-        port.add_console(routes(Console::new(Box::new(LocalBackend(Weak::clone(&weak))), policy, port.address(), cell)));
+        port.add_console(routes(Console::new(
+            Box::new(LocalBackend(Weak::clone(&weak))),
+            policy,
+            port.address(),
+            ensemble,
+        )));
         port.add_metrics(Box::new(move || {
             weak.upgrade().map(|local| local.sampler.metrics()).unwrap_or_default()
         }));
         Self(tokio::spawn(async move { local.sampler.run(|| local.connect(local.dialer.client_id())).await }))
     }
 
-    /// Stops sampling, and lets go of the broker.
+    /// Stops sampling, and releases the broker.
     pub async fn stop(self) {
         self.0.abort();
         let _ = self.0.await;
@@ -92,7 +103,9 @@ struct LocalBackend(Weak<Local>);
 
 impl Backend for LocalBackend {
     fn user(&self, request: &Extensions) -> User {
-        let Some((local, caller)) = self.0.upgrade().zip(request.get::<Caller>()) else { return User::NOBODY };
+        let Some((local, caller)) = self.0.upgrade().zip(request.get::<Caller>()) else {
+            return User::UNAUTHENTICATED;
+        };
         let (principal, host) = (caller.identity().principal.clone(), caller.address().ip());
         let may = |operation| local.security.allows(&principal, host, operation, Resource::CLUSTER);
         User {
@@ -103,14 +116,15 @@ impl Backend for LocalBackend {
         }
     }
 
-    fn connect(&self, user: &User) -> Result<Cluster, String> {
-        let local = self.0.upgrade().ok_or("the broker is stopping")?;
+    fn connect(&self, user: &User) -> Result<Cluster, BrokerStopping> {
+        let local = self.0.upgrade().ok_or(BrokerStopping)?;
         Ok(local.connect(delegation::client_id(&local.dialer.client_id(), &user.principal, user.host)))
     }
 
     fn may_read(&self, user: &User, topic: &TopicName) -> bool {
         let topic = Resource::topic(topic.as_str());
-        self.0.upgrade()
+        self.0
+            .upgrade()
             .is_some_and(|local| local.security.allows(&user.principal, user.host, Operation::Read, topic))
     }
 

@@ -1,11 +1,11 @@
-//! Where a broker listens, and which of Kafka's configs about that are options here. Called by `roles` and `config`.
+//! A broker's listeners, and the Kafka configs that are command-line options here.
 
 use loggos_broker::BrokerOptions;
 use loggos_broker::listeners::ListenerSpec;
 pub use loggos_broker::listeners::address::{dialable, shown};
 pub use loggos_trust::listen_address::parse as listen;
 
-/// Kafka's configs that are options here, with what to give instead.
+/// Kafka configs that are options here, each with its replacement.
 const OPTIONS: &[(&str, &str)] = &[
     ("advertised.host.name", "--advertise HOST:PORT"),
     ("advertised.port", "--advertise HOST:PORT"),
@@ -27,9 +27,6 @@ const OPTIONS: &[(&str, &str)] = &[
 ];
 
 /// The broker's listeners, from `--listen` and `--advertise` or from Kafka's configs.
-///
-/// # Errors
-/// A sentence that names the option to give instead.
 pub fn listeners(options: &BrokerOptions) -> Result<Vec<ListenerSpec>, String> {
     for (name, instead) in OPTIONS {
         if let Some(value) = options.configs.get(*name) {
@@ -39,7 +36,7 @@ pub fn listeners(options: &BrokerOptions) -> Result<Vec<ListenerSpec>, String> {
     options.listeners().map_err(|error| error.to_string())
 }
 
-/// The hosts that clients are told.
+/// The hosts that are advertised to clients.
 pub fn advertised_hosts(listeners: &[ListenerSpec]) -> impl Iterator<Item = String> {
     listeners.iter().filter_map(|listener| Some(listener.advertise.clone()?.0))
 }
@@ -49,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_config_that_is_an_option_here_is_refused_with_that_option() {
+    fn a_config_that_is_an_option_here_is_rejected_with_that_option() {
         let configs = [("broker.id".to_owned(), "3".to_owned())].into();
         assert!(
             listeners(&BrokerOptions { configs, ..Default::default() }).unwrap_err().contains("--broker-id")

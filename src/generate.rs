@@ -1,4 +1,4 @@
-//! `loggos generate`: the files that a package installs, for those who have only the binary. Called by `main`.
+//! `loggos generate`: the files that a package installs, for users who have only the binary.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ pub enum Artifact {
     },
     /// Write a man page for each command
     Man {
-        /// Where to; created if absent
+        /// The output directory; created if absent
         directory: PathBuf,
     },
     /// Print a file for `serve --config`, with each option explained and commented out

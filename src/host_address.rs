@@ -1,26 +1,25 @@
-//! Detects this machine's address when none is configured: the one that leads to the ensemble, or the one of
-//! the interface with the default route. Nothing is sent to find out. Called by `roles`.
+//! Detects this machine's address when none is configured: the source address of the route to the ensemble,
+//! or that of the default route. No packet is sent.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// The address of this machine that others can dial, as far as it can be known; `ensemble` is `host:port,…[/chroot]`, or
-/// empty.
+/// This machine's address for other machines to dial; `ensemble` is `host:port,…[/chroot]`, or empty.
 pub fn address(ensemble: &str) -> Option<IpAddr> {
     towards(ensemble).or_else(of_default_route)
 }
 
-/// From which address this machine speaks to an ensemble on others; none if it is all here.
+/// The source address of the route to an ensemble; `None` if all its servers are local.
 pub fn towards(ensemble: &str) -> Option<IpAddr> {
     let servers = ensemble.split('/').next().unwrap_or_default();
-    servers.split(',').filter(|server| !server.is_empty()).find_map(leading_to)
+    servers.split(',').filter(|server| !server.is_empty()).find_map(source_address_for)
 }
 
-/// From which address this machine speaks to `server`; none if they are one.
-fn leading_to(server: &str) -> Option<IpAddr> {
+/// The source address of the route to `server`; `None` if it is local.
+fn source_address_for(server: &str) -> Option<IpAddr> {
     let at: SocketAddr = std::net::ToSocketAddrs::to_socket_addrs(server).ok()?.next()?;
     let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    // Of a datagram socket this only asks the routing table.
+    // Connecting a datagram socket only consults the routing table.
     socket.connect(at).ok()?;
     let own = socket.local_addr().ok()?.ip();
     (!own.is_loopback() && !own.is_unspecified() && own != at.ip()).then_some(own)
@@ -51,7 +50,7 @@ struct Route<'a> {
 
 fn route(line: &str) -> Option<Route<'_>> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    // As they stand in memory on this machine.
+    // The kernel prints them in native byte order.
     let number = |at: usize| {
         u32::from_str_radix(fields.get(at)?, 16).ok().map(|raw| u32::from_be_bytes(raw.to_ne_bytes()))
     };
@@ -63,7 +62,8 @@ fn route(line: &str) -> Option<Route<'_>> {
     })
 }
 
-/// The machine's address on the network of the default route, else one that is on no network of another interface.
+/// The machine's address on the network of the default route, else one that is on no network of another
+/// interface.
 fn routed(routes: &str, trie: &str) -> Option<Ipv4Addr> {
     let routes: Vec<Route<'_>> = routes.lines().filter_map(route).collect();
     let default = routes.iter().filter(|route| route.mask == 0).min_by_key(|route| route.metric);
@@ -133,7 +133,7 @@ Local:
     #[cfg(target_endian = "little")]
     fn the_interface_of_the_default_route_counts_and_not_that_of_containers() {
         assert_eq!(routed(ROUTES, TRIE), Some(Ipv4Addr::new(192, 168, 2, 7)));
-        // Clouds give a machine a /32 without a network around it.
+        // Clouds give a machine a /32 address without a subnet.
         let lone = TRIE.replace("192.168.2.7", "10.128.0.5");
         assert_eq!(routed(ROUTES, &lone), Some(Ipv4Addr::new(10, 128, 0, 5)));
         assert_eq!(routed("", TRIE), Some(Ipv4Addr::new(172, 17, 0, 1)), "better than none");
@@ -141,7 +141,7 @@ Local:
     }
 
     #[test]
-    fn addresses_of_a_link_are_nobodys_to_dial() {
+    fn link_local_addresses_are_skipped() {
         let link = "fe80000000000000021560fffe000001 02 40 20 80 eth0\n00000000000000000000000000000001 01 80 10 80 lo\n";
         let wide = "20010db8000000000000000000000007 02 40 00 80 eth0\n";
         assert_eq!(global(link), None);

@@ -1,6 +1,6 @@
-//! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators' routes. Every
-//! route finds the [`Caller`] among the request's extensions. The console's responses end with their logins. Called by
-//! `routes`.
+//! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators'
+//! routes. Every route finds the [`Caller`] among the request's extensions. A console response ends when its
+//! login does.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -50,9 +50,9 @@ impl Caller {
 struct Peer {
     address: SocketAddr,
     is_encrypted: bool,
-    /// What the broker made of its certificate.
+    /// The broker's authentication of its certificate.
     grant: Option<Grant>,
-    /// Its certificates, if there was no broker to ask.
+    /// Its certificates, if no broker was running to check them.
     chain: Vec<CertificateDer<'static>>,
 }
 
@@ -61,29 +61,29 @@ impl Peer {
         Self { address, is_encrypted: false, grant: None, chain: Vec::new() }
     }
 
-    fn calls_with(&self, grant: Grant, mechanism: &'static str) -> Caller {
+    fn caller_with(&self, grant: Grant, mechanism: &'static str) -> Caller {
         let (principal, is_encrypted) = (grant.principal.clone(), self.is_encrypted);
         let identity = Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted };
         Caller { identity, address: self.address, grant }
     }
 
     /// A caller that no broker has checked: it has a certificate of the cluster's authority, or no login.
-    fn calls_as(&self, principal: Principal, mechanism: &'static str) -> Caller {
+    fn caller_as(&self, principal: Principal, mechanism: &'static str) -> Caller {
         let grant = match principal {
             Principal::Guest => Grant::guest(),
             _ => Grant::by_certificate(principal, self.chain.clone()),
         };
-        self.calls_with(grant, mechanism)
+        self.caller_with(grant, mechanism)
     }
 }
 
 /// The kinds of routes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
-    /// Answered for anybody, also without TLS.
+    /// Served without a login, also without TLS.
     Probe,
-    /// What a browser asks for first; a login is enough.
-    Entrance,
+    /// What a browser requests first; any login is enough.
+    Index,
     /// The console, which acts as the caller.
     Console,
     Metrics,
@@ -95,7 +95,7 @@ impl Route {
         let path = request.uri().path();
         match (path, path.split('/').nth(1)) {
             ("/healthz" | "/readyz", _) => Self::Probe,
-            ("/" | "/favicon.ico", _) => Self::Entrance,
+            ("/" | "/favicon.ico", _) => Self::Index,
             (_, Some("ui" | "api")) => Self::Console,
             _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
             ("/metrics", _) => Self::Metrics,
@@ -104,7 +104,7 @@ impl Route {
     }
 }
 
-enum Refusal {
+enum Rejection {
     Plaintext,
     Starting,
     NoLogin,
@@ -112,7 +112,7 @@ enum Refusal {
     Denied(Principal, Operation),
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         let forbidden = |why: &str| (StatusCode::FORBIDDEN, format!("{why}\n")).into_response();
         match self {
@@ -141,7 +141,7 @@ impl IntoResponse for Refusal {
 /// What runs behind the port.
 #[derive(Clone, Default)]
 enum Backend {
-    /// The process starts or stops.
+    /// The process is starting or stopping.
     #[default]
     Unavailable,
     WithoutBroker,
@@ -174,7 +174,7 @@ impl Guard {
         self.backend.send_replace(broker.map(parts).map_or(Backend::WithoutBroker, Backend::Broker));
     }
 
-    /// Lets go of the broker, whose session ends only with its last handle.
+    /// Releases the broker, whose session ends only with its last handle.
     pub fn stopping(&self) {
         self.backend.send_replace(Backend::Unavailable);
     }
@@ -183,9 +183,9 @@ impl Guard {
         self.backend.borrow().clone()
     }
 
-    /// Tells when a caller's login ends, or can no longer be checked. A task waits for that, because the response to a
-    /// client that doesn't read is not polled, and must not keep a stopping broker alive.
-    fn watch_login(&self, caller: &Caller) -> oneshot::Receiver<Refusal> {
+    /// Signals when a caller's login ends, or can no longer be checked. A task waits for that, because the
+    /// response to a client that doesn't read is not polled, and must not keep a stopping broker alive.
+    fn watch_login(&self, caller: &Caller) -> oneshot::Receiver<Rejection> {
         let (mut sender, receiver) = oneshot::channel();
         let (mut backends, Caller { grant, identity, .. }) = (self.backend.subscribe(), caller.clone());
         let backend = backends.borrow_and_update().clone();
@@ -195,17 +195,17 @@ impl Guard {
                     broker.authentication.http().ended(&grant, identity.is_encrypted).await
                 }
                 Backend::WithoutBroker => std::future::pending().await,
-                Backend::Unavailable => return Refusal::Starting,
+                Backend::Unavailable => return Rejection::Starting,
             }
-            Refusal::NoLogin
+            Rejection::NoLogin
         };
         tokio::spawn(async move {
-            let refusal = tokio::select! {
-                refusal = ended => refusal,
-                _ = backends.changed() => Refusal::Starting,
+            let rejection = tokio::select! {
+                rejection = ended => rejection,
+                _ = backends.changed() => Rejection::Starting,
                 () = sender.closed() => return,
             };
-            let _ = sender.send(refusal);
+            let _ = sender.send(rejection);
         });
         receiver
     }
@@ -227,18 +227,23 @@ impl Guard {
         Some((stream, Peer { chain, ..peer }))
     }
 
-    async fn admit(&self, peer: &Peer, route: Route, login: Option<&HeaderValue>) -> Result<Caller, Refusal> {
+    async fn admit(
+        &self,
+        peer: &Peer,
+        route: Route,
+        login: Option<&HeaderValue>,
+    ) -> Result<Caller, Rejection> {
         let is_required = self.trust.mode() == Mode::Required;
         if is_required && !peer.is_encrypted {
-            return Err(Refusal::Plaintext);
+            return Err(Rejection::Plaintext);
         }
         let subject =
             self.trust.credentials().and_then(|credentials| credentials.authority().identify(&peer.chain));
         match (self.backend(), subject) {
-            (_, Some(Subject::Server)) => Ok(peer.calls_as(Principal::Server, "certificate")),
+            (_, Some(Subject::Server)) => Ok(peer.caller_as(Principal::Server, "certificate")),
             (Backend::Broker(broker), _) => broker.admit(peer, route, login, is_required).await,
-            (Backend::Unavailable, _) if is_required || route == Route::Console => Err(Refusal::Starting),
-            _ if !is_required => Ok(peer.calls_as(Principal::Guest, "none")),
+            (Backend::Unavailable, _) if is_required || route == Route::Console => Err(Rejection::Starting),
+            _ if !is_required => Ok(peer.caller_as(Principal::Guest, "none")),
             (
                 _,
                 Some(
@@ -246,8 +251,8 @@ impl Guard {
                     | Subject::RegistryUser { name, .. }
                     | Subject::UnmarkedUser { name, .. },
                 ),
-            ) if route == Route::Metrics => Ok(peer.calls_as(Principal::user(&name), "certificate")),
-            _ => Err(Refusal::NoUsers),
+            ) if route == Route::Metrics => Ok(peer.caller_as(Principal::user(&name), "certificate")),
+            _ => Err(Rejection::NoUsers),
         }
     }
 }
@@ -282,32 +287,32 @@ impl Broker {
         route: Route,
         login: Option<&HeaderValue>,
         is_required: bool,
-    ) -> Result<Caller, Refusal> {
+    ) -> Result<Caller, Rejection> {
         let http = self.authentication.http();
         // The console shows records, so it is no more open than Kafka's listeners.
         let is_closed = self.security.is_enforcing() || !self.authentication.admits_anonymous();
         let needs_login = is_required || (route == Route::Console && is_closed);
         // On an open port, a plain request's header may be meant for a proxy in front.
         let caller = match (login.filter(|_| needs_login || peer.is_encrypted), &peer.grant) {
-            (Some(login), _) => log_in(http, peer, login).await.ok_or(Refusal::NoLogin)?,
+            (Some(login), _) => log_in(http, peer, login).await.ok_or(Rejection::NoLogin)?,
             (None, Some(grant)) if http.withdrawal(grant).is_none() => {
-                peer.calls_with(grant.clone(), "certificate")
+                peer.caller_with(grant.clone(), "certificate")
             }
-            _ if needs_login => return Err(Refusal::NoLogin),
-            _ => peer.calls_as(Principal::Guest, "none"),
+            _ if needs_login => return Err(Rejection::NoLogin),
+            _ => peer.caller_as(Principal::Guest, "none"),
         };
         let operation = match route {
-            Route::Probe | Route::Entrance | Route::Console => return Ok(caller),
+            Route::Probe | Route::Index | Route::Console => return Ok(caller),
             Route::Metrics => Operation::Describe,
             Route::Cluster(operation) => operation,
         };
-        // An open cluster asks too, to report who would be refused.
+        // An open cluster authorizes too, to report who would be denied.
         let is_allowed =
             self.security.authorize(&caller.identity, peer.address, operation, Resource::CLUSTER).await;
         if is_allowed || !is_required {
             Ok(caller)
         } else {
-            Err(Refusal::Denied(caller.identity.principal, operation))
+            Err(Rejection::Denied(caller.identity.principal, operation))
         }
     }
 }
@@ -328,7 +333,7 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
     if let Err(failure) = &checked {
         http.reject(peer.address, None, mechanism, failure).await;
     }
-    Some(peer.calls_with(checked.ok()?, mechanism))
+    Some(peer.caller_with(checked.ok()?, mechanism))
 }
 
 /// The middleware in front of all routes.
@@ -336,15 +341,15 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
     let (route, login) = (Route::of(&request), request.headers_mut().remove(header::AUTHORIZATION));
     let caller = match guard.admit(&peer, route, login.as_ref()).await {
         Ok(caller) => caller,
-        Err(_) if route == Route::Probe => peer.calls_as(Principal::Unauthenticated, "none"),
-        Err(refusal) => return refuse(refusal),
+        Err(_) if route == Route::Probe => peer.caller_as(Principal::Unauthenticated, "none"),
+        Err(rejection) => return reject(rejection),
     };
     request.extensions_mut().insert(caller.clone());
     if route == Route::Console {
         let mut ended = guard.watch_login(&caller);
         return tokio::select! {
             response = next.run(request) => response.map(|body| until(ended, body)),
-            refusal = &mut ended => refuse(refusal.unwrap_or(Refusal::Starting)),
+            rejection = &mut ended => reject(rejection.unwrap_or(Rejection::Starting)),
         };
     }
     let uri = request.uri().clone();
@@ -356,13 +361,14 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
     response
 }
 
-fn refuse(refusal: Refusal) -> Response {
-    // The next attempt gets a new handshake, which may be judged differently.
-    ([(header::CONNECTION, "close")], refusal).into_response()
+fn reject(rejection: Rejection) -> Response {
+    // The next attempt gets a new handshake, whose outcome may differ.
+    ([(header::CONNECTION, "close")], rejection).into_response()
 }
 
-/// Ends a streamed body with an error when its login ends, so that a partial export can't pass for a whole one.
-fn until(mut ended: oneshot::Receiver<Refusal>, body: Body) -> Body {
+/// Ends a streamed body with an error when its login ends, so that a partial export can't pass for a whole
+/// one.
+fn until(mut ended: oneshot::Receiver<Rejection>, body: Body) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }

@@ -1,5 +1,5 @@
-//! The one binary: reads the command line, hands over to a role or a tool, and turns what comes back into an
-//! exit code (0 done, 1 failed, 2 invalid usage).
+//! The binary: parses the command line, runs a role or a tool, and returns its exit code (0 success, 1
+//! failure, 2 invalid usage).
 
 mod access_tools;
 mod banner;

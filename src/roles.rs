@@ -1,5 +1,4 @@
-//! The long-running roles: what starts in which order, what is printed, and how it all ends. Decides nothing about
-//! records or votes. An error is one sentence that names the option and the fix.
+//! The start and shutdown order of `loggos serve` and `loggos coordinator`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -20,19 +19,19 @@ use loggos_trust::Trust;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::banner;
-use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions};
+use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, ServeOptions};
 use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
 use crate::{endpoints, host_address};
 
-/// How long a stopping server may take to flush and say goodbye before the process ends regardless.
+/// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a process that ends waits for what it has under way on the disk.
-const BREAK_OFF_DEADLINE: Duration = Duration::from_millis(500);
-/// Pause between two looks for the cell's leader.
-const LEADER_PAUSE: Duration = Duration::from_millis(5);
-/// The HTTP server may take this long to finish its last answers.
+/// How long an exiting process waits for disk I/O in progress.
+const ABORT_DEADLINE: Duration = Duration::from_millis(500);
+/// The pause between two checks for the ensemble's leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long the HTTP server may take to finish its last responses.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
 /// Runs `loggos serve` until a signal ends it.
@@ -41,7 +40,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
     telemetry::start_for_server(&options.common.lines()).map_err(|error| error.to_string())?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
-    if external && (!options.cell.servers.is_empty() || !options.cell.join.is_empty()) {
+    if external && (!options.ensemble.servers.is_empty() || !options.ensemble.join.is_empty()) {
         return Err(String::from(
             "--coordinator names an ensemble elsewhere, --servers and --join make one here: give one or the other",
         ));
@@ -51,13 +50,13 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
             "--coordinator-config is for an external ZooKeeper: name it with --coordinator".to_owned()
         );
     }
-    let _lock = data_dir::claim(&options.common.data_dir).map_err(|error| error.to_string())?;
-    banner::name_foreign_variables();
-    live(thread_pool(options.common.threads), started, bring_up(options, broker_options))
+    let _lock = data_dir::claim(&options.common.data_dir)?;
+    banner::warn_of_foreign_variables();
+    run_until_signal(thread_pool(options.common.threads), started, start_server(options, broker_options))
 }
 
-/// Starts everything and keeps it up until a signal ends it, which may come before all is there.
-fn live(
+/// Starts the server and runs it until a signal, which may arrive during start-up.
+fn run_until_signal(
     builder: Builder,
     started: Instant,
     starting: impl Future<Output = Result<Parts, String>>,
@@ -75,23 +74,21 @@ fn live(
         run(up, shutdown, started).await
     });
     // Disk work of an unfinished start is safe to abort, as by a kill.
-    runtime.shutdown_timeout(BREAK_OFF_DEADLINE);
+    runtime.shutdown_timeout(ABORT_DEADLINE);
     outcome
 }
 
-/// Starts a broker, and the coordination server beside it if there is to be one.
-async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Parts, String> {
+/// Starts a broker, and a coordination server unless the ensemble is external.
+async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> Result<Parts, String> {
     let external = !options.coordinator.is_empty();
     let trust = security_options::open(
         &options.common,
-        reach(&options.cell, Some(&broker_options))?,
+        reach(&options.ensemble, Some(&broker_options))?,
         &options.coordinator_config,
     )?;
-    let advertised: Vec<_> =
-        endpoints::advertised_hosts(&broker_options.listeners().map_err(|error| error.to_string())?)
-            .collect();
-    let (port, guard) = open_http(&options.common, &options.cell, advertised, &trust).await?;
-    let policy = options.console.policy()?;
+    let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
+    let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust).await?;
+    let policy = options.console.policy().map_err(|error| error.to_string())?;
     let coordinator = if external {
         tracing::info!(
             ensemble = options.coordinator,
@@ -99,24 +96,25 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         );
         None
     } else {
-        let mut cell = options.cell.clone();
-        if cell.zone.is_empty() {
-            cell.zone.clone_from(&options.rack);
+        let mut ensemble = options.ensemble.clone();
+        if ensemble.zone.is_empty() {
+            ensemble.zone.clone_from(&options.rack);
         }
-        port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
-        let handle = start_coordinator(&options.common.data_dir, &cell, Part::BesideBroker, &trust).await?;
+        port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
+        let handle =
+            start_coordinator(&options.common.data_dir, &ensemble, Deployment::Combined, &trust).await?;
         if !handle.takes_clients() {
             handle.shutdown().await;
             return Err(String::from(
-                "--data-dir: it belongs to a witness, which serves nobody: run `loggos coordinator` on it",
+                "--data-dir: it belongs to a witness, which serves no clients: run `loggos coordinator` on it",
             ));
         }
-        Some(supervised(handle, &options.common.data_dir, cell, Part::BesideBroker, &trust))
+        Some(supervised(handle, &options.common.data_dir, ensemble, Deployment::Combined, &trust))
     };
     let broker_options = match coordinator.as_ref().and_then(|part| part.handle.as_ref()) {
         Some(handle) => {
             port.readiness().wait("the coordination servers have no leader yet");
-            in_cell(broker_options, handle).await
+            with_local_ensemble(broker_options, handle).await
         }
         None => {
             let host = host_address::address(&options.coordinator).map(|address| address.to_string());
@@ -127,13 +125,13 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
     let given = broker_options.clone();
     let broker =
         Broker::start_with(broker_options, trust.clone()).await.map_err(|error| error.to_string())?;
-    let cell = coordinator_options(&options.common.data_dir, &options.cell)?;
-    if cell.spans_machines() || host_address::towards(&options.coordinator).is_some() {
+    let ensemble = coordinator_options(&options.common.data_dir, &options.ensemble)?;
+    if ensemble.spans_machines() || host_address::towards(&options.coordinator).is_some() {
         broker
             .listeners()
             .iter()
             .filter(|one| one.is_inter_broker)
-            .for_each(|one| warn_of_itself(&given, one));
+            .for_each(|one| warn_if_loopback(&given, one));
     }
     let broker = Some(BrokerPart::new(broker, given, policy));
     Ok(Parts { data_dir: options.common.data_dir, trust, port, guard, coordinator, broker })
@@ -146,31 +144,33 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let _lock = data_dir::claim(&options.common.data_dir).map_err(|error| error.to_string())?;
     let common = &options.common;
     let starting = async {
-        let trust = security_options::open(&options.common, reach(&options.cell, None)?, "")?;
-        let (port, guard) = open_http(&options.common, &options.cell, None, &trust).await?;
-        port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
-        let part = if options.witness { Part::Witness } else { Part::Alone };
-        let coordinator = start_coordinator(&options.common.data_dir, &options.cell, part, &trust).await?;
-        let coordinator = Some(supervised(coordinator, &common.data_dir, options.cell.clone(), part, &trust));
+        let trust = security_options::open(&options.common, reach(&options.ensemble, None)?, "")?;
+        let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust).await?;
+        port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
+        let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
+        let coordinator =
+            start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust).await?;
+        let coordinator =
+            Some(supervised(coordinator, &common.data_dir, options.ensemble.clone(), part, &trust));
         Ok(Parts { data_dir: common.data_dir.clone(), trust, port, guard, coordinator, broker: None })
     };
-    // All decisions are one task's: a second thread mostly hands it to and fro.
+    // One task makes all decisions, so a second thread would mostly hand it back and forth.
     let builder =
         if common.threads > 1 { thread_pool(common.threads) } else { Builder::new_current_thread() };
-    live(builder, started, starting)
+    run_until_signal(builder, started, starting)
 }
 
-fn server_hosts(cell: &CellOptions) -> impl Iterator<Item = String> {
-    cell.server_addresses().into_iter().filter_map(|server| host_and_port(&server)).map(|(host, _)| host)
+fn server_hosts(ensemble: &EnsembleOptions) -> impl Iterator<Item = String> {
+    ensemble.server_addresses().into_iter().filter_map(|server| host_and_port(&server)).map(|(host, _)| host)
 }
 
 /// The listeners and hosts that the options name.
-fn reach(cell: &CellOptions, broker: Option<&BrokerOptions>) -> Result<Reach, String> {
+fn reach(ensemble: &EnsembleOptions, broker: Option<&BrokerOptions>) -> Result<Reach, String> {
     let mut reach = Reach::default();
     if broker.is_none_or(|broker| broker.coordinator.is_empty()) {
-        let own = coordinator_options(Path::new(""), cell)?;
+        let own = coordinator_options(Path::new(""), ensemble)?;
         reach.listeners.extend([own.client_listen, own.peer_listen].into_iter().chain(own.bulk_listen));
-        reach.hosts.extend(server_hosts(cell));
+        reach.hosts.extend(server_hosts(ensemble));
         reach.spans_machines = own.spans_machines();
     }
     if let Some(broker) = broker {
@@ -186,14 +186,14 @@ fn reach(cell: &CellOptions, broker: Option<&BrokerOptions>) -> Result<Reach, St
     Ok(reach)
 }
 
-/// The HTTP port, under all names that this server is known by.
+/// Opens the HTTP port, under all names of this server.
 async fn open_http(
     common: &CommonOptions,
-    cell: &CellOptions,
+    ensemble: &EnsembleOptions,
     advertised: impl IntoIterator<Item = String>,
     trust: &Trust,
 ) -> Result<(Port, Arc<Guard>), String> {
-    let servers = server_hosts(cell);
+    let servers = server_hosts(ensemble);
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
@@ -212,8 +212,8 @@ async fn open_http(
 async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Result<ExitCode, String> {
     let addresses = parts.publish().await?;
     let broker = parts.broker.as_ref().and_then(|part| Some((part.handle.as_ref()?, &part.options)));
-    let told = broker.map(|(broker, given)| banner::told_by_all(given, broker.listeners()));
-    banner::announce(&parts.data_dir, &addresses, told.as_deref(), &parts.trust, started.elapsed());
+    let advertised = broker.map(|(broker, given)| banner::describe_advertised(given, broker.listeners()));
+    banner::announce(&parts.data_dir, &addresses, advertised.as_deref(), &parts.trust, started.elapsed());
     let signal = tokio::select! {
         signal = shutdown.signal() => signal,
         error = parts.supervise() => {
@@ -236,31 +236,31 @@ async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Resu
     Ok(code)
 }
 
-/// The coordination server of `handle`, with the way to start it again.
+/// Wraps a coordination server with the function that restarts it.
 fn supervised(
     handle: CoordinatorHandle,
     data_dir: &Path,
-    cell: CellOptions,
-    part: Part,
+    ensemble: EnsembleOptions,
+    part: Deployment,
     trust: &Trust,
 ) -> CoordinatorPart {
     let (data_dir, trust) = (data_dir.to_owned(), trust.clone());
-    let start: StartCoordinator = Box::new(move |cell| {
+    let start: StartCoordinator = Box::new(move |ensemble| {
         let (data_dir, trust) = (data_dir.clone(), trust.clone());
-        Box::pin(async move { start_coordinator(&data_dir, &cell, part, &trust).await })
+        Box::pin(async move { start_coordinator(&data_dir, &ensemble, part, &trust).await })
     });
-    CoordinatorPart::new(handle, cell, start)
+    CoordinatorPart::new(handle, ensemble, start)
 }
 
-/// A broker beside a coordination server of its cell: it knows all of them, its own first, and is told to clients as
-/// its machine is to the other servers. Returns when somebody leads the cell.
-async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOptions {
+/// Waits until the local ensemble has a leader, and points the broker at all its servers, the local one
+/// first. The broker advertises the host by which the other servers know this machine.
+async fn with_local_ensemble(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOptions {
     let operator = handle.operator();
     let status = loop {
         match operator.status().await {
             Some(status) if status.leader != 0 => break status,
-            Some(_) => tokio::time::sleep(LEADER_PAUSE).await,
-            // It has failed, and says so itself.
+            Some(_) => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
+            // The server has failed, and logs that itself.
             None => return options,
         }
     };
@@ -275,9 +275,9 @@ async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOp
         .collect::<Vec<_>>();
     let me = status.members.iter().find(|member| member.server == status.server);
     let named = me.and_then(|member| host_and_port(&member.peer)).map(|(host, _)| host);
-    // The name that the others have for this machine; a server of its own was given none.
+    // The name by which the other servers know this machine; a standalone server has none.
     let host = named
-        .filter(|host| status.members.len() > 1 && !is_here(host))
+        .filter(|host| status.members.len() > 1 && !is_loopback(host))
         .or_else(|| host_address::address("").map(|address| address.to_string()));
     let local_coordinator = Some(LocalCoordinator {
         server: status.server,
@@ -287,10 +287,10 @@ async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOp
     BrokerOptions { coordinator: ensemble.join(","), local_coordinator, host, ..options }
 }
 
-/// Brokers on other machines copy from this one. Told an address that means each machine itself, they can't.
-fn warn_of_itself(given: &BrokerOptions, listener: &ListenerSpec) {
+/// Warns if a loopback address is advertised to brokers on other machines, which can't replicate from it.
+fn warn_if_loopback(given: &BrokerOptions, listener: &ListenerSpec) {
     let (host, port) = given.replication_advertise.clone().unwrap_or_else(|| given.advertised(listener));
-    if is_here(&host) {
+    if is_loopback(&host) {
         tracing::warn!(
             "brokers on other machines are told {}, which leads them to themselves: give --listen 0.0.0.0:{}, or \
              --replication-advertise HOST:PORT",
@@ -300,8 +300,8 @@ fn warn_of_itself(given: &BrokerOptions, listener: &ListenerSpec) {
     }
 }
 
-/// Whether a host is this machine to whoever asks.
-fn is_here(host: &str) -> bool {
+/// Whether a host resolves to loopback on every machine.
+fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
@@ -311,7 +311,7 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
     let advertise = advertised("--advertise", &options.advertise)?;
     let mut listen = options.listen;
-    if coordinator_options(&options.common.data_dir, &options.cell)?.spans_machines()
+    if coordinator_options(&options.common.data_dir, &options.ensemble)?.spans_machines()
         && listen == BrokerOptions::default().listen
     {
         listen.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
@@ -331,23 +331,23 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
     };
     let first = endpoints::listeners(&broker)?.swap_remove(0);
-    let usual = BrokerOptions::default().listen;
+    let default = BrokerOptions::default().listen;
     if first.protocol.is_none() {
         // Kafka's spelling of the default listener.
         broker.configs.retain(|name, _| name != "listeners" && name != "advertised.listeners");
         broker.advertise = first.advertise;
     }
-    if options.listen != usual && options.listen != first.listen {
+    if options.listen != default && options.listen != first.listen {
         let (given, spelled) = (options.listen, first.listen);
         return Err(format!("--listen {given} and --set listeners ({spelled}) disagree: give one of them"));
     }
-    if first.listen != usual {
+    if first.listen != default {
         broker.listen = first.listen;
     }
     Ok(broker)
 }
 
-/// An address that others are told, if there is one.
+/// Parses an advertised address; `None` if it is empty.
 fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, String> {
     if text.is_empty() {
         Ok(None)
@@ -356,8 +356,8 @@ fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, String>
     }
 }
 
-fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<CoordinatorOptions, String> {
-    let bulk_listen = match cell.bulk_listen.as_str() {
+fn coordinator_options(data_dir: &Path, ensemble: &EnsembleOptions) -> Result<CoordinatorOptions, String> {
+    let bulk_listen = match ensemble.bulk_listen.as_str() {
         "" => None,
         text => Some(
             text.parse()
@@ -366,53 +366,54 @@ fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<Coordinato
     };
     Ok(CoordinatorOptions {
         data_dir: data_dir.join("coordinator"),
-        client_listen: cell.coordinator_listen,
-        peer_listen: cell.peer_listen,
+        client_listen: ensemble.coordinator_listen,
+        peer_listen: ensemble.peer_listen,
         bulk_listen,
-        servers: cell.server_addresses(),
-        join: cell.join_address(),
-        zone: cell.zone.clone(),
-        heartbeat: Duration::from_millis(cell.heartbeat_ms),
-        lease: Duration::from_millis(cell.lease_ms),
-        grow_to: cell.grow_to,
-        replace_after: Duration::from_millis(cell.replace_after_ms),
-        read_only: cell.read_only_mode,
-        reconfig: cell.reconfig_enabled,
-        enforce_quota: cell.enforce_quota,
-        session_min: Duration::from_millis(cell.session_min_ms.into()),
-        session_max: Duration::from_millis(cell.session_max_ms.into()),
-        connections_per_address: cell.connections_per_address,
-        unused_check: Duration::from_millis(cell.unused_check_ms),
-        super_digest: (!cell.super_digest.is_empty()).then(|| cell.super_digest.clone()),
+        servers: ensemble.server_addresses(),
+        join: ensemble.join_address(),
+        zone: ensemble.zone.clone(),
+        heartbeat: Duration::from_millis(ensemble.heartbeat_ms),
+        lease: Duration::from_millis(ensemble.lease_ms),
+        grow_to: ensemble.grow_to,
+        replace_after: Duration::from_millis(ensemble.replace_after_ms),
+        read_only: ensemble.read_only_mode,
+        reconfig: ensemble.reconfig_enabled,
+        enforce_quota: ensemble.enforce_quota,
+        session_min: Duration::from_millis(ensemble.session_min_ms.into()),
+        session_max: Duration::from_millis(ensemble.session_max_ms.into()),
+        connections_per_address: ensemble.connections_per_address,
+        unused_check: Duration::from_millis(ensemble.unused_check_ms),
+        super_digest: (!ensemble.super_digest.is_empty()).then(|| ensemble.super_digest.clone()),
         ..CoordinatorOptions::default()
     })
 }
 
-/// What a coordination server is in its process.
+/// How a coordination server is deployed in its process.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum Deployment {
     Alone,
     Witness,
-    BesideBroker,
+    Combined,
 }
 
 async fn start_coordinator(
     data_dir: &Path,
-    cell: &CellOptions,
-    part: Part,
+    ensemble: &EnsembleOptions,
+    part: Deployment,
     trust: &Trust,
 ) -> Result<CoordinatorHandle, String> {
-    let mut options =
-        CoordinatorOptions { witness: part == Part::Witness, ..coordinator_options(data_dir, cell)? };
-    if part == Part::BesideBroker {
+    let mut options = CoordinatorOptions {
+        witness: part == Deployment::Witness,
+        ..coordinator_options(data_dir, ensemble)?
+    };
+    if part == Deployment::Combined {
         // The broker needs most descriptors.
         options.connections_max = options.connections_max.min(descriptor_limit() / 8);
     }
-    let usual = options.peer_listen;
-    let is_alone = cell.servers.is_empty() && cell.join.is_empty();
-    let may_move = is_alone && usual.port() == CoordinatorOptions::default().peer_listen.port();
-    if may_move
-        && let Some(before) = banner::peer_instead(data_dir).filter(|before| is_beside(usual, *before))
+    let default = options.peer_listen;
+    let is_standalone = ensemble.servers.is_empty() && ensemble.join.is_empty();
+    let may_move = is_standalone && default.port() == CoordinatorOptions::default().peer_listen.port();
+    if may_move && let Some(before) = banner::saved_peer(data_dir).filter(|before| is_near(default, *before))
     {
         options.peer_listen = before;
     }
@@ -421,32 +422,33 @@ async fn start_coordinator(
         Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
         outcome => return outcome.map_err(failed),
     };
-    // Nobody dials a server that is alone: any port will do, and the next start takes it again, for whoever joins.
+    // No peer dials a standalone server, so any port will do. The next start reuses it, for servers that
+    // join.
     let taken = options.peer_listen;
-    options.peer_listen = beside(usual);
+    options.peer_listen = free_port_near(default);
     let handle = Coordinator::start_with(options, trust.clone()).await.map_err(failed)?;
     if handle.operator().status().await.is_some_and(|status| status.members.len() > 1) {
         handle.shutdown().await;
         return Err(failed(error));
     }
-    banner::keep_peer(data_dir, handle.peer_addr())?;
+    banner::save_peer(data_dir, handle.peer_addr())?;
     tracing::info!(%taken, instead = %handle.peer_addr(), "another server has the port for peers (--peer-listen)");
     Ok(handle)
 }
 
-/// How many ports above the usual one are tried.
-const PORTS_BESIDE: u16 = 100;
+/// How many ports above the default one are tried.
+const FALLBACK_PORTS: u16 = 100;
 
-fn is_beside(usual: SocketAddr, other: SocketAddr) -> bool {
-    let above = other.port().checked_sub(usual.port());
-    usual.ip() == other.ip() && above.is_some_and(|above| (1..=PORTS_BESIDE).contains(&above))
+fn is_near(default: SocketAddr, other: SocketAddr) -> bool {
+    let above = other.port().checked_sub(default.port());
+    default.ip() == other.ip() && above.is_some_and(|above| (1..=FALLBACK_PORTS).contains(&above))
 }
 
-/// A port that is free, not far above the usual one.
-fn beside(usual: SocketAddr) -> SocketAddr {
-    let ports = usual.port() + 1..=usual.port() + PORTS_BESIDE;
-    let mut free = ports.map(|port| SocketAddr::new(usual.ip(), port));
-    free.find(|at| std::net::TcpListener::bind(at).is_ok()).unwrap_or(SocketAddr::new(usual.ip(), 0))
+/// A free port not far above the default one.
+fn free_port_near(default: SocketAddr) -> SocketAddr {
+    let ports = default.port() + 1..=default.port() + FALLBACK_PORTS;
+    let mut free = ports.map(|port| SocketAddr::new(default.ip(), port));
+    free.find(|at| std::net::TcpListener::bind(at).is_ok()).unwrap_or(SocketAddr::new(default.ip(), 0))
 }
 
 fn host_and_port(text: &str) -> Option<(String, u16)> {
@@ -454,16 +456,16 @@ fn host_and_port(text: &str) -> Option<(String, u16)> {
     (!host.is_empty()).then_some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
 }
 
-/// As many descriptors as the system lets us have: segments of many partitions and many connections are open.
+/// Raises the descriptor limit to the maximum, for the segments of many partitions and for connections.
 fn raise_descriptor_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let wanted = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, wanted) {
+    let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
+    if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
         tracing::warn!(%error, "can't raise the limit of open files (ulimit -n); continuing with the current one");
     }
 }
 
-/// So many threads, or one per processor for 0.
+/// A runtime with this many threads, or one per processor for 0.
 fn thread_pool(threads: usize) -> Builder {
     let mut builder = Builder::new_multi_thread();
     if threads > 0 {

@@ -1,4 +1,5 @@
-//! Turns a server's options into its [`Trust`]: whether others can reach it, and the names for its certificate.
+//! Turns a server's options into its [`Trust`]: whether others can reach it, and the names for its
+//! certificate.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +18,7 @@ pub struct Reach {
     pub listeners: Vec<SocketAddr>,
     /// The hosts that its options name.
     pub hosts: Vec<String>,
-    /// Whether its cell has servers on other machines.
+    /// Whether its ensemble has servers on other machines.
     pub spans_machines: bool,
     /// Whether a listener is configured for TLS or SASL, which calls for a secret even on loopback.
     pub has_secured_listener: bool,

@@ -1,4 +1,4 @@
-//! The values of `--set`: `KEY=VALUE`, `KEY=@FILE` and `KEY=env:NAME`. Called by `config` and `roles`.
+//! The values of `--set`: `KEY=VALUE`, `KEY=@FILE` and `KEY=env:NAME`.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use loggos_broker::config::is_sensitive;
 
-/// What is shown in place of a secret.
+/// The placeholder for a secret.
 const HIDDEN: &str = "***";
 /// The largest file that holds a value.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -37,7 +37,7 @@ fn parse(pieces: &[String]) -> Result<Settings, String> {
     Ok(pairs.into_iter().map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect())
 }
 
-/// Where a value is.
+/// Where a value comes from.
 enum Source<'a> {
     Literal(&'a str),
     File(&'a str),

@@ -1,5 +1,5 @@
-//! The running parts of a server. A part whose disk has failed trusts nothing that it holds, so it is stopped and goes
-//! through a normal start once the disk works again (docs/decisions/0029). Called by `roles`.
+//! The running parts of a server. A part whose disk has failed can't trust its state, so it is stopped, and
+//! goes through a normal start once the disk works again (docs/decisions/0029).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
-use loggos_console::{Cell, Policy, coordinator_routes};
+use loggos_console::{Ensemble, Policy, coordinator_routes};
 use loggos_coordinator::{CoordinatorHandle, DriverError, LedgerError};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
@@ -21,21 +21,21 @@ use loggos_trust::Trust;
 use tokio::task::JoinHandle;
 
 use crate::banner::Addresses;
-use crate::config::CellOptions;
+use crate::config::EnsembleOptions;
 use crate::embedded_console::Embedded;
 use crate::http_login::Guard;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How often a failed disk is tried.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a failed disk is probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes less than this, and is no reason to be unready.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
 
 /// Starts the coordination server with these options.
 pub type StartCoordinator =
-    Box<dyn Fn(CellOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, String>>>;
+    Box<dyn Fn(EnsembleOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, String>>>;
 
-/// When a part that has failed is started again.
+/// The restart schedule of a failed part.
 #[derive(Default)]
 struct Restart {
     backoff: Backoff,
@@ -57,14 +57,14 @@ impl Restart {
         if self.not_before.is_none_or(|at| clock::moment() < at) {
             return false;
         }
-        self.not_before = Some(clock::moment().plus(PROBE_EVERY));
+        self.not_before = Some(clock::moment().plus(PROBE_INTERVAL));
         let (dir, path) = (dir.to_owned(), self.failed_path.clone());
         let probed =
             tokio::task::spawn_blocking(move || probe::check_recovered(&FsDisk, &dir, path.as_deref()));
         matches!(probed.await, Ok(Ok(())))
     }
 
-    /// Notes how a start went; gives what has started.
+    /// Records the outcome of a start, and returns the started part.
     fn started<T>(&mut self, part: &str, started: Result<T, String>) -> Option<T> {
         self.not_before = None;
         if let Err(error) = &started {
@@ -79,26 +79,26 @@ impl Restart {
 pub struct CoordinatorPart {
     /// `None` from a failure of its disk until its next start.
     pub handle: Option<CoordinatorHandle>,
-    cell: CellOptions,
+    ensemble: EnsembleOptions,
     start: StartCoordinator,
     restart: Restart,
 }
 
 impl CoordinatorPart {
-    /// One that runs. It keeps its ports when it starts again.
-    pub fn new(handle: CoordinatorHandle, mut cell: CellOptions, start: StartCoordinator) -> Self {
-        cell.peer_listen = handle.peer_addr();
+    /// Wraps a running server, which keeps its ports across restarts.
+    pub fn new(handle: CoordinatorHandle, mut ensemble: EnsembleOptions, start: StartCoordinator) -> Self {
+        ensemble.peer_listen = handle.peer_addr();
         if handle.takes_clients() {
-            cell.coordinator_listen = handle.client_addr();
+            ensemble.coordinator_listen = handle.client_addr();
         }
-        show_coordinator_failure(false);
-        Self { handle: Some(handle), cell, start, restart: Restart::default() }
+        set_disk_fault_gauge(false);
+        Self { handle: Some(handle), ensemble, start, restart: Restart::default() }
     }
 }
 
 /// A server's broker.
 pub struct BrokerPart {
-    /// `None` while it starts again.
+    /// `None` while it restarts.
     pub handle: Option<BrokerHandle>,
     pub options: BrokerOptions,
     policy: Policy,
@@ -108,7 +108,7 @@ pub struct BrokerPart {
 }
 
 impl BrokerPart {
-    /// One that runs. It keeps its port when it starts again.
+    /// Wraps a running broker, which keeps its port across restarts.
     pub fn new(handle: BrokerHandle, mut options: BrokerOptions, policy: Policy) -> Self {
         if !options.configs.contains_key("listeners") {
             options.listen = handle.kafka_addr();
@@ -153,21 +153,19 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// Puts the parts behind the HTTP port, and records where they listen.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Mounts the parts on the HTTP port, and records their addresses.
     pub async fn publish(&mut self) -> Result<Addresses, String> {
         let coordinator = self.coordinator.as_ref().and_then(|part| part.handle.as_ref());
         if let Some(part) = &mut self.broker {
             part.detach().await;
             if let Some(broker) = &part.handle {
-                let cell = Cell {
+                let ensemble = Ensemble {
                     operator: coordinator.map(CoordinatorHandle::operator),
-                    ensemble: Some(part.options.coordinator.clone()),
+                    connect_string: Some(part.options.coordinator.clone()),
                     trust: self.trust.clone(),
                 };
-                part.console = Some(Embedded::start(broker, &self.port, part.policy, &self.data_dir, cell));
+                part.console =
+                    Some(Embedded::start(broker, &self.port, part.policy, &self.data_dir, ensemble));
                 if part.options.configs.keys().any(|name| name.ends_with(".location")) {
                     let authentication = broker.authentication();
                     let reloading =
@@ -189,7 +187,8 @@ impl Parts {
                 state.is_sick().then_some(NotReady { reason, details: cause })
             }));
         }
-        // Before the addresses are published: a script that waits for them may ask at once.
+        // Before the addresses are published, because a script that waits for them may send a request at
+        // once.
         self.port.start(
             coordinator.map(|own| coordinator_routes::router(own.operator())),
             loggos_broker::problems,
@@ -204,7 +203,7 @@ impl Parts {
             http: self.port.address(),
             pid: std::process::id(),
         };
-        addresses.keep(&self.data_dir)?;
+        addresses.save(&self.data_dir)?;
         Ok(addresses)
     }
 
@@ -237,9 +236,9 @@ impl Parts {
         }
     }
 
-    /// Waits until the next look, or a failure of the coordination server.
+    /// Waits until the next check, or a failure of the coordination server.
     async fn wait(&mut self) -> Result<(), DriverError> {
-        let pause = tokio::time::sleep(LOOK_EVERY);
+        let pause = tokio::time::sleep(CHECK_INTERVAL);
         let Some(CoordinatorPart { handle: running @ Some(_), restart, .. }) = &mut self.coordinator else {
             pause.await;
             return Ok(());
@@ -254,12 +253,12 @@ impl Parts {
             _ => return Err(error),
         }
         *running = None;
-        show_coordinator_failure(true);
+        set_disk_fault_gauge(true);
         tracing::error!(%error, "the disk of the coordination server has failed; it recovers when the disk works");
         Ok(())
     }
 
-    /// Whether this server's coordination server, if it is to have one, is part of a cell that has a leader.
+    /// Whether the local coordination server, if one is configured, is in an ensemble that has a leader.
     async fn has_quorum(&self) -> bool {
         let Some(part) = &self.coordinator else { return true };
         let Some(handle) = &part.handle else { return false };
@@ -270,19 +269,19 @@ impl Parts {
         self.broker.as_ref().and_then(|part| part.handle.as_ref()).is_none_or(BrokerHandle::has_lease)
     }
 
-    /// Whether the coordination server has started again.
+    /// Returns whether the coordination server has restarted.
     async fn restart_coordinator(&mut self) -> bool {
         let Some(part) = &mut self.coordinator else { return false };
         if !part.restart.is_due(&self.data_dir.join("coordinator")).await {
             return false;
         }
         tracing::info!("the disk works again; the coordination server recovers its ledger");
-        part.handle = part.restart.started("coordination server", (part.start)(part.cell.clone()).await);
-        show_coordinator_failure(part.handle.is_none());
+        part.handle = part.restart.started("coordination server", (part.start)(part.ensemble.clone()).await);
+        set_disk_fault_gauge(part.handle.is_none());
         part.handle.is_some()
     }
 
-    /// Whether the broker has started again.
+    /// Returns whether the broker has restarted.
     async fn restart_broker(&mut self) -> bool {
         let Some(part) = &mut self.broker else { return false };
         if part.restart.not_before.is_none()
@@ -314,6 +313,6 @@ impl Parts {
     }
 }
 
-fn show_coordinator_failure(has_failed: bool) {
+fn set_disk_fault_gauge(has_failed: bool) {
     DISK_FAULT.with([("role", "coordinator"), ("cause", DiskState::Failed.name())]).set(u8::from(has_failed));
 }

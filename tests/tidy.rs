@@ -234,7 +234,7 @@ fn only_one_file_names_each_foreign_wire() {
 fn tools_print_through_the_escaping_writer() {
     // These print payloads, files, JSON, text that is escaped already, or nothing that a client chose.
     let direct =
-        "output json registry.rs dump_log cell recover perf/ user/delivery doctor/ security/ registry_user";
+        "output json registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
     let mut broken = lines_naming("apps/tools/src", "io::stdout");
     broken.retain(|line| !direct.split(' ').any(|file| line.starts_with(&format!("apps/tools/src/{file}"))));
     broken.extend(lines_naming("src/access_tools", "io::stdout"));

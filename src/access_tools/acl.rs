@@ -40,7 +40,8 @@ pub struct Rule {
     #[arg(value_name = "USER", value_parser = principal)]
     principal: String,
 
-    /// Separated by commas: all, read, write, create, delete, alter, describe, describe-configs, alter-configs, ...
+    /// Separated by commas: all, read, write, create, delete, alter, describe, describe-configs,
+    /// alter-configs, ...
     #[arg(value_name = "OPERATIONS")]
     operations: String,
 
@@ -93,7 +94,7 @@ pub struct List {
     bootstrap: Bootstrap,
 }
 
-/// A principal, with `User:` understood.
+/// A principal; `User:` is the default type.
 fn principal(text: &str) -> Result<String, String> {
     match text {
         "" | "User:" => Err("the name is empty".to_owned()),
@@ -127,7 +128,7 @@ impl Rule {
     }
 }
 
-/// The authorizer's configs, as one broker has them.
+/// The authorizer's configs on one broker.
 pub struct Settings {
     pub is_enforced: bool,
     pub allow_if_no_acl: bool,
@@ -177,7 +178,7 @@ async fn create(rule: &Rule, permission: Permission) -> Result<Vec<Acl>, Failure
         return Err(Failure::Refused(format!("\"{acl}\" would never match: {why}")));
     }
     let admin = Admin::new(rule.bootstrap.cluster().await?);
-    // Creating ACLs doesn't need the right to read configs.
+    // A user may create ACLs without the permission to read configs.
     let warning = match Settings::read(&admin).await {
         Ok(settings) if !settings.is_enforced => Some(NOT_ENFORCED.to_owned()),
         Ok(settings) if settings.allow_if_no_acl => {

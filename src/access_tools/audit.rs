@@ -49,11 +49,11 @@ struct Findings {
 }
 
 impl Findings {
-    fn check(&mut self, place: std::fmt::Arguments<'_>, entry: &[u8]) {
+    fn check(&mut self, position: std::fmt::Arguments<'_>, entry: &[u8]) {
         self.entries += 1;
         if let Err(problem) = self.verifier.check(entry) {
             self.failed += 1;
-            self.problems.push(format!("{place}: {problem}"));
+            self.problems.push(format!("{position}: {problem}"));
             self.problems.truncate(LISTED_MAX);
         }
     }

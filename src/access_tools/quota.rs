@@ -30,16 +30,16 @@ pub enum Command {
     /// Set quotas, each per broker: set shop --produce 10MB/s
     Set(Shown<Set>),
     /// Remove all quotas of a user, client id or address
-    Delete(Shown<Whose>),
+    Delete(Shown<EntityArgs>),
     /// Print all quotas
     List(Shown<Bootstrap>),
-    /// Print who was throttled in the last five minutes, and by which quota
+    /// Print the clients that were throttled in the last five minutes, and by which quota
     Top(Shown<Bootstrap>),
 }
 
 /// A quota's entity.
 #[derive(Args)]
-pub struct Whose {
+pub struct EntityArgs {
     /// The user, or '*' for each user without a quota of its own
     #[arg(value_name = "USER")]
     quota_user: Option<String>,
@@ -60,7 +60,7 @@ pub struct Whose {
 #[derive(Args)]
 pub struct Set {
     #[command(flatten)]
-    whose: Whose,
+    target: EntityArgs,
 
     #[command(flatten)]
     limits: Limits,
@@ -121,7 +121,7 @@ fn shown(key: &str, value: f64) -> String {
     }
 }
 
-impl Whose {
+impl EntityArgs {
     fn entity(&self) -> Result<ClientEntity, Failure> {
         let user = self.quota_user.as_deref().map(|user| user.strip_prefix("User:").unwrap_or(user));
         let given = [(USER, user), (CLIENT_ID, self.client_id.as_deref()), (IP, self.ip.as_deref())];
@@ -144,7 +144,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-async fn set(Set { whose, limits }: &Set, as_json: bool) -> Result<(), Failure> {
+async fn set(Set { target, limits }: &Set, as_json: bool) -> Result<(), Failure> {
     let given = [
         (QuotaType::Produce, limits.produce),
         (QuotaType::Fetch, limits.consume),
@@ -153,13 +153,13 @@ async fn set(Set { whose, limits }: &Set, as_json: bool) -> Result<(), Failure> 
         (QuotaType::Connection, limits.connections),
     ];
     let changes: Vec<_> = given.into_iter().filter_map(|(quota, limit)| Some((quota, limit?.0))).collect();
-    let (entity, admin) = (whose.entity()?, Admin::new(whose.bootstrap.cluster().await?));
+    let (entity, admin) = (target.entity()?, Admin::new(target.bootstrap.cluster().await?));
     admin.alter_quotas(&entity, &changes).await?;
     print(&quotas_of(&admin, &entity).await?, as_json)
 }
 
-async fn delete(whose: &Whose, as_json: bool) -> Result<(), Failure> {
-    let (entity, admin) = (whose.entity()?, Admin::new(whose.bootstrap.cluster().await?));
+async fn delete(target: &EntityArgs, as_json: bool) -> Result<(), Failure> {
+    let (entity, admin) = (target.entity()?, Admin::new(target.bootstrap.cluster().await?));
     let removed = quotas_of(&admin, &entity).await?;
     let quotas = removed.get(&entity).ok_or_else(|| Failure::Failed(format!("{entity} has no quota")))?;
     admin.alter_quotas(&entity, &quotas.keys().map(|quota| (*quota, None)).collect::<Vec<_>>()).await?;

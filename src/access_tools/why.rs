@@ -1,4 +1,5 @@
-//! `loggos why`: whether a user may do something, and which ACL says so. Runs the broker's authorizer on its ACLs.
+//! `loggos why`: whether a user may do something, and which ACL decides that. Runs the broker's authorizer on
+//! the cluster's ACLs.
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
@@ -123,13 +124,13 @@ fn applies(Acl { pattern, .. }: &Acl, resource: Resource<'_>) -> bool {
     pattern.resource_type == resource.resource_type && pattern.matches(resource.name)
 }
 
-/// Says why an ACL that looks meant for this user doesn't count.
+/// Explains why an ACL that seems meant for this user does not apply.
 fn near_miss(acl: &Acl, action: Action<'_>, resource: Resource<'_>) -> Option<String> {
-    let (named, asked) = (&acl.entry.principal, format!("User:{}", action.user));
-    let is_theirs = *named == asked || named == ANY_USER;
+    let (named, requested) = (&acl.entry.principal, format!("User:{}", action.user));
+    let is_theirs = *named == requested || named == ANY_USER;
     let parts = |principal: &str| principal.replace(' ', "").to_lowercase() + ",";
-    let (named_parts, asked_parts) = (parts(named), parts(&asked));
-    let is_similar = asked_parts.starts_with(&named_parts) || named_parts.starts_with(&asked_parts);
+    let (named_parts, requested_parts) = (parts(named), parts(&requested));
+    let is_similar = requested_parts.starts_with(&named_parts) || named_parts.starts_with(&requested_parts);
     if !(is_theirs || is_similar) || acl.pattern.resource_type != resource.resource_type {
         None
     } else if let Some(why) = why_ineffective(acl) {

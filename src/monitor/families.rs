@@ -38,7 +38,7 @@ loggos_metrics::declare! {
 
 /// Topics with series of their own.
 const TOPICS_MAX: usize = 1000;
-/// Groups, and pairs of a group and a topic, with series. Those that are stuck or lag most have them.
+/// Groups, and pairs of a group and a topic, with series. Stuck and lagging groups come first.
 const GROUPS_MAX: usize = 2000;
 /// Client libraries with series of their own.
 const LIBRARIES_MAX: usize = 100;
@@ -69,8 +69,9 @@ pub fn add_clients(out: &mut Exposition, clients: &[ClientFacts]) {
     for client in clients {
         let library =
             [&client.software, &client.version].map(|name| if name.is_empty() { "unknown" } else { name });
-        let has_room = connections.len() < LIBRARIES_MAX || connections.contains_key(&library);
-        *connections.entry(if has_room { library } else { [OTHERS; 2] }).or_default() += client.connections;
+        let has_capacity = connections.len() < LIBRARIES_MAX || connections.contains_key(&library);
+        *connections.entry(if has_capacity { library } else { [OTHERS; 2] }).or_default() +=
+            client.connections;
     }
     for ([software, version], count) in connections {
         out.add(&CLIENTS, &[("software", software), ("version", version)], count);

@@ -1,4 +1,5 @@
-//! The metrics of topics and groups. They are written at each scrape, so a deleted topic's or group's series end.
+//! The metrics of topics and groups. They are written at each scrape, so a deleted topic's or group's series
+//! end.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Measures the groups that one broker coordinates, and has the broker take its samples.
+//! Measures the lag of the groups that one broker coordinates, and triggers the broker's history samples.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::families;
 
 /// How long a sample waits for a slow broker.
-const BROKER_PATIENCE: Duration = Duration::from_secs(3);
+const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A broker's sampler.
 pub struct Sampler {
@@ -41,7 +41,8 @@ impl Sampler {
         out.finish() + &self.group_metrics.lock()
     }
 
-    /// Samples at each multiple of the interval, as all brokers do. `connect` makes a client with a broker's rights.
+    /// Samples at each multiple of the interval, as all brokers do. `connect` makes a client with a broker's
+    /// rights.
     pub async fn run(&self, connect: impl Fn() -> Cluster) {
         let mut cluster = None;
         loop {
@@ -52,11 +53,11 @@ impl Sampler {
             let mut groups = Vec::new();
             if self.facts.has_groups().await {
                 let client = cluster.take().unwrap_or_else(&connect);
-                if let Ok(inspector) =
-                    Inspector::begin(&client, BROKER_PATIENCE, Arc::clone(&self.seen)).await
+                if let Ok(inspector) = Inspector::begin(&client, BROKER_TIMEOUT, Arc::clone(&self.seen)).await
                 {
                     groups = inspector.groups(Scope::Coordinator(self.broker)).await;
-                    // After a failure the next sample connects anew: the brokers' credentials may have changed.
+                    // After a failure the next sample reconnects, because the brokers' credentials may have
+                    // changed.
                     cluster = inspector.missing().is_empty().then_some(client);
                 }
             }

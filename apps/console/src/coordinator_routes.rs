@@ -1,8 +1,8 @@
-//! `/commands/*`: the state of a coordination server and its cell, as JSON under the names and keys of
-//! ZooKeeper's AdminServer (3.9's `admin/Commands`) beside our own, and changes of the cell's membership and
-//! leader. `loggos coordinator status` and its like ask here.
+//! `/commands/*`: the state of a coordination server and its ensemble, as JSON with the names and keys of
+//! ZooKeeper's AdminServer (3.9's `admin/Commands`) beside our own, and changes of the membership and the
+//! leader. `loggos coordinator status` and its sibling commands call these routes.
 //!
-//! Queries are GET, changes are POST. Called by `roles`.
+//! Queries are GET, changes are POST.
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -13,10 +13,10 @@ use loggos_coordinator::{EnsembleStatus, Operator, OperatorError};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-type Answer = (StatusCode, Json<Value>);
+type Response = (StatusCode, Json<Value>);
 
-/// ZooKeeper's short names for its commands, and those that it answers under.
-const SHORT_NAMES: [(&str, &str); 15] = [
+/// ZooKeeper's aliases of its commands, each with the primary name.
+const ALIASES: [(&str, &str); 15] = [
     ("conf", "configuration"),
     ("config", "configuration"),
     ("cons", "connections"),
@@ -33,7 +33,7 @@ const SHORT_NAMES: [(&str, &str); 15] = [
     ("stmk", "set_trace_mask"),
     ("wchs", "watch_summary"),
 ];
-/// The error of a server that has lost its leader, or its place in the cell.
+/// The error of a server that has lost its leader, or has been removed from the ensemble.
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
 
 /// The parameter of `set_trace_mask`.
@@ -46,7 +46,7 @@ struct Mask {
 /// The servers that a change applies to.
 #[derive(Deserialize)]
 struct Servers {
-    /// Numbers with commas in between.
+    /// Server ids, separated by commas.
     #[serde(default)]
     servers: String,
 }
@@ -65,15 +65,15 @@ async fn query(
     State(operator): State<Operator>,
     Path(name): Path<String>,
     Query(mask): Query<Mask>,
-) -> Answer {
-    let name = SHORT_NAMES.iter().find(|(short, _)| *short == name).map_or(name.as_str(), |(_, name)| *name);
+) -> Response {
+    let name = ALIASES.iter().find(|(short, _)| *short == name).map_or(name.as_str(), |(_, name)| *name);
     let Some(status) = operator.status().await else {
         return (StatusCode::SERVICE_UNAVAILABLE, Json(failed(name, "the coordination server has stopped")));
     };
     let serves = !matches!(status.mode, "looking" | "removed");
     // If it isn't serving, the probes' commands report an error; the operators' still show the state.
     let mut error = None;
-    let told = match name {
+    let body = match name {
         "status" => json!(status),
         "leader" => leader(&status),
         "configuration" => configuration(&operator, &status).await,
@@ -92,7 +92,7 @@ async fn query(
                 let set = operator.set_trace_mask(mask).await;
                 json!({ "tracemask": number(&set.unwrap_or_default()) })
             }
-            _ => return refused(name, "setTraceMask requires long traceMask argument"),
+            _ => return bad_request(name, "setTraceMask requires long traceMask argument"),
         },
         "ruok"
         | "is_read_only"
@@ -106,10 +106,10 @@ async fn query(
                 "is_read_only" => json!({ "read_only": status.mode == "read-only" }),
                 "server_stats" => server_stats(&operator, &status).await,
                 "stats" => {
-                    let mut told = server_stats(&operator, &status).await;
-                    told["connections"] = connections(&text(&operator, *b"stat").await);
-                    told["secure_connections"] = json!([]);
-                    told
+                    let mut body = server_stats(&operator, &status).await;
+                    body["connections"] = connections(&text(&operator, *b"stat").await);
+                    body["secure_connections"] = json!([]);
+                    body
                 }
                 "connections" => {
                     let all = connections(&text(&operator, *b"cons").await);
@@ -124,9 +124,9 @@ async fn query(
         }
         _ => return (StatusCode::NOT_FOUND, Json(failed(name, "no such command"))),
     };
-    let mut told = answered(name, told);
-    told["error"] = json!(error);
-    (StatusCode::OK, Json(told))
+    let mut body = succeeded(name, body);
+    body["error"] = json!(error);
+    (StatusCode::OK, Json(body))
 }
 
 /// The output of a four-letter command.
@@ -134,7 +134,7 @@ async fn text(operator: &Operator, word: [u8; 4]) -> String {
     operator.word(word).await.unwrap_or_default()
 }
 
-/// A number where it is one.
+/// Parses a number, or else keeps the text.
 fn number(text: &str) -> Value {
     let whole = text.parse::<i64>().map(|n| json!(n));
     whole.or_else(|_| text.parse::<f64>().map(|n| json!(n))).unwrap_or_else(|_| json!(text))
@@ -171,12 +171,12 @@ fn leader(status: &EnsembleStatus) -> Value {
 
 async fn configuration(operator: &Operator, status: &EnsembleStatus) -> Value {
     let text = text(operator, *b"conf").await;
-    // The servers stand behind it.
+    // The server list follows this line.
     let settings = text.split("membership: ").next().unwrap_or_default();
-    let mut told = pairs(settings, "=", snake_case);
-    told["cell"] = json!(status.ensemble);
-    told["members"] = json!(status.members);
-    told
+    let mut body = pairs(settings, "=", snake_case);
+    body["cell"] = json!(status.ensemble);
+    body["members"] = json!(status.members);
+    body
 }
 
 fn voting_view(status: &EnsembleStatus) -> Value {
@@ -201,45 +201,45 @@ fn voting_view(status: &EnsembleStatus) -> Value {
 /// The pairs of `mntr`, without their prefix.
 async fn statistics(operator: &Operator, status: &EnsembleStatus) -> Value {
     let text = operator.monitor().await.unwrap_or_default();
-    let mut told = pairs(&text, "\t", |key| key.strip_prefix("zk_").unwrap_or(key).to_owned());
-    told["mode"] = json!(status.mode);
-    told["zxid"] = json!(status.zxid);
-    told
+    let mut body = pairs(&text, "\t", |key| key.strip_prefix("zk_").unwrap_or(key).to_owned());
+    body["mode"] = json!(status.mode);
+    body["zxid"] = json!(status.zxid);
+    body
 }
 
-/// The same, and in the places where ZooKeeper has them.
+/// The statistics, also nested as ZooKeeper nests them.
 async fn server_stats(operator: &Operator, status: &EnsembleStatus) -> Value {
-    let mut told = statistics(operator, status).await;
+    let mut body = statistics(operator, status).await;
     let dirs = pairs(&text(operator, *b"dirs").await, ": ", str::to_owned);
     let sizes = |of: &Value, what: &str| {
         let size = |which: &str| of[format!("{which}_{what}_size")].clone();
         json!({ "last_buffer_size": size("last"), "min_buffer_size": size("min"), "max_buffer_size": size("max") })
     };
-    let (replies, proposals) = (sizes(&told, "client_response"), sizes(&told, "proposal"));
+    let (replies, proposals) = (sizes(&body, "client_response"), sizes(&body, "proposal"));
     let stats = json!({
-        "server_state": told["server_state"],
-        "min_latency": told["min_latency"],
-        "avg_latency": told["avg_latency"],
-        "max_latency": told["max_latency"],
-        "packets_received": told["packets_received"],
-        "packets_sent": told["packets_sent"],
-        "outstanding_requests": told["outstanding_requests"],
-        "num_alive_client_connections": told["num_alive_connections"],
-        "auth_failed_count": told["auth_failed_count"],
-        "uptime": told["uptime"],
+        "server_state": body["server_state"],
+        "min_latency": body["min_latency"],
+        "avg_latency": body["avg_latency"],
+        "max_latency": body["max_latency"],
+        "packets_received": body["packets_received"],
+        "packets_sent": body["packets_sent"],
+        "outstanding_requests": body["outstanding_requests"],
+        "num_alive_client_connections": body["num_alive_connections"],
+        "auth_failed_count": body["auth_failed_count"],
+        "uptime": body["uptime"],
         "last_processed_zxid": status.zxid,
         "data_dir_size": dirs["datadir_size"],
         "log_dir_size": dirs["logdir_size"],
         "client_response_stats": replies,
     });
-    told["server_stats"] = stats;
-    told["client_response"] = replies;
+    body["server_stats"] = stats;
+    body["client_response"] = replies;
     if status.mode == "leader" {
-        told["proposal_stats"] = proposals;
+        body["proposal_stats"] = proposals;
     }
-    told["node_count"] = told["znode_count"].clone();
-    told["read_only"] = json!(status.mode == "read-only");
-    told
+    body["node_count"] = body["znode_count"].clone();
+    body["read_only"] = json!(status.mode == "read-only");
+    body
 }
 
 /// The clients that `cons` or `stat` lists, under ZooKeeper's keys.
@@ -262,7 +262,7 @@ fn connections(text: &str) -> Value {
     ];
     let client = |line: &str| {
         let (peer, rest) = line.strip_prefix(" /")?.split_once("[1](")?;
-        let mut told = Map::from_iter([
+        let mut body = Map::from_iter([
             ("remote_socket_address".to_owned(), json!(peer)),
             ("interest_ops".to_owned(), json!(1)),
         ]);
@@ -271,9 +271,9 @@ fn connections(text: &str) -> Value {
             // Java's numbers are signed, and shown by their bits.
             let shown = value.strip_prefix("0x").and_then(|digits| u64::from_str_radix(digits, 16).ok());
             let value = shown.map_or_else(|| number(value), |bits| json!(bits.cast_signed()));
-            told.insert((*name).to_owned(), value);
+            body.insert((*name).to_owned(), value);
         }
-        Some(Value::Object(told))
+        Some(Value::Object(body))
     };
     text.lines().filter_map(client).collect()
 }
@@ -286,50 +286,56 @@ fn watch_summary(text: &str) -> Value {
     json!({ "num_connections": nth(0), "num_paths": nth(1), "num_total_watches": nth(2) })
 }
 
-async fn set_voters(State(operator): State<Operator>, Query(query): Query<Servers>) -> Answer {
+async fn set_voters(State(operator): State<Operator>, Query(query): Query<Servers>) -> Response {
     match numbers(&query.servers) {
         Ok(ids) if !ids.is_empty() => outcome("voters", operator.set_voters(ids).await),
-        Ok(_) => refused("voters", "name the servers that shall vote: ?servers=1,2,3"),
-        Err(why) => refused("voters", &why),
+        Ok(_) => bad_request("voters", "name the servers that shall vote: ?servers=1,2,3"),
+        Err(error) => bad_request("voters", &error.to_string()),
     }
 }
 
-async fn remove(State(operator): State<Operator>, Query(query): Query<Servers>) -> Answer {
+async fn remove(State(operator): State<Operator>, Query(query): Query<Servers>) -> Response {
     match numbers(&query.servers) {
         Ok(ids) if !ids.is_empty() => outcome("remove", operator.remove(ids).await),
-        Ok(_) => refused("remove", "name the servers that shall go: ?servers=4"),
-        Err(why) => refused("remove", &why),
+        Ok(_) => bad_request("remove", "name the servers that shall go: ?servers=4"),
+        Err(error) => bad_request("remove", &error.to_string()),
     }
 }
 
-async fn transfer(State(operator): State<Operator>, Query(query): Query<Servers>) -> Answer {
+async fn transfer(State(operator): State<Operator>, Query(query): Query<Servers>) -> Response {
     match numbers(&query.servers) {
         Ok(ids) if ids.len() <= 1 => outcome("transfer", operator.transfer(ids.first().copied()).await),
-        Ok(_) => refused("transfer", "one server leads: ?servers=2, or nothing for the best one"),
-        Err(why) => refused("transfer", &why),
+        Ok(_) => bad_request("transfer", "one server leads: ?servers=2, or nothing for the best one"),
+        Err(error) => bad_request("transfer", &error.to_string()),
     }
 }
 
-fn numbers(text: &str) -> Result<Vec<u16>, String> {
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(|part| part.parse().map_err(|_| format!("'{part}' is no server's number"))).collect()
+#[derive(Debug, thiserror::Error)]
+#[error("'{text}' is no server's number")]
+struct InvalidServerId {
+    text: String,
 }
 
-fn outcome(name: &str, outcome: Result<(), OperatorError>) -> Answer {
+fn numbers(text: &str) -> Result<Vec<u16>, InvalidServerId> {
+    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+    parts.map(|part| part.parse().map_err(|_| InvalidServerId { text: part.to_owned() })).collect()
+}
+
+fn outcome(name: &str, outcome: Result<(), OperatorError>) -> Response {
     match outcome {
-        Ok(()) => (StatusCode::OK, Json(answered(name, json!({})))),
+        Ok(()) => (StatusCode::OK, Json(succeeded(name, json!({})))),
         Err(error) => (StatusCode::CONFLICT, Json(failed(name, &error.to_string()))),
     }
 }
 
-fn refused(name: &str, why: &str) -> Answer {
+fn bad_request(name: &str, why: &str) -> Response {
     (StatusCode::BAD_REQUEST, Json(failed(name, why)))
 }
 
-fn answered(name: &str, told: Value) -> Value {
+fn succeeded(name: &str, body: Value) -> Value {
     let mut all = json!({ "command": name, "error": null });
-    if let (Value::Object(all), Value::Object(told)) = (&mut all, told) {
-        all.extend(told);
+    if let (Value::Object(all), Value::Object(body)) = (&mut all, body) {
+        all.extend(body);
     }
     all
 }
@@ -345,10 +351,10 @@ mod tests {
     #[test]
     fn texts_become_what_tools_for_the_admin_server_read() {
         let text = " /10.0.0.1:5[1](queued=0,recved=3,sent=2,sid=0x4c,lop=PING,est=9,to=4000,lzxid=0xffffffffffffffff)\n\n";
-        let told = connections(text);
-        assert_eq!(told[0]["remote_socket_address"], "10.0.0.1:5");
-        assert_eq!((&told[0]["session_id"], &told[0]["last_zxid"]), (&json!(76), &json!(-1)));
-        assert_eq!(told.as_array().map(Vec::len), Some(1));
+        let body = connections(text);
+        assert_eq!(body[0]["remote_socket_address"], "10.0.0.1:5");
+        assert_eq!((&body[0]["session_id"], &body[0]["last_zxid"]), (&json!(76), &json!(-1)));
+        assert_eq!(body.as_array().map(Vec::len), Some(1));
         assert_eq!(pairs("maxClientCnxns=60\n", "=", snake_case), json!({ "max_client_cnxns": 60 }));
         assert_eq!(
             watch_summary("1 connections watching 2 paths\nTotal watches:3\n")["num_total_watches"],

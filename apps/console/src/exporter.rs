@@ -1,4 +1,5 @@
-//! `/metrics/kafka`: the families of danielqsj/kafka_exporter, so that dashboards and alerts made for it work.
+//! `/metrics/kafka`: the families of danielqsj/kafka_exporter, so that dashboards and alerts made for it
+//! work.
 
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::health;
@@ -34,7 +35,7 @@ loggos_metrics::declare! {
     GROUP_LAG_SUM: Gauge(Count) = "kafka_consumergroup_lag_sum", "The sum of a group's lag in a topic";
 }
 
-/// The topics and groups that a scrape wants.
+/// The topics and groups that a scrape selects.
 pub struct Selection {
     pub topics: Regex,
     pub groups: Regex,
@@ -56,12 +57,14 @@ pub async fn render(inspector: &Inspector, selection: &Selection) -> String {
     out.finish()
 }
 
-async fn add_topics(out: &mut Exposition, inspector: &Inspector, wanted: &Regex) {
-    for (name, topic) in inspector.metadata.topics.iter().filter(|(name, _)| wanted.is_match(name.as_str())) {
+async fn add_topics(out: &mut Exposition, inspector: &Inspector, selected: &Regex) {
+    for (name, topic) in inspector.metadata.topics.iter().filter(|(name, _)| selected.is_match(name.as_str()))
+    {
         out.add(&PARTITIONS, &[("topic", name.as_str())], topic.partitions.len());
     }
-    let (ids, partitions): (Vec<_>, Vec<_>) =
-        health::partitions(&inspector.metadata).filter(|(id, _)| wanted.is_match(id.topic.as_str())).unzip();
+    let (ids, partitions): (Vec<_>, Vec<_>) = health::partitions(&inspector.metadata)
+        .filter(|(id, _)| selected.is_match(id.topic.as_str()))
+        .unzip();
     let (firsts, ends) = tokio::join!(inspector.offsets(&ids, EARLIEST), inspector.offsets(&ids, LATEST));
     for (id, partition) in ids.iter().zip(partitions) {
         let labels = [("partition", &*id.partition.to_string()), ("topic", id.topic.as_str())];

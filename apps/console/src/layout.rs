@@ -13,11 +13,11 @@ const SECTIONS: [(&str, &str, &str); 6] = [
     ("topics", "Topics", "t"),
     ("groups", "Groups", "g"),
     ("brokers", "Brokers", "b"),
-    ("cell", "Cell", "c"),
+    ("cell", "Ensemble", "c"),
     ("clients", "Clients", "l"),
 ];
 
-/// A model as JSON, cut to the top-level `fields` that the request names.
+/// A model as JSON, limited to the top-level `fields` that the request names.
 pub fn api(request: &Request, mut model: Value, missing: &[String]) -> Response {
     if let Value::Object(object) = &mut model {
         if let Some(fields) = request.given("fields") {
@@ -38,7 +38,7 @@ pub fn page(request: &Request, title: &str, body: Markup) -> Response {
     Html(opening(request, title) + &body.0 + CLOSING).into_response()
 }
 
-/// Says what a page lacks.
+/// A notice of what a page lacks.
 pub fn incomplete(missing: &[String]) -> Markup {
     html! {
         @if !missing.is_empty() { p.notice role="status" { b { "Incomplete: " } (missing.join("; ")) "." } }
@@ -49,12 +49,12 @@ pub fn incomplete(missing: &[String]) -> Markup {
 pub fn error(request: &Request, error: &Error) -> Response {
     if request.is_api {
         let code = error.code.and_then(|code| code.name());
-        return (error.status, Json(json!({ "error": error.sentence, "code": code }))).into_response();
+        return (error.status, Json(json!({ "error": error.message, "code": code }))).into_response();
     }
     let title = error.status.canonical_reason().unwrap_or("Error");
     let body = html! {
         h1 { (title) }
-        .finding.critical role="alert" { p { (error.sentence) } }
+        .finding.critical role="alert" { p { (error.message) } }
         button.scripted #back { "Back" }
     };
     (error.status, page(request, title, body)).into_response()

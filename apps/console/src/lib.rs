@@ -1,7 +1,8 @@
-//! The web console: pages under `/ui/`, and the same models as JSON under `/api/`. See docs/guides/console.md.
+//! The web console: pages under `/ui/`, and the same models as JSON under `/api/`. See
+//! docs/guides/console.md.
 //!
-//! Pages are rendered here and work without JavaScript. The console is a client of the cluster that acts as its user,
-//! so the brokers' ACLs decide what it shows and does.
+//! Pages are rendered here and work without JavaScript. The console is a client of the cluster that acts as
+//! its user, so the brokers' ACLs decide what it shows and does.
 //!
 //! | file | job |
 //! |---|---|
@@ -31,6 +32,6 @@ pub mod standalone;
 mod state;
 mod widgets;
 
-pub use options::{Options, Policy};
+pub use options::{InvalidOption, Options, Policy};
 pub use routes::routes;
-pub use state::{Backend, Cell, Console, User, cluster_config};
+pub use state::{Backend, BrokerStopping, Console, Ensemble, User, cluster_config};

@@ -1,14 +1,16 @@
-//! Links and their parameters. Links are relative to `/ui/`, so the console works under any path of a proxy. Pure.
+//! Links and their parameters. Links are relative to `/ui/`, so the console works under any path of a proxy.
+//! Pure.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode};
 
 /// The parameters of a query string or a form.
 pub type Params = BTreeMap<String, String>;
 
-/// The place of a page or an action.
+/// The URL of a page or an action.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
     /// Percent-encoded.
@@ -70,30 +72,15 @@ impl fmt::Display for Link {
     }
 }
 
-fn encode(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut encoded, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-        encoded
-    })
+fn encode(text: &str) -> PercentEncode<'_> {
+    /// All but the unreserved characters of RFC 3986.
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED)
 }
 
 /// Undoes percent-encoding; `None` unless the result is UTF-8. A stray `%` stands for itself.
 pub fn decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next()?);
-    for part in parts {
-        match part.split_at_checked(2).filter(|(hex, _)| hex.bytes().all(|digit| digit.is_ascii_hexdigit())) {
-            Some((hex, rest)) => {
-                bytes.extend([u8::from_str_radix(hex, 16).ok()?].into_iter().chain(rest.bytes()))
-            }
-            None => bytes.extend("%".bytes().chain(part.bytes())),
-        }
-    }
-    String::from_utf8(bytes).ok()
+    percent_decode_str(text).decode_utf8().ok().map(String::from)
 }
 
 /// Parses `a=1&b=2`.

@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 #[group(id = "console-options")]
 #[serde(rename_all = "kebab-case")]
 pub struct Options {
-    /// What the web console may do: full, read or off; auto is full on loopback or after a login, and otherwise read
+    /// What the web console may do: full, read or off; auto is full on loopback or after a login, and
+    /// otherwise read
     #[arg(long, env = "LOGGOS_CONSOLE", value_name = "MODE", default_value = "auto")]
     console: String,
 
-    /// Whether the console shows and sends records: on or off; auto is on where --console is full or read, or the
-    /// user is on loopback or logged in
+    /// Whether the console shows and sends records: on or off; auto is on where --console is full or read, or
+    /// the user is on loopback or logged in
     #[arg(long, env = "LOGGOS_CONSOLE_RECORDS", value_name = "MODE", default_value = "auto")]
     console_records: String,
 }
@@ -26,27 +27,33 @@ pub struct Policy {
     pub(super) records: Option<bool>,
 }
 
+/// An option whose value is not one of its modes.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidOption {
+    /// The value of `--console`.
+    #[error("--console: '{0}' is none of auto, full, read and off")]
+    Console(String),
+    /// The value of `--console-records`.
+    #[error("--console-records: '{0}' is none of auto, on and off")]
+    Records(String),
+}
+
 impl Options {
-    /// Checks the options; the error names the wrong one.
-    pub fn policy(&self) -> Result<Policy, String> {
+    /// Checks the options.
+    pub fn policy(&self) -> Result<Policy, InvalidOption> {
         let (is_on, writes) = match self.console.to_ascii_lowercase().as_str() {
             "auto" => (true, None),
             "full" => (true, Some(true)),
             "read" => (true, Some(false)),
             "off" | "false" => (false, Some(false)),
-            _ => return Err(format!("--console: '{}' is none of auto, full, read and off", self.console)),
+            _ => return Err(InvalidOption::Console(self.console.clone())),
         };
         let records = match self.console_records.to_ascii_lowercase().as_str() {
             // A port that was opened for Prometheus must not start to show records by itself.
             "auto" => writes.map(|_| true),
             "on" | "true" => Some(true),
             "off" | "false" => Some(false),
-            _ => {
-                return Err(format!(
-                    "--console-records: '{}' is none of auto, on and off",
-                    self.console_records
-                ));
-            }
+            _ => return Err(InvalidOption::Records(self.console_records.clone())),
         };
         Ok(Policy { is_on, writes, records })
     }

@@ -19,7 +19,7 @@ use crate::slots::{Slot, Slots};
 use crate::state::{Console, User};
 
 /// How long a page waits for a broker, once another has responded.
-const BROKER_PATIENCE: Duration = Duration::from_millis(600);
+const BROKER_TIMEOUT: Duration = Duration::from_millis(600);
 /// How long it waits for the coordination servers.
 const TREE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -27,8 +27,8 @@ const TREE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Error {
     pub status: StatusCode,
-    pub sentence: String,
-    /// Kafka's code, if a broker refused.
+    pub message: String,
+    /// Kafka's error code, if a broker rejected the request.
     pub code: Option<ErrorCode>,
 }
 
@@ -36,8 +36,8 @@ pub struct Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    pub fn new(status: StatusCode, sentence: impl Display) -> Self {
-        Self { status, sentence: sentence.to_string(), code: None }
+    pub fn new(status: StatusCode, message: impl Display) -> Self {
+        Self { status, message: message.to_string(), code: None }
     }
 
     /// A parameter is wrong.
@@ -46,16 +46,16 @@ impl Error {
     }
 
     /// The cluster's state doesn't allow it.
-    pub fn conflict(sentence: impl Display) -> Self {
-        Self::new(StatusCode::CONFLICT, sentence)
+    pub fn conflict(message: impl Display) -> Self {
+        Self::new(StatusCode::CONFLICT, message)
     }
 
-    pub fn not_found(sentence: impl Display) -> Self {
-        Self::new(StatusCode::NOT_FOUND, sentence)
+    pub fn not_found(message: impl Display) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
     }
 
-    pub fn unavailable(sentence: impl Display) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, sentence)
+    pub fn unavailable(message: impl Display) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 }
 
@@ -72,32 +72,30 @@ impl From<ClientError> for Error {
             _ if error.retriable() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::CONFLICT,
         };
-        Self { status, sentence: error.to_string(), code: error.code() }
+        Self { status, message: error.to_string(), code: error.code() }
     }
 }
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(sentence) | Failure::Failed(sentence) => Self::conflict(sentence),
-            Failure::Listed(sentence, items) => {
-                Self::conflict(format_args!("{sentence} {}", items.join("; ")))
-            }
+            Failure::Refused(message) | Failure::Failed(message) => Self::conflict(message),
+            Failure::Listed(message, items) => Self::conflict(format_args!("{message} {}", items.join("; "))),
             Failure::Unread | Failure::Reported(_) => Self::unavailable("the output was closed"),
         }
     }
 }
 
-/// Refuses with 403 unless `is_allowed`.
-pub fn require(is_allowed: bool, sentence: &str) -> Result<()> {
-    if is_allowed { Ok(()) } else { Err(Error::new(StatusCode::FORBIDDEN, sentence)) }
+/// Fails with 403 unless `is_allowed`.
+pub fn require(is_allowed: bool, message: &str) -> Result<()> {
+    if is_allowed { Ok(()) } else { Err(Error::new(StatusCode::FORBIDDEN, message)) }
 }
 
 /// A request.
 pub struct Request {
     pub console: Arc<Console>,
     pub user: User,
-    /// Whether the answer is JSON.
+    /// Whether the response is JSON.
     pub is_api: bool,
     /// Its path, and the parameters of its query and its body.
     pub link: Link,
@@ -127,7 +125,7 @@ impl Request {
     /// Begins an inspection as the user.
     pub async fn inspect(&self) -> Result<Inspector> {
         let cluster = self.console.shared_cluster(&self.user).map_err(Error::unavailable)?;
-        Ok(Inspector::begin(&cluster, BROKER_PATIENCE, Arc::clone(&self.console.seen)).await?)
+        Ok(Inspector::begin(&cluster, BROKER_TIMEOUT, Arc::clone(&self.console.seen)).await?)
     }
 
     /// An admin client as the user, with connections of its own: a slow change must not hold up pages.
@@ -147,13 +145,14 @@ impl Request {
         Ok(SimpleConsumer::with_cluster(cluster, config))
     }
 
-    /// A session with the coordination servers. It has no identity, so it sees only what the nodes' ACLs show anybody.
+    /// A session with the coordination servers. It has no identity, so it sees only what the nodes' ACLs show
+    /// anybody.
     pub async fn tree(&self) -> Result<Session> {
         require(self.shows_records(), "this console doesn't show the tree's data; see --console-records")?;
         require(self.user.may_alter_cluster, "the tree needs the permission Alter on the cluster")?;
-        let is_open = self.console.cell.trust.mode() != loggos_trust::Mode::Required;
+        let is_open = self.console.ensemble.trust.mode() != loggos_trust::Mode::Required;
         require(is_open, "the tree of a secured cluster has users of its own; use `loggos registry`")?;
-        let ensemble = self.console.cell.ensemble.as_deref();
+        let ensemble = self.console.ensemble.connect_string.as_deref();
         let ensemble = ensemble
             .ok_or_else(|| Error::not_found("start the console with --coordinator to see the tree"))?;
         let session = tokio::time::timeout(TREE_TIMEOUT, Session::connect(ensemble, 2 * TREE_TIMEOUT)).await;
@@ -172,7 +171,7 @@ impl Request {
         Some(self.text(name)).filter(|text| !text.is_empty())
     }
 
-    /// A parameter that must be there.
+    /// A required parameter.
     pub fn required(&self, name: &str) -> Result<&str> {
         self.given(name).ok_or_else(|| Error::invalid(name, "it is missing"))
     }
@@ -182,12 +181,12 @@ impl Request {
         self.given(name).map(|text| number(name, text)).transpose()
     }
 
-    /// The same, which must be there.
+    /// A required number that isn't negative.
     pub fn required_number<T: FromStr>(&self, name: &str) -> Result<T> {
         number(name, self.required(name)?)
     }
 
-    /// Numbers with commas in between.
+    /// Numbers, separated by commas.
     pub fn numbers<T: FromStr>(&self, name: &str) -> Result<Vec<T>> {
         self.text(name)
             .split([',', ' '])
@@ -211,7 +210,8 @@ impl Request {
             .map_err(|why| Error::invalid(name, why))
     }
 
-    /// A time: a date with an optional time of day, in UTC unless it has a zone, or a duration that counts back.
+    /// A time: a date with an optional time of day, in UTC unless it has a zone, or a duration that counts
+    /// back.
     pub fn time(&self, name: &str) -> Result<Option<Timestamp>> {
         let Some(text) = self.given(name).map(str::trim) else { return Ok(None) };
         if let Ok(ago) = instant::duration(text) {
@@ -239,10 +239,10 @@ impl Request {
 
     /// Whether a name contains the parameter `q`, in either case.
     pub fn selects(&self, name: &str) -> bool {
-        self.given("q").is_none_or(|wanted| name.to_lowercase().contains(&wanted.trim().to_lowercase()))
+        self.given("q").is_none_or(|query| name.to_lowercase().contains(&query.trim().to_lowercase()))
     }
 
-    /// Refuses parameters other than `known`: a mistyped `dry_run` or filter must not be ignored.
+    /// Rejects parameters other than `known`, so that a mistyped `dry_run` or filter is not ignored.
     pub fn accept_only(&self, known: &[&str]) -> Result<()> {
         match self.link.params.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => {

@@ -1,4 +1,4 @@
-//! Takes a request apart, finds its handler, and adds the security headers.
+//! Parses a request, dispatches it to its handler, and adds the security headers.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ async fn dispatch(request: &Request, area: &str, method: &Method) -> Result<Resp
     if let (["groups", name @ "-", ..], Some(given)) = (&mut path[..], request.link.params.get("group")) {
         *name = given;
     }
-    let _turn = request.console.requests.acquire().await;
+    let _permit = request.console.requests.acquire().await;
     match *method {
         Method::GET | Method::HEAD if area == "metrics" => Box::pin(export_metrics(request)).await,
         Method::GET | Method::HEAD => pages::show(request, &path)?.await,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-/// A number of slots, of which a user with a login gets half. Callers without one can't be told apart.
+/// A number of slots, of which a user with a login gets half. Anonymous callers can't be distinguished.
 pub struct Slots {
     total: usize,
     taken: Mutex<Vec<Weak<Option<String>>>>,

@@ -14,7 +14,7 @@ use loggos_tools::options::Bootstrap;
 use loggos_trust::listen_address;
 
 use crate::routes::routes;
-use crate::state::{Backend, Cell, Console, User, cluster_config};
+use crate::state::{Backend, BrokerStopping, Console, Ensemble, User, cluster_config};
 
 /// The options of `loggos console`.
 #[derive(Args)]
@@ -30,7 +30,7 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_HTTP_HOST", value_name = "NAME,…", value_delimiter = ',')]
     http_host: Vec<String>,
 
-    /// The coordination servers or the ZooKeeper that the Cell page shows
+    /// The coordination servers or the ZooKeeper that the Ensemble page shows
     #[arg(long, value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 
@@ -40,10 +40,10 @@ pub struct Options {
 
 impl Backend for Cluster {
     fn user(&self, _request: &Extensions) -> User {
-        User::ANYBODY
+        User::GUEST
     }
 
-    fn connect(&self, _user: &User) -> Result<Cluster, String> {
+    fn connect(&self, _user: &User) -> Result<Cluster, BrokerStopping> {
         // The other brokers too, so that the console outlives the one that it was given.
         let mut bootstrap = self.config().bootstrap.clone();
         bootstrap.extend(self.known().brokers.values().map(|node| node.address()));
@@ -58,13 +58,13 @@ pub fn run(options: Options) -> ExitCode {
 
 async fn serve(options: Options) -> Result<(), Failure> {
     telemetry::start_for_server(telemetry::DEFAULT_FILTER).map_err(Failure::usage)?;
-    let policy = options.console.policy().map_err(Failure::Refused)?;
+    let policy = options.console.policy().map_err(|error| Failure::Refused(error.to_string()))?;
     let cluster = options.bootstrap.cluster().await?;
     cluster.refresh_now(&[]).await?;
     let listener = http::bind(options.http_listen).await.map_err(Failure::usage)?;
     let address = listener.local_addr()?;
-    let cell = Cell { ensemble: options.coordinator, ..Cell::default() };
-    let routes = routes(Console::new(Box::new(cluster), policy, address, cell));
+    let ensemble = Ensemble { connect_string: options.coordinator, ..Ensemble::default() };
+    let routes = routes(Console::new(Box::new(cluster), policy, address, ensemble));
     let names = Names { own: Vec::new(), given: options.http_host };
     writeln!(std::io::stdout(), "console at http://{address}/")?;
     tokio::select! {

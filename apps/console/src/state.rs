@@ -44,14 +44,14 @@ pub struct User {
 
 impl User {
     /// A user without rights.
-    pub const NOBODY: Self = Self {
+    pub const UNAUTHENTICATED: Self = Self {
         principal: Principal::Unauthenticated,
         host: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         may_describe_cluster: false,
         may_alter_cluster: false,
     };
     /// The user of a console without logins.
-    pub const ANYBODY: Self = Self {
+    pub const GUEST: Self = Self {
         principal: Principal::Guest,
         host: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         may_describe_cluster: true,
@@ -64,15 +64,21 @@ impl User {
     }
 }
 
+/// The broker of an embedded console makes no more clients.
+#[derive(Debug, thiserror::Error)]
+#[error("the broker is stopping")]
+pub struct BrokerStopping;
+
 /// How a console reaches its cluster.
 pub trait Backend: Send + Sync {
     /// Who has sent a request.
     fn user(&self, request: &Extensions) -> User;
 
     /// A new client that acts for a user.
-    fn connect(&self, user: &User) -> Result<Cluster, String>;
+    fn connect(&self, user: &User) -> Result<Cluster, BrokerStopping>;
 
-    /// Whether the user may still read a topic. Brokers decide each fetch; this decides about records that were fetched.
+    /// Whether the user may still read a topic. Brokers decide each fetch; this decides about records that
+    /// were fetched.
     fn may_read(&self, _user: &User, _topic: &TopicName) -> bool {
         true
     }
@@ -83,11 +89,11 @@ pub trait Backend: Send + Sync {
 
 /// How a console reaches the coordination servers.
 #[derive(Default)]
-pub struct Cell {
+pub struct Ensemble {
     /// The server in this process.
     pub operator: Option<Operator>,
     /// `host:port,…[/chroot]`.
-    pub ensemble: Option<String>,
+    pub connect_string: Option<String>,
     /// The cluster's security mode.
     pub trust: Trust,
 }
@@ -97,9 +103,9 @@ pub struct Console {
     pub(crate) backend: Box<dyn Backend>,
     pub(crate) policy: Policy,
     pub(crate) is_on_loopback: bool,
-    pub(crate) cell: Cell,
+    pub(crate) ensemble: Ensemble,
     pub(crate) seen: SeenCommits,
-    /// The bytes that moves lacked when pages last showed them.
+    /// The bytes that reassignments had left to copy when pages last showed them.
     pub(crate) move_history: Mutex<Points>,
     pub(crate) searches: Slots,
     pub(crate) tails: Slots,
@@ -121,12 +127,12 @@ pub fn cluster_config(bootstrap: Vec<String>) -> ClusterConfig {
 
 impl Console {
     /// A console that is served at `address`. It connects at the first request.
-    pub fn new(backend: Box<dyn Backend>, policy: Policy, address: SocketAddr, cell: Cell) -> Self {
+    pub fn new(backend: Box<dyn Backend>, policy: Policy, address: SocketAddr, ensemble: Ensemble) -> Self {
         Self {
             backend,
             policy,
             is_on_loopback: address.ip().is_loopback(),
-            cell,
+            ensemble,
             seen: SeenCommits::default(),
             move_history: Mutex::default(),
             searches: Slots::new(SEARCHES_MAX),
@@ -137,7 +143,7 @@ impl Console {
     }
 
     /// The client that a user's pages share.
-    pub fn shared_cluster(&self, user: &User) -> Result<Cluster, String> {
+    pub fn shared_cluster(&self, user: &User) -> Result<Cluster, BrokerStopping> {
         let mut clusters = self.clusters.lock();
         clusters.retain(|_, (_, made)| made.elapsed() < REUSE);
         if let Some((cluster, _)) = clusters.get(user) {

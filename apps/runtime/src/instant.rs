@@ -5,8 +5,6 @@ use std::time::Duration;
 use loggos_client::OffsetSpec;
 use loggos_protocol::ids::{Offset, Timestamp};
 
-const SECONDS_PER_DAY: i64 = 86_400;
-
 /// `beginning`, `end`, an offset, `@` and milliseconds since 1970, or RFC 3339.
 pub fn position(text: &str) -> Result<OffsetSpec, String> {
     const EXPECTED: &str = "it must be beginning, end, an offset, @1700000000000 (milliseconds since 1970) or 2024-01-31T12:00:00Z";
@@ -27,61 +25,9 @@ pub fn position(text: &str) -> Result<OffsetSpec, String> {
     }
 }
 
-/// `2024-01-31T12:00:00`, with a fraction if need be, and `Z` or `+hh:mm`.
+/// `2024-01-31T12:00:00`, with an optional fraction, and `Z` or `+hh:mm`.
 fn rfc3339(text: &str) -> Option<Timestamp> {
-    let (date, rest) = text.split_once(['T', 't', ' '])?;
-    let [year, month, day] = numbers::<3>(date, '-')?;
-    let zone_at = rest.find(['Z', 'z', '+', '-'])?;
-    let (clock, zone) = rest.split_at(zone_at);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let [hour, minute, second] = numbers::<3>(clock, ':')?;
-    let in_range = (1..=12).contains(&month)
-        && (1..=days_in(year, month)).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second <= 60
-        && (1970..=9999).contains(&year);
-    if !in_range || fraction.is_empty() || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let millis: i64 = format!("{fraction:0<3}").get(..3)?.parse().ok()?;
-    let days: i64 = (1970..year).map(|year| if leaps(year) { 366 } else { 365 }).sum::<i64>()
-        + (1..month).map(|month| days_in(year, month)).sum::<i64>()
-        + day
-        - 1;
-    let seconds = days * SECONDS_PER_DAY + hour * 3_600 + minute * 60 + second - zone_seconds(zone)?;
-    Some(Timestamp::new(seconds * 1_000 + millis))
-}
-
-fn zone_seconds(zone: &str) -> Option<i64> {
-    if zone.eq_ignore_ascii_case("z") {
-        return Some(0);
-    }
-    let (sign, rest) =
-        if let Some(rest) = zone.strip_prefix('+') { (1, rest) } else { (-1, zone.strip_prefix('-')?) };
-    let [hours, minutes] = numbers::<2>(rest, ':')?;
-    (hours < 24 && minutes < 60).then_some(sign * (hours * 3_600 + minutes * 60))
-}
-
-fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
-    let is_number =
-        |part: &&str| part.len() >= 2 && part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());
-    let parts: Option<Vec<i64>> =
-        text.split(separator).map(|part| Some(part).filter(is_number)?.parse().ok()).collect();
-    parts?.try_into().ok()
-}
-
-const fn leaps(year: i64) -> bool {
-    (year % 4 == 0 && year % 100 != 0) || year % 400 == 0
-}
-
-const fn days_in(year: i64, month: i64) -> i64 {
-    match month {
-        2 if leaps(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
+    chrono::DateTime::parse_from_rfc3339(text).ok().map(|time| Timestamp::new(time.timestamp_millis()))
 }
 
 /// Parses `90s`, `15m`, `6h` or `2d`.

@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::json::{self, Shown};
 use crate::options::Bootstrap;
 use crate::placement::{self, Racks};
-use crate::reassign::{refuse_failures, wait};
+use crate::reassign::{check_outcomes, wait};
 use crate::table;
 
 /// The subcommands of `loggos broker`.
@@ -27,7 +27,7 @@ pub enum Command {
     List(Shown<List>),
     /// Print a broker's leaders and replicas, and its configurations that differ from the defaults
     Describe(Shown<Named>),
-    /// Move leadership, and replicas on request, off a broker before it is removed
+    /// Move leadership, and optionally replicas, off a broker before it is removed
     Drain(Drain),
 }
 
@@ -84,10 +84,10 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     for one in summaries(&*cluster.refresh_all().await?) {
         let [leads, keeps, out_of_sync] =
             [one.leads, one.keeps, one.out_of_sync].map(|count| count.to_string());
-        let mark = if one.controller && one.address.is_some() { "controller" } else { "" };
+        let role_label = if one.controller && one.address.is_some() { "controller" } else { "" };
         let (address, rack) =
             (one.address.unwrap_or("not there".to_owned()), one.rack.unwrap_or("-".to_owned()));
-        rows.push([one.broker.to_string(), address, rack, leads, keeps, out_of_sync, mark.to_owned()]);
+        rows.push([one.broker.to_string(), address, rack, leads, keeps, out_of_sync, role_label.to_owned()]);
     }
     let mut out = terminal::stdout();
     table::print(&mut out, &rows)?;
@@ -141,13 +141,13 @@ async fn drain(options: Drain) -> Result<(), Failure> {
     if options.dry_run { Ok(()) } else { plan.run(&admin).await }
 }
 
-/// What it takes to drain a broker.
+/// The reassignments and elections that drain a broker.
 pub struct DrainPlan {
     /// The new replica lists.
     pub moves: Moves,
     /// The partitions that get another leader.
     pub led: Vec<TopicPartition>,
-    /// The moves that have to end, including earlier ones.
+    /// The reassignments to wait for, including earlier ones.
     awaited: Vec<TopicPartition>,
     with_replicas: bool,
 }
@@ -155,14 +155,17 @@ pub struct DrainPlan {
 impl DrainPlan {
     /// Plans to move a broker's leadership away, and its replicas too if `with_replicas`.
     pub async fn new(admin: &Admin, id: BrokerId, with_replicas: bool) -> Result<Self, Failure> {
-        // Before the topics: a move that ends in between then does no harm.
+        // Read before the topics, so that a reassignment that completes in between does no harm.
         let moving = admin.reassignments().await?;
         let mut topics = admin.list_topics().await?;
         placement::complete_moves(&mut topics, &moving);
         let nodes = admin.describe_cluster().await?.brokers;
         let others = placement::racks(nodes.iter().filter(|node| node.id != id));
-        let moves = if with_replicas { moves_away(&topics, id, &others) } else { demotions(&topics, id) };
-        let moves = moves.map_err(Failure::Refused)?;
+        let moves = if with_replicas {
+            moves_away(&topics, id, &others).map_err(|error| Failure::Refused(error.to_string()))?
+        } else {
+            demotions(&topics, id)
+        };
         let led: Vec<TopicPartition> = partitions(&topics)
             .filter(|(_, topic, number)| {
                 let partition = &topic.partitions[number];
@@ -170,7 +173,8 @@ impl DrainPlan {
             })
             .map(|(name, _, number)| TopicPartition { topic: name.clone(), partition: number })
             .collect();
-        // Earlier moves away may be unfinished, and a replica that is still catching up can't take the lead.
+        // Earlier reassignments may be unfinished, and a replica that is still catching up can't become
+        // leader.
         let pending = moving.iter().filter(|(partition, reassignment)| {
             led.contains(partition) || (with_replicas && reassignment.removing.contains(&id))
         });
@@ -178,13 +182,13 @@ impl DrainPlan {
         Ok(Self { moves, led, awaited, with_replicas })
     }
 
-    /// Carries it out, to its end.
+    /// Executes the plan, and waits until it has completed.
     pub async fn run(&self, admin: &Admin) -> Result<(), Failure> {
         if !self.moves.is_empty() {
-            refuse_failures(&admin.reassign(&self.moves).await?)?;
+            check_outcomes(&admin.reassign(&self.moves).await?)?;
         }
         wait(admin, self.awaited.iter()).await?;
-        // A move away has its leader elected in the end; the others are asked for.
+        // Removing a replica elects a new leader; a demotion needs an explicit election.
         if !self.with_replicas && !self.led.is_empty() {
             elect(admin, &self.led, Election::Preferred).await?;
         }
@@ -192,11 +196,11 @@ impl DrainPlan {
     }
 }
 
-/// Holds elections. One that isn't needed any more is no failure.
+/// Triggers leader elections. One that is no longer needed is no failure.
 pub async fn elect(admin: &Admin, partitions: &[TopicPartition], election: Election) -> Result<(), Failure> {
     let mut outcomes = admin.elect_leaders(partitions, election).await?;
     outcomes.retain(|outcome| outcome.code != ErrorCode::ELECTION_NOT_NEEDED);
-    refuse_failures(&outcomes)
+    check_outcomes(&outcomes)
 }
 
 fn partitions(
@@ -205,8 +209,8 @@ fn partitions(
     topics.iter().flat_map(|(name, topic)| topic.partitions.keys().map(move |number| (name, topic, *number)))
 }
 
-/// Puts `broker` behind a replica in sync, where it is the preferred one.
-fn demotions(topics: &BTreeMap<TopicName, TopicMetadata>, broker: BrokerId) -> Result<Moves, String> {
+/// Moves `broker` to the end of each replica list that it heads, if another replica is in sync.
+fn demotions(topics: &BTreeMap<TopicName, TopicMetadata>, broker: BrokerId) -> Moves {
     let mut moves = Moves::new();
     for (name, topic, number) in partitions(topics) {
         let partition = &topic.partitions[&number];
@@ -219,27 +223,32 @@ fn demotions(topics: &BTreeMap<TopicName, TopicMetadata>, broker: BrokerId) -> R
         replicas.push(broker);
         moves.insert(TopicPartition { topic: name.clone(), partition: number }, Some(replicas));
     }
-    Ok(moves)
+    moves
 }
 
-/// Gives each of `broker`'s replicas to one of `others`.
+/// Every other live broker already has a replica of this partition.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}: no live broker is left for another replica")]
+struct NoBrokerLeft(TopicPartition);
+
+/// Reassigns each of `broker`'s replicas to one of `others`.
 fn moves_away(
     topics: &BTreeMap<TopicName, TopicMetadata>,
     broker: BrokerId,
     others: &Racks,
-) -> Result<Moves, String> {
+) -> Result<Moves, NoBrokerLeft> {
     let all = topics.values().flat_map(|topic| topic.partitions.values());
     let keeps = |other: &BrokerId| all.clone().filter(|partition| partition.replicas.contains(other)).count();
     let mut kept: BTreeMap<BrokerId, usize> = others.keys().map(|other| (*other, keeps(other))).collect();
     let mut moves = Moves::new();
     for (name, topic, number) in partitions(topics) {
         let mut replicas = topic.partitions[&number].replicas.clone();
-        let Some(place) = replicas.iter().position(|replica| *replica == broker) else { continue };
-        replicas.remove(place);
-        let heir = placement::choose(&replicas, &kept, others)
-            .ok_or_else(|| format!("{name}-{number}: no live broker is left for another replica"))?;
-        *kept.entry(heir).or_default() += 1;
-        replicas.insert(place, heir);
+        let Some(position) = replicas.iter().position(|replica| *replica == broker) else { continue };
+        replicas.remove(position);
+        let successor = placement::choose(&replicas, &kept, others)
+            .ok_or_else(|| NoBrokerLeft(TopicPartition::new(name.clone(), number)))?;
+        *kept.entry(successor).or_default() += 1;
+        replicas.insert(position, successor);
         moves.insert(TopicPartition { topic: name.clone(), partition: number }, Some(replicas));
     }
     Ok(moves)
@@ -253,31 +262,32 @@ mod tests {
     use super::*;
     use crate::placement::tests::{ids, node, topic};
 
-    fn heirs(moves: &Moves) -> Vec<Vec<BrokerId>> {
+    fn replica_lists(moves: &Moves) -> Vec<Vec<BrokerId>> {
         moves.values().flatten().cloned().collect()
     }
 
     #[test]
-    fn what_a_drained_broker_kept_goes_to_a_rack_that_has_none_of_it() {
+    fn a_drained_replica_moves_to_a_rack_without_one() {
         let topics = BTreeMap::from([(TopicName::new("t"), topic(&[&[1, 3], &[3, 1], &[4, 2], &[4, 3]]))]);
         let nodes = [node(2, Some("a")), node(3, Some("b")), node(4, Some("b")), node(5, Some("b"))];
-        let moves = moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes)).expect("room");
-        // Broker 5 keeps nothing, but stands beside broker 3.
-        assert_eq!(heirs(&moves), [ids(&[2, 3]), ids(&[3, 2])]);
-        let moves = moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes[1..])).expect("room");
-        assert_eq!(heirs(&moves), [ids(&[5, 3]), ids(&[3, 5])], "one rack is better than one copy");
+        let moves = moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes)).expect("enough brokers");
+        // Broker 5 has no replicas, but shares a rack with broker 3.
+        assert_eq!(replica_lists(&moves), [ids(&[2, 3]), ids(&[3, 2])]);
+        let moves =
+            moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes[1..])).expect("enough brokers");
+        assert_eq!(replica_lists(&moves), [ids(&[5, 3]), ids(&[3, 5])], "one rack is better than one copy");
         assert!(moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes[1..2])).is_err());
     }
 
     #[test]
-    fn a_drain_that_is_asked_for_again_adds_no_replica() {
+    fn a_repeated_drain_adds_no_replica() {
         let nodes = [node(2, None), node(3, None), node(4, None)];
         let mut topics = BTreeMap::from([(TopicName::new("t"), topic(&[&[3, 2, 1]]))]);
         let moving = Reassignment { replicas: ids(&[3, 2, 1]), adding: ids(&[3]), removing: ids(&[1]) };
         let partition = TopicPartition { topic: TopicName::new("t"), partition: PartitionId::new(0) };
         placement::complete_moves(&mut topics, &BTreeMap::from([(partition, moving)]));
         assert_eq!(moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes)), Ok(Moves::new()));
-        let demoted = demotions(&topics, BrokerId::new(3)).expect("others are in sync");
-        assert_eq!(heirs(&demoted), [ids(&[2, 3])]);
+        let demoted = demotions(&topics, BrokerId::new(3));
+        assert_eq!(replica_lists(&demoted), [ids(&[2, 3])]);
     }
 }

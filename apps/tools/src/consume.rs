@@ -1,4 +1,5 @@
-//! `loggos consume`: records to lines on stdout, as text or as JSON. As a member of a group: see `consume_group`.
+//! `loggos consume`: records to lines on stdout, as text or as JSON. As a member of a group: see
+//! `consume_group`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,20 +33,20 @@ pub struct Options {
     #[arg(long, value_name = "P", conflicts_with = "group", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
 
-    /// Where to begin: beginning, end, an offset, @MILLISECONDS since 1970, or a time like 2024-01-31T12:00:00Z. As a
-    /// member of a group: beginning or end, for partitions that the group has not read yet
-    #[arg(long, value_name = "PLACE", default_value = "end", value_parser = position)]
+    /// Where to start: beginning, end, an offset, @MILLISECONDS since 1970, or a time like
+    /// 2024-01-31T12:00:00Z. In a group: beginning or end, for partitions without a committed offset
+    #[arg(long, value_name = "POSITION", default_value = "end", value_parser = position)]
     from: OffsetSpec,
 
-    /// Go on with records as they come, which is the default
+    /// Keep printing records as they arrive, which is the default
     #[arg(long, conflicts_with = "stop_at_end")]
     follow: bool,
 
-    /// End behind the last record that was there when the command began
+    /// Stop after the last record that existed when the command started
     #[arg(long)]
     stop_at_end: bool,
 
-    /// End after this many records
+    /// Stop after this many records
     #[arg(long, value_name = "N")]
     max: Option<u64>,
 
@@ -53,7 +54,7 @@ pub struct Options {
     #[arg(long, value_name = "LEVEL", default_value = "read_uncommitted", value_parser = isolation)]
     isolation_level: Isolation,
 
-    /// How a record becomes a line
+    /// The output format of a record
     #[arg(long, value_enum, default_value = "raw")]
     format: Format,
 
@@ -74,9 +75,16 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let isolation = options.isolation_level;
     if let Some(group) = options.member.group.clone() {
         let output = Output::new(options.format, options.max);
-        let wanted = Selection { from: options.from, stop_at_end: options.stop_at_end, isolation };
-        return consume_group::run(options.member, group, options.topic, wanted, options.bootstrap, output)
-            .await;
+        let selection = Selection { from: options.from, stop_at_end: options.stop_at_end, isolation };
+        return consume_group::run(
+            options.member,
+            group,
+            options.topic,
+            selection,
+            options.bootstrap,
+            output,
+        )
+        .await;
     }
     let cluster = options.bootstrap.cluster().await?;
     let config = ConsumerConfig { cluster: cluster.config().clone(), isolation, ..ConsumerConfig::default() };
@@ -91,7 +99,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let partitions = ends.as_ref().map_or(partitions, |ends| ends.known.keys().cloned().collect());
     let found = ends::offsets(&consumer, partitions, options.from).await;
     let found = if options.stop_at_end { found.or_error()? } else { found };
-    let (mut starts, mut awaited) = (found.known.clone(), Awaited::of(&found));
+    let (mut starts, mut leaderless) = (found.known.clone(), Leaderless::of(&found));
     let missing = ends.as_ref().and_then(Ends::missing).or_else(|| found.missing());
     if let Some(missing) = missing.as_ref().filter(|_| !options.stop_at_end) {
         loggos_runtime::telemetry::complain(&format!(
@@ -100,13 +108,13 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
     let ends = ends.map(|ends| ends.known);
     if let (OffsetSpec::Exactly(offset), Some(ends)) = (options.from, &ends) {
-        check_not_behind(consumer.clone(), offset, ends).await?;
+        check_not_after_end(consumer.clone(), offset, ends).await?;
     }
     let mut output = Output::new(options.format, options.max);
     let mut reader = Reader::new(consumer.clone(), starts.clone());
     while !output.is_full() && !is_at_end(&reader, ends.as_ref()) {
         if !options.stop_at_end {
-            for (partition, offset) in awaited.returned(&consumer, options.from).await {
+            for (partition, offset) in leaderless.returned(&consumer, options.from).await {
                 starts.insert(partition.clone(), offset);
                 reader.seek(partition, offset);
             }
@@ -115,8 +123,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             Ok(found) => {
                 for (partition, fetched) in found {
                     let end = ends.as_ref().and_then(|ends| ends.get(&partition));
-                    let wanted = |record: &&Record| end.is_none_or(|end| record.offset < *end);
-                    for record in fetched.records.iter().take_while(wanted) {
+                    let is_before_end = |record: &&Record| end.is_none_or(|end| record.offset < *end);
+                    for record in fetched.records.iter().take_while(is_before_end) {
                         output.print(partition.partition, record)?;
                     }
                 }
@@ -132,22 +140,22 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
 }
 
-/// Partitions that nobody leads, until somebody does.
-struct Awaited(Vec<TopicPartition>);
+/// The partitions that are waiting for a leader.
+struct Leaderless(Vec<TopicPartition>);
 
-impl Awaited {
+impl Leaderless {
     fn of(found: &Ends) -> Self {
         Self(found.unknown.keys().cloned().collect())
     }
 
-    /// Those that can be read again, and from where.
+    /// The partitions that have a leader again, with their start offsets.
     async fn returned(
         &mut self,
         consumer: &SimpleConsumer,
         from: OffsetSpec,
     ) -> BTreeMap<TopicPartition, Offset> {
         let known = consumer.cluster().known();
-        let is_led = |place: &TopicPartition| known.leader(&place.topic, place.partition).is_some();
+        let is_led = |id: &TopicPartition| known.leader(&id.topic, id.partition).is_some();
         if !self.0.iter().any(is_led) {
             return BTreeMap::new();
         }
@@ -160,10 +168,10 @@ impl Awaited {
 }
 
 fn is_at_end(reader: &Reader, ends: Option<&BTreeMap<TopicPartition, Offset>>) -> bool {
-    let behind = |(partition, end): (&TopicPartition, &Offset)| {
+    let has_reached_end = |(partition, end): (&TopicPartition, &Offset)| {
         reader.position(partition).is_none_or(|position| position >= *end)
     };
-    ends.is_some_and(|ends| ends.iter().all(behind))
+    ends.is_some_and(|ends| ends.iter().all(has_reached_end))
 }
 
 async fn chosen_partitions(
@@ -179,8 +187,8 @@ async fn chosen_partitions(
     }
 }
 
-/// An offset behind the end of every partition is a mistake, and not an empty answer.
-async fn check_not_behind(
+/// An offset after the end of every partition is an error, not an empty result.
+async fn check_not_after_end(
     consumer: SimpleConsumer,
     offset: Offset,
     ends: &BTreeMap<TopicPartition, Offset>,
@@ -194,8 +202,8 @@ async fn check_not_behind(
     }
 }
 
-/// Retention may overtake a reader: then it goes on with the first record that is left. An offset that was typed
-/// is another matter.
+/// If retention overtakes the reader, it continues at the log start offset. An explicit offset that is out of
+/// range is an error.
 fn recover(
     reader: &mut Reader,
     starts: &BTreeMap<TopicPartition, Offset>,
@@ -205,8 +213,8 @@ fn recover(
     let ClientError::OffsetOutOfRange { partition, offset, log_start, .. } = &error else {
         return Err(error.into());
     };
-    let typed = matches!(options.from, OffsetSpec::Exactly(_)) && starts.get(partition) == Some(offset);
-    if typed || offset >= log_start {
+    let is_explicit = matches!(options.from, OffsetSpec::Exactly(_)) && starts.get(partition) == Some(offset);
+    if is_explicit || offset >= log_start {
         return Err(error.into());
     }
     loggos_runtime::telemetry::complain(&format!(

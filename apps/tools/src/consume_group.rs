@@ -1,7 +1,7 @@
 //! `loggos consume --group`: as a member of a group, so that several processes share a topic's partitions.
 //!
-//! Offsets are committed by hand, behind what was written out: whatever ends this process, no record is lost that
-//! nobody has seen.
+//! Offsets are committed only after their records are written out, so no record is lost however this process
+//! ends.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,11 +29,12 @@ const WAIT: Duration = Duration::from_millis(500);
 /// The options of group membership.
 #[derive(Args)]
 pub struct Member {
-    /// As a member of this group: its members share the partitions, and resume at its committed offsets
+    /// Join this consumer group: its members share the partitions, and resume at its committed offsets
     #[arg(long, value_name = "GROUP")]
     pub group: Option<GroupId>,
 
-    /// The group is run by its members, over this coordinator or ZooKeeper (the 2011 algorithm), and not by the brokers
+    /// The group is run by its members, over this coordinator or ZooKeeper (the 2011 algorithm), and not by
+    /// the brokers
     #[arg(long, value_name = "HOST:PORT,...[/ROOT]", requires = "group")]
     pub registry: Option<String>,
 
@@ -63,7 +64,7 @@ impl Source {
         }
     }
 
-    /// Commits what was printed; brokers or a coordinator that are away for a while are no reason to end.
+    /// Commits what was printed. A retriable error is ignored, since the next commit covers it.
     async fn commit(&self) -> Result<(), ConsumerError> {
         let committed = match self {
             Self::Streams(consumer, _) => consumer.commit().await,
@@ -85,25 +86,25 @@ impl Source {
         }
     }
 
-    /// Whether this member has printed all that was there when it began, of the partitions that it has.
+    /// Whether this member has reached the initial end offsets of all its partitions.
     fn is_at_end(&self, ends: &BTreeMap<PartitionId, Offset>) -> bool {
-        let (settled, mine): (bool, Vec<TopicPartition>) = match self {
+        let (is_stable, assigned): (bool, Vec<TopicPartition>) = match self {
             Self::Streams(consumer, _) => (
                 consumer.is_settled(),
                 consumer.assignment().into_iter().map(|(partition, _)| partition).collect(),
             ),
-            // One that has no partitions may be waiting for its first.
+            // A member without partitions may be waiting for its first assignment.
             Self::Group(consumer) => {
-                let mine = consumer.assignment();
-                (!mine.is_empty(), mine.into_iter().collect())
+                let assigned = consumer.assignment();
+                (!assigned.is_empty(), assigned.into_iter().collect())
             }
         };
         // A partition that had no leader isn't waited for.
-        let behind = |partition: &TopicPartition| {
+        let has_reached_end = |partition: &TopicPartition| {
             let end = ends.get(&partition.partition);
             end.is_none_or(|end| self.position(partition).is_some_and(|position| position >= *end))
         };
-        settled && mine.iter().all(behind)
+        is_stable && assigned.iter().all(has_reached_end)
     }
 
     async fn close(self) -> Result<(), ConsumerError> {
@@ -114,7 +115,7 @@ impl Source {
     }
 }
 
-/// Prints what the group hasn't seen, until the end or for ever.
+/// Prints the records after the group's committed offsets, until the end or for ever.
 pub async fn run(
     member: Member,
     group: GroupId,
@@ -127,8 +128,8 @@ pub async fn run(
         OffsetSpec::Earliest => OffsetReset::Earliest,
         OffsetSpec::Latest => OffsetReset::Latest,
         _ => {
-            let sentence = "--from: a group begins at the beginning or at the end; rewind it to go elsewhere";
-            return Err(Failure::Refused(sentence.to_owned()));
+            let why = "--from: a group begins at the beginning or at the end; rewind it to go elsewhere";
+            return Err(Failure::Refused(why.to_owned()));
         }
     };
     let (cluster, access) = bootstrap.connect().await?;
@@ -139,10 +140,10 @@ pub async fn run(
     let mut missing = None;
     let ends = if stop_at_end {
         let consumer = SimpleConsumer::with_cluster(cluster, config.fetch.clone());
-        let places = ends::partitions(&consumer, &topic).await?;
-        let ends = ends::offsets(&consumer, places, OffsetSpec::Latest).await.or_error()?;
+        let partitions = ends::partitions(&consumer, &topic).await?;
+        let ends = ends::offsets(&consumer, partitions, OffsetSpec::Latest).await.or_error()?;
         missing = ends.missing();
-        Some(ends.known.into_iter().map(|(place, end)| (place.partition, end)).collect::<BTreeMap<_, _>>())
+        Some(ends.known.into_iter().map(|(id, end)| (id.partition, end)).collect::<BTreeMap<_, _>>())
     } else {
         None
     };

@@ -1,4 +1,4 @@
-//! Who a tool is: the user of `--client-config`, or else the server whose data directory it can read.
+//! A tool's identity: the user of `--client-config`, or else the server whose data directory it can read.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -7,15 +7,16 @@ use clap::Args;
 use loggos_client::Security;
 use loggos_runtime::{client_config, data_dir};
 use loggos_trust::SECRET_FILE;
+use loggos_trust::TrustError;
 use loggos_trust::client::ClientConfigFile;
 use serde_json::Value;
 
 use crate::Failure;
 
 /// Where `loggos serve` and the packaged service keep their data.
-const USUAL_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];
+const DEFAULT_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];
 
-/// The options that say who a tool is.
+/// The options that select a tool's identity.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Credentials {
     /// Addresses, TLS and login, in a properties file for Java or librdkafka
@@ -31,28 +32,29 @@ pub struct Credentials {
 /// One way to reach a cluster.
 #[derive(Default)]
 pub struct Access {
-    /// The client config, or what stands for it.
+    /// The client config, or its equivalent for a server.
     pub file: ClientConfigFile,
     /// The cluster's keys, if the tool acts as a server.
     pub server: Option<loggos_trust::Credentials>,
-    /// Whether nobody asked for this identity. It may belong to another cluster, so a plain connection is tried next.
+    /// Whether no option named this identity. It may belong to another cluster, so a plain connection is
+    /// tried next.
     pub is_guess: bool,
     /// The local server's `addresses.json`.
     addresses: Value,
 }
 
-fn usual_data_dirs() -> impl Iterator<Item = PathBuf> {
+fn default_data_dirs() -> impl Iterator<Item = PathBuf> {
     let named = std::env::var_os("LOGGOS_DATA_DIR").filter(|name| !name.is_empty()).map(PathBuf::from);
-    named.into_iter().chain(USUAL_DATA_DIRS.map(PathBuf::from))
+    named.into_iter().chain(DEFAULT_DATA_DIRS.map(PathBuf::from))
 }
 
 impl Credentials {
     /// The given data directory, or the first usual one that exists.
     pub fn data_dir(&self) -> Option<PathBuf> {
-        self.data_dir.clone().or_else(|| usual_data_dirs().find(|directory| directory.is_dir()))
+        self.data_dir.clone().or_else(|| default_data_dirs().find(|directory| directory.is_dir()))
     }
 
-    /// For a command that has these options under other terms.
+    /// For a command that declares `--data-dir` itself.
     pub const fn of_data_dir(data_dir: Option<PathBuf>) -> Self {
         Self { client_config: None, data_dir }
     }
@@ -72,13 +74,13 @@ impl Credentials {
 }
 
 impl Access {
-    fn of_server(directory: &Path) -> Result<Self, String> {
+    fn of_server(directory: &Path) -> Result<Self, TrustError> {
         let (secret, addresses) =
             (directory.join(SECRET_FILE), std::fs::read(directory.join(data_dir::ADDRESSES_FILE)));
         let mut access = Self::default();
         // A server that listens only on loopback has addresses but no secret.
         if secret.exists() || addresses.is_err() {
-            let server = loggos_trust::Credentials::load(&secret).map_err(|error| error.to_string())?;
+            let server = loggos_trust::Credentials::load(&secret)?;
             access.file.security = Security::tls(server.client_config());
             access.server = Some(server);
         }
@@ -87,11 +89,11 @@ impl Access {
     }
 
     fn guess() -> Option<Self> {
-        let access = usual_data_dirs().find_map(|directory| Self::of_server(&directory).ok())?;
+        let access = default_data_dirs().find_map(|directory| Self::of_server(&directory).ok())?;
         access.server.is_some().then_some(Self { is_guess: true, ..access })
     }
 
-    /// Where the local server's `kafka`, `coordinator` or `http` port is.
+    /// The address of the local server's `kafka`, `coordinator` or `http` port.
     pub fn local_address(&self, port: &str) -> Option<String> {
         let mut address: SocketAddr = self.addresses[port].as_str()?.parse().ok()?;
         if address.ip().is_unspecified() {

@@ -1,4 +1,4 @@
-//! `loggos dump-log`: the batches of segment files, damaged ones too, without a broker.
+//! `loggos dump-log`: the batches of segment files, including corrupt ones, without a broker.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use loggos_protocol::batch::{Batch, BatchView, Marker, Record, records, scan};
 
 use crate::Failure;
 
-/// Which files.
+/// Options of `loggos dump-log`.
 #[derive(Args)]
 pub struct Options {
     /// Segment files, for instance loggos-data/orders-0/00000000000000000000.log
@@ -21,27 +21,27 @@ pub struct Options {
     records: bool,
 }
 
-/// Prints the files; fails at the end if something in them is damaged.
+/// Prints the files, and then fails if any is corrupt.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let mut out = loggos_runtime::terminal::Escaping(BufWriter::new(io::stdout().lock()));
-    let mut damaged = 0;
+    let mut corruptions = 0;
     for file in &options.files {
-        damaged += dump(file, options.records, &mut out)?;
+        corruptions += dump(file, options.records, &mut out)?;
     }
     out.flush()?;
-    match damaged {
+    match corruptions {
         0 => Ok(()),
         1 => Err(Failure::Failed("one place is damaged".to_owned())),
         several => Err(Failure::Failed(format!("{several} places are damaged"))),
     }
 }
 
-/// Prints one file; gives the number of damaged places.
+/// Prints one file, and returns the number of corruptions.
 fn dump(file: &Path, with_records: bool, out: &mut impl Write) -> Result<usize, Failure> {
     let read = std::fs::read(file);
     let bytes = Bytes::from(read.map_err(|error| Failure::Failed(format!("{}: {error}", file.display())))?);
     writeln!(out, "{}", file.display())?;
-    let (mut damaged, mut batches, mut count) = (0, 0u64, 0i64);
+    let (mut corruptions, mut batches, mut count) = (0, 0u64, 0i64);
     let mut scan = scan(&bytes);
     let broken = loop {
         match scan.next() {
@@ -50,29 +50,29 @@ fn dump(file: &Path, with_records: bool, out: &mut impl Write) -> Result<usize, 
             Some(Ok(view)) => {
                 batches += 1;
                 count += i64::from(view.header.record_count);
-                damaged += dump_batch(&bytes, &view, with_records, out)?;
+                corruptions += dump_batch(&bytes, &view, with_records, out)?;
             }
         }
     };
     let rest = &bytes[scan.position()..];
-    let place = scan.position();
+    let position = scan.position();
     match broken {
         _ if rest.is_empty() => {}
-        // Space that was set aside and not yet written.
+        // Preallocated space.
         _ if rest.iter().all(|byte| *byte == 0) => {
-            writeln!(out, "position {place}: {} zero bytes", rest.len())?
+            writeln!(out, "position {position}: {} zero bytes", rest.len())?
         }
         Some(error) => {
-            damaged += 1;
-            writeln!(out, "position {place}: {error}; {} bytes from there on are not read", rest.len())?;
+            corruptions += 1;
+            writeln!(out, "position {position}: {error}; {} bytes from there on are not read", rest.len())?;
         }
         None => {
-            damaged += 1;
-            writeln!(out, "position {place}: a batch that is cut to {} bytes", rest.len())?;
+            corruptions += 1;
+            writeln!(out, "position {position}: a batch that is cut to {} bytes", rest.len())?;
         }
     }
     writeln!(out, "{batches} batches, {count} records, {} bytes", bytes.len())?;
-    Ok(damaged)
+    Ok(corruptions)
 }
 
 fn dump_batch(
@@ -115,7 +115,7 @@ fn dump_batch(
         Ok(()) => writeln!(out, " crc ok")?,
         Err(error) => writeln!(out, " crc WRONG: {error}")?,
     }
-    let mut damaged = usize::from(crc.is_err());
+    let mut corruptions = usize::from(crc.is_err());
     if with_records {
         let read = batch.and_then(|batch| records(&batch));
         match read {
@@ -124,19 +124,19 @@ fn dump_batch(
                     match record {
                         Ok(record) => dump_record(&record, out)?,
                         Err(error) => {
-                            damaged += 1;
+                            corruptions += 1;
                             writeln!(out, "  {error}")?;
                         }
                     }
                 }
             }
             Err(error) => {
-                damaged += 1;
+                corruptions += 1;
                 writeln!(out, "  {error}")?;
             }
         }
     }
-    Ok(damaged)
+    Ok(corruptions)
 }
 
 fn dump_record(record: &Record, out: &mut impl Write) -> io::Result<()> {
@@ -157,7 +157,7 @@ mod tests {
     use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 
     #[test]
-    fn whole_batches_are_shown_and_damage_is_named() {
+    fn whole_batches_are_shown_and_corruption_is_reported() {
         let dir = tempfile::TempDir::new().expect("a directory");
         let file = dir.path().join("0.log");
         let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -166,20 +166,20 @@ mod tests {
         let show = |content: &[u8]| {
             std::fs::write(&file, content).expect("a file");
             let mut out = Vec::new();
-            let damaged = dump(&file, true, &mut out).expect("readable");
-            (damaged, String::from_utf8(out).expect("text"))
+            let corruptions = dump(&file, true, &mut out).expect("readable");
+            (corruptions, String::from_utf8(out).expect("text"))
         };
-        let (damaged, text) = show(&[&batch[..], &batch, &[0; 100]].concat());
-        assert_eq!(damaged, 0, "{text}");
+        let (corruptions, text) = show(&[&batch[..], &batch, &[0; 100]].concat());
+        assert_eq!(corruptions, 0, "{text}");
         assert!(
             text.contains("crc ok") && text.contains("value \"hello\\n\"") && text.contains("100 zero bytes")
         );
         assert!(text.contains("2 batches, 2 records"), "{text}");
-        let mut bent = batch.to_vec();
-        *bent.last_mut().expect("bytes") ^= 1;
-        let (damaged, text) = show(&bent);
-        assert!(damaged > 0 && text.contains("crc WRONG"), "{text}");
-        let (damaged, text) = show(&batch[..batch.len() - 1]);
-        assert!(damaged == 1 && text.contains("cut to"), "{text}");
+        let mut flipped = batch.to_vec();
+        *flipped.last_mut().expect("bytes") ^= 1;
+        let (corruptions, text) = show(&flipped);
+        assert!(corruptions > 0 && text.contains("crc WRONG"), "{text}");
+        let (corruptions, text) = show(&batch[..batch.len() - 1]);
+        assert!(corruptions == 1 && text.contains("cut to"), "{text}");
     }
 }

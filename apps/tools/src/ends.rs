@@ -1,4 +1,5 @@
-//! Offsets of many partitions, each by itself: one that nobody leads hides no other's. Called by the tools that read.
+//! Looks up the offsets of many partitions independently, so that one without a leader does not fail the
+//! others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +8,10 @@ use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use tokio::time::{Instant, sleep};
 
-/// A partition without a leader for so long isn't waited for: an election takes less.
-const LEADERLESS: Duration = Duration::from_secs(3);
-/// Between two looks at whether there is one.
-const LOOK: Duration = Duration::from_millis(100);
+/// How long a partition without a leader is waited for; an election takes less.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two checks for a leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The results, by partition.
 #[derive(Debug, Default)]
@@ -27,10 +28,7 @@ impl Ends {
         self.known.get(partition).map_or_else(|| "?".to_owned(), ToString::to_string)
     }
 
-    /// These, unless there are none: then why.
-    ///
-    /// # Errors
-    /// The first.
+    /// Fails with the first error if no offset was found.
     pub fn or_error(mut self) -> Result<Self, ClientError> {
         match self.unknown.pop_first() {
             Some((_, error)) if self.known.is_empty() => Err(error),
@@ -42,7 +40,7 @@ impl Ends {
         }
     }
 
-    /// The reasons for the missing offsets, in a sentence.
+    /// The reasons for the missing offsets, as one message.
     pub fn missing(&self) -> Option<String> {
         let reasons: Vec<String> = self.unknown.values().map(ToString::to_string).collect();
         (!reasons.is_empty()).then(|| reasons.join("; "))
@@ -50,9 +48,6 @@ impl Ends {
 }
 
 /// The partitions of a topic.
-///
-/// # Errors
-/// There is no such topic, or nobody answers.
 pub async fn partitions(
     consumer: &SimpleConsumer,
     topic: &TopicName,
@@ -84,11 +79,12 @@ pub async fn offsets(
     ends
 }
 
-/// Returns when a partition has had no leader for a while. The concurrent offset request refreshes the metadata.
+/// Returns when a partition has had no leader for a while. The concurrent offset request refreshes the
+/// metadata.
 async fn stays_leaderless(consumer: &SimpleConsumer, partition: &TopicPartition) {
     let mut led = Instant::now();
-    while led.elapsed() < LEADERLESS {
-        sleep(LOOK).await;
+    while led.elapsed() < LEADER_TIMEOUT {
+        sleep(LEADER_POLL_INTERVAL).await;
         if consumer.cluster().known().leader(&partition.topic, partition.partition).is_some() {
             led = Instant::now();
         }

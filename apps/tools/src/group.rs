@@ -50,33 +50,33 @@ pub struct Named {
     bootstrap: Bootstrap,
 }
 
-/// Where a group is to go on.
+/// Options of `reset-offsets`.
 #[derive(Args)]
 pub struct Reset {
     #[command(flatten)]
     named: Named,
 
-    /// Only these topics; by default all that the group has committed offsets of
+    /// Only these topics; by default all for which the group has committed offsets
     #[arg(long = "topic", value_name = "TOPIC", value_parser = topic_name)]
     topics: Vec<TopicName>,
 
     #[command(flatten)]
-    to: To,
+    to: ResetTarget,
 
-    /// Do it; without this the new offsets are only shown
+    /// Apply the reset; without this the new offsets are only shown
     #[arg(long)]
     execute: bool,
 }
 
-/// One of these.
+/// The target of a reset.
 #[derive(Args)]
 #[group(required = true, multiple = false)]
-pub struct To {
-    /// To the first record that is still there
+pub struct ResetTarget {
+    /// To the earliest record that is retained
     #[arg(long)]
     to_earliest: bool,
 
-    /// To the end: only what comes from now on
+    /// To the end: only records that arrive from now on
     #[arg(long)]
     to_latest: bool,
 
@@ -84,11 +84,11 @@ pub struct To {
     #[arg(long, value_name = "TIME", value_parser = time)]
     to_time: Option<Timestamp>,
 
-    /// To this offset of each partition, or as near as there are records
+    /// To this offset of each partition, or the nearest valid one
     #[arg(long, value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
     to_offset: Option<i64>,
 
-    /// To the first record of so long ago: 90s, 15m, 6h, 2d
+    /// To the first record of this long ago: 90s, 15m, 6h, 2d
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     by_duration: Option<Duration>,
 }
@@ -166,8 +166,8 @@ fn partition_rows(group: &Group) -> Vec<[String; 7]> {
     let mut rows =
         vec![["topic", "partition", "committed", "end", "lag", "member", "host"].map(str::to_owned)];
     for row in &group.partitions {
-        let holder = row.member.as_ref().and_then(|id| members.get(id).copied());
-        let [member, host] = holder.map_or_else(|| ["-"; 2].map(str::to_owned), named_at);
+        let owner = row.member.as_ref().and_then(|id| members.get(id).copied());
+        let [member, host] = owner.map_or_else(|| ["-"; 2].map(str::to_owned), named_at);
         let [end, lag] = [row.end.map(Offset::raw), row.lag]
             .map(|value| value.map_or("?".to_owned(), |value| value.to_string()));
         rows.push([
@@ -201,35 +201,35 @@ async fn reset(options: Reset) -> Result<(), Failure> {
     };
     let mut topics: BTreeSet<TopicName> = options.topics.into_iter().collect();
     if topics.is_empty() {
-        topics.extend(before.keys().map(|place| place.topic.clone()));
+        topics.extend(before.keys().map(|id| id.topic.clone()));
     }
     if topics.is_empty() {
-        let sentence = format!("group '{group}' has committed nothing; say which topics with --topic");
-        return Err(Failure::Refused(sentence));
+        let why = format!("group '{group}' has committed nothing; say which topics with --topic");
+        return Err(Failure::Refused(why));
     }
     let reader = consumer(&admin);
-    let mut places: Vec<TopicPartition> = Vec::new();
+    let mut partitions: Vec<TopicPartition> = Vec::new();
     for topic in &topics {
-        places.extend(ends::partitions(&reader, topic).await?);
+        partitions.extend(ends::partitions(&reader, topic).await?);
     }
-    let starts = ends::offsets(&reader, places.iter().cloned(), OffsetSpec::Earliest).await;
+    let starts = ends::offsets(&reader, partitions.iter().cloned(), OffsetSpec::Earliest).await;
     let ends = ends::offsets(&reader, starts.known.keys().cloned(), OffsetSpec::Latest).await;
-    let wanted = match spec(&options.to) {
+    let targets = match spec(&options.to) {
         Some(spec) => ends::offsets(&reader, ends.known.keys().cloned(), spec).await,
         None => ends::Ends::default(),
     };
     let mut after: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
-    for (place, end) in ends.known.iter().filter(|(place, _)| !wanted.unknown.contains_key(*place)) {
-        let start = starts.known.get(place).copied().unwrap_or(Offset::ZERO);
-        // Nothing after that time: what comes next.
+    for (id, end) in ends.known.iter().filter(|(id, _)| !targets.unknown.contains_key(*id)) {
+        let start = starts.known.get(id).copied().unwrap_or(Offset::ZERO);
+        // Without a record after that time, the group resumes at the end.
         let offset = match options.to.to_offset {
             Some(offset) => Offset::new(offset.clamp(start.raw(), end.raw())),
-            None => wanted.known.get(place).copied().filter(|offset| offset.raw() >= 0).unwrap_or(*end),
+            None => targets.known.get(id).copied().filter(|offset| offset.raw() >= 0).unwrap_or(*end),
         };
-        after.insert(place.clone(), offset);
+        after.insert(id.clone(), offset);
     }
     let missing: Vec<String> =
-        [&starts, &ends, &wanted].into_iter().filter_map(ends::Ends::missing).collect();
+        [&starts, &ends, &targets].into_iter().filter_map(ends::Ends::missing).collect();
     if after.is_empty() && !missing.is_empty() {
         return Err(Failure::Failed(missing.join("; ")));
     }
@@ -242,9 +242,9 @@ async fn reset(options: Reset) -> Result<(), Failure> {
         })?;
     }
     let mut rows = vec![["topic", "partition", "committed", "new"].map(str::to_owned)];
-    rows.extend(places.iter().map(|place| {
-        let new = after.get(place).map_or_else(|| "?".to_owned(), ToString::to_string);
-        [place.topic.to_string(), place.partition.to_string(), shown(before.get(place)), new]
+    rows.extend(partitions.iter().map(|id| {
+        let new = after.get(id).map_or_else(|| "?".to_owned(), ToString::to_string);
+        [id.topic.to_string(), id.partition.to_string(), shown(before.get(id)), new]
     }));
     print(&rows)?;
     if !options.execute {
@@ -255,7 +255,7 @@ async fn reset(options: Reset) -> Result<(), Failure> {
 }
 
 /// The position to look up; none for an explicit offset.
-fn spec(to: &To) -> Option<OffsetSpec> {
+fn spec(to: &ResetTarget) -> Option<OffsetSpec> {
     if to.to_earliest {
         return Some(OffsetSpec::Earliest);
     }

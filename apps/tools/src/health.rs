@@ -1,4 +1,4 @@
-//! `loggos health`: asks `/readyz`, for container images that have no shell and no curl.
+//! `loggos health`: requests `/readyz`, for container images that have no shell and no curl.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -20,16 +20,16 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_HTTP_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     http: String,
 
-    /// Ask only whether the process answers, also while it starts
+    /// Check only that the process responds, also while it starts
     #[arg(long)]
     live: bool,
 
-    /// How long to wait for the answer, in milliseconds
+    /// How long to wait for the response, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     timeout_ms: u64,
 }
 
-/// Prints the server's answer, and fails unless it is healthy.
+/// Prints the server's response, and fails unless it is healthy.
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let address = dialable(&options.http);
     let failed = |why: &dyn Display| Failure::Failed(format!("{address} does not answer: {why}"));

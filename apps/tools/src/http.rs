@@ -18,12 +18,12 @@ use crate::Failure;
 use crate::credentials::{Access, Credentials};
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9644";
-/// A change of the membership takes its time; anything else is answered at once.
+/// Long enough for a membership change; other requests complete at once.
 const DEADLINE: Duration = Duration::from_secs(40);
 /// The longest response that is read.
 const RESPONSE_MAX: usize = 64 << 20;
 
-/// The server to ask.
+/// The server to contact.
 #[derive(Args)]
 pub struct Server {
     /// The HTTP port of any server [default: that of the data directory, or 127.0.0.1:9644]
@@ -48,14 +48,14 @@ impl Server {
         Self { http, credentials }
     }
 
-    /// Sends a request without a body. A refused login is a failure; any other status is a response.
+    /// Sends a request without a body. A rejected login is a failure; any other status is a response.
     pub async fn request(&self, method: &str, path: &str) -> Result<Response, Failure> {
         let access = self.credentials.resolve()?;
         let failed = |why: String| Failure::Failed(format!("--http: {} {why}", self.address(&access)));
         let response = tokio::time::timeout(DEADLINE, self.exchange(&access, method, path))
             .await
-            .map_err(|_| failed(format!("didn't answer within {} s", DEADLINE.as_secs())))?
-            .map_err(|error| failed(format!("can't be asked: {error}")))?;
+            .map_err(|_| failed(format!("didn't respond within {} s", DEADLINE.as_secs())))?
+            .map_err(|error| failed(format!("can't be reached: {error}")))?;
         match response.status {
             401 | 403 | 426 => Err(failed(format!(
                 "refuses ({}): use --client-config FILE, or --data-dir DIR on a server",
@@ -72,15 +72,15 @@ impl Server {
             .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned())
     }
 
-    async fn connect(&self, access: &Access) -> Result<Stream, String> {
+    async fn connect(&self, access: &Access) -> Result<Stream, Error> {
         let address = self.address(access);
-        let socket = TcpStream::connect(&address).await.map_err(|error| error.to_string())?;
-        access.file.security.settings().wrap(socket, &address).await
+        let socket = TcpStream::connect(&address).await.map_err(Error::Connect)?;
+        access.file.security.settings().wrap(socket, &address).await.map_err(Error::Handshake)
     }
 
-    async fn exchange(&self, access: &Access, method: &str, path: &str) -> Result<Response, String> {
+    async fn exchange(&self, access: &Access, method: &str, path: &str) -> Result<Response, Error> {
         let authorization = match access.file.security.settings().sasl {
-            Some(sasl) => Some(sasl.http_authorization().await?),
+            Some(sasl) => Some(sasl.http_authorization().await.map_err(Error::Login)?),
             None => None,
         };
         let stream = match self.connect(access).await {
@@ -89,17 +89,24 @@ impl Server {
         };
         // Unlike SCRAM, HTTP sends the password itself.
         let login = authorization.filter(|_| stream.is_tls());
-        send(stream, method, path, login).await.map_err(|error| error.to_string())
+        send(stream, method, path, login).await
     }
 }
 
 /// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    #[error(transparent)]
+    Connect(std::io::Error),
+    /// The released API of `loggos-trust` gives this cause and the next as text.
+    #[error("{0}")]
+    Handshake(String),
+    #[error("{0}")]
+    Login(String),
     #[error("its response is not HTTP")]
     NotHttp,
     #[error("{}", explain_cause(&**.0))]
-    Other(BoxError),
+    Exchange(BoxError),
 }
 
 /// Sends one request without a body, and reads the whole response.
@@ -110,7 +117,7 @@ pub async fn send(
     login: Option<Password>,
 ) -> Result<Response, Error> {
     let exchange = async {
-        // By its address, under which each server may be asked.
+        // A server always accepts its address as `Host`.
         let host = stream.tcp().peer_addr()?.to_string();
         let mut request = Request::builder().method(method).uri(path).header(HOST, host);
         if let Some(login) = login {
@@ -134,11 +141,11 @@ pub async fn send(
     };
     exchange.await.map_err(|error: BoxError| match error.downcast_ref::<hyper::Error>() {
         Some(error) if error.is_parse() => Error::NotHttp,
-        _ => Error::Other(error),
+        _ => Error::Exchange(error),
     })
 }
 
-/// The I/O error behind an error, with advice if it comes from TLS.
+/// The I/O error that caused an error, with advice if it comes from TLS.
 fn explain_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     causes.find_map(|cause| cause.downcast_ref()).map_or_else(|| error.to_string(), explain)
@@ -166,7 +173,7 @@ mod tests {
         let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n";
         assert_eq!(body_of(chunked).await.expect("whole"), "ok");
         let truncated = "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nrea";
-        assert!(matches!(body_of(truncated).await, Err(Error::Other(_))));
+        assert!(matches!(body_of(truncated).await, Err(Error::Exchange(_))));
         assert!(matches!(body_of("imok\r\n\r\n").await, Err(Error::NotHttp)));
     }
 }

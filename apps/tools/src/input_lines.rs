@@ -1,7 +1,7 @@
 //! Splits the input of `produce` into lines, in bounded memory. Pure.
 //!
-//! A byte-order mark is dropped, and UTF-16 after one becomes UTF-8. Lines end with LF or CR LF, or with CR in a text
-//! that has no LF. Other bytes pass unchanged. Called by `produce`.
+//! A byte-order mark is dropped, and UTF-16 after one becomes UTF-8. Lines end with LF or CR LF, or with CR
+//! in a text that has no LF. Other bytes pass unchanged.
 
 use bytes::{Buf, Bytes, BytesMut};
 use encoding_rs::{Decoder, Encoding, UTF_8};
@@ -19,6 +19,11 @@ pub enum Line {
     /// It was over the limit and is discarded.
     TooLong,
 }
+
+/// The input begins with a byte-order mark of UTF-32.
+#[derive(Debug, thiserror::Error)]
+#[error("it is UTF-32; convert it to UTF-8, or send its bytes with --raw")]
+pub struct Utf32Input;
 
 /// The state of one input.
 pub struct Splitter {
@@ -57,7 +62,7 @@ impl Splitter {
     }
 
     /// Takes the next bytes, or none at the end, and returns the lines that they complete.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Line>, &'static str> {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Line>, Utf32Input> {
         let (ended, mut lines) = (bytes.is_empty(), Vec::new());
         self.append(bytes, ended);
         if !self.sniffed {
@@ -84,10 +89,10 @@ impl Splitter {
         Ok(lines)
     }
 
-    fn sniff(&mut self, ended: bool) -> Result<(), &'static str> {
+    fn sniff(&mut self, ended: bool) -> Result<(), Utf32Input> {
         self.sniffed = true;
         if UTF_32_MARKS.iter().any(|mark| self.pending.starts_with(mark)) {
-            return Err("it is UTF-32; convert it to UTF-8, or send its bytes with --raw");
+            return Err(Utf32Input);
         }
         if let Some((encoding, length)) = Encoding::for_bom(&self.pending) {
             self.utf16 = (encoding != UTF_8).then(|| encoding.new_decoder_without_bom_handling());

@@ -1,4 +1,5 @@
-//! `--json` of the commands that list and describe: one JSON value on stdout, with `null` for what isn't known.
+//! `--json` of the commands that list and describe: one JSON value on stdout, with `null` for what isn't
+//! known.
 
 use std::io::{self, Write};
 

@@ -4,28 +4,28 @@
 //! |---|---|
 //! | `topic`, `reassign` | `loggos topic create, list, describe, alter, delete, reassign` |
 //! | `broker` | `loggos broker list, describe, drain` |
-//! | `placement` | which brokers are to keep what, for `reassign` and `drain` (pure) |
+//! | `placement` | the assignment of replicas to brokers, for `reassign` and `drain` (pure) |
 //! | `produce`, `input_lines` | `loggos produce`: lines to records |
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
 //! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
 //! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
-//! | `credentials`, `http` | who a tool is; requests to the HTTP port |
+//! | `credentials`, `http` | a tool's identity; requests to the HTTP port |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
 //! | `security` | `loggos security`, `loggos secret` |
 //! | `dump_log` | `loggos dump-log` |
-//! | `cell` | `loggos coordinator status, members, add, remove, replace, transfer` |
+//! | `ensemble` | `loggos coordinator status, members, add, remove, replace, transfer` |
 //! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
-//! | `ends` | offsets of many partitions, each by itself |
-//! | `options`, `table`, `json` | what several of them take and print |
+//! | `ends` | independent offset lookups in many partitions |
+//! | `options`, `table`, `json` | shared options and output formats |
 //!
-//! All but `dump-log`, `cell` and `recover` are clients like any other: they see Kafka's wire, or ZooKeeper's, and nothing else.
+//! All but `dump-log`, `ensemble` and `recover` are clients like any other: they see Kafka's wire, or
+//! ZooKeeper's, and nothing else.
 
 pub mod broker;
-pub mod cell;
 mod compaction;
 mod consume;
 mod consume_group;
@@ -33,6 +33,7 @@ mod credentials;
 mod doctor;
 mod dump_log;
 mod ends;
+pub mod ensemble;
 mod group;
 mod health;
 mod http;
@@ -89,7 +90,7 @@ pub enum ClientTool {
 pub enum OperatorTool {
     /// Measure this machine and a broker on it; or, with a subcommand, a running cluster
     Perf(perf::Options),
-    /// Look at the coordinator's tree, and change it, as if it were files
+    /// Browse and change the coordinator's tree, like a file system
     #[command(subcommand)]
     Registry(registry::Command),
     /// Show whether the cluster requires TLS and logins, or change that while it runs
@@ -99,13 +100,13 @@ pub enum OperatorTool {
     Secret(security::secret::Command),
     /// Show the batches in segment files (.log)
     DumpLog(dump_log::Options),
-    /// Check this machine and its cluster, and say what to do; exits with 1 for warnings and 2 for errors
+    /// Check this machine and its cluster, and suggest fixes; exits with 1 for warnings and 2 for errors
     Doctor(doctor::Options),
     /// Exit with 0 if a server is ready, and with 1 otherwise
     Health(health::Options),
-    /// Stands below `loggos coordinator`
+    /// The subcommands of `loggos coordinator`
     #[command(skip)]
-    Cell(cell::Command),
+    Ensemble(ensemble::Command),
 }
 
 impl ClientTool {
@@ -137,7 +138,7 @@ impl OperatorTool {
                 Self::DumpLog(options) => dump_log::run(&options),
                 Self::Doctor(options) => doctor::run(options).await,
                 Self::Health(options) => health::run(&options).await,
-                Self::Cell(command) => cell::run(command).await,
+                Self::Ensemble(command) => ensemble::run(command).await,
             }
         })
     }

@@ -1,4 +1,4 @@
-//! Options that several commands take, and what they are in the client's words. Called by the tools.
+//! Options that several commands share, and their translation into client configs.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use loggos_runtime::client_config::Target;
 use crate::Failure;
 use crate::credentials::{Access, Credentials};
 
-/// How long `send` waits for a topic or for room: a tool says soon that something is wrong.
+/// How long `send` waits for metadata or buffer space; short, so that a tool reports problems soon.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
 
 /// Where the cluster is, and how to log in.
 #[derive(Args, Clone, Debug)]
 pub struct Bootstrap {
-    /// Brokers to begin with; one that answers is enough [default: those of the client config or the data
+    /// The bootstrap brokers; one that responds is enough [default: those of the client config or the data
     /// directory, or 127.0.0.1:9092]
     #[arg(
         long,
@@ -48,17 +48,17 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 impl Bootstrap {
-    /// Who the tool is.
+    /// The tool's identity.
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// The cluster, after a first look whether anybody is there.
+    /// Connects to the cluster, and fails if no broker responds.
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
         Ok(self.connect().await?.0)
     }
 
-    /// The same, with the identity by which it was reached.
+    /// Like [`cluster`](Self::cluster), with the identity that was accepted.
     pub async fn connect(&self) -> Result<(Cluster, Access), Failure> {
         let mut access = self.credentials.resolve()?;
         let mut cluster = self.reach(&access).await;
@@ -99,9 +99,9 @@ pub enum AcksOption {
     All,
 }
 
-/// How to send.
+/// The producer's options.
 #[derive(Args, Clone, Debug)]
-pub struct Sending {
+pub struct ProducerOptions {
     /// When a record counts as written
     #[arg(long, value_enum, default_value = "all")]
     acks: AcksOption,
@@ -123,7 +123,7 @@ fn compression(name: &str) -> Result<Compression, String> {
     Compression::from_name(name).ok_or_else(|| "it must be none, gzip, snappy, lz4 or zstd".to_owned())
 }
 
-impl Sending {
+impl ProducerOptions {
     /// The producer's settings.
     pub fn config(&self, cluster: &Cluster) -> ProducerConfig {
         let defaults = ProducerConfig::default().with_cluster(cluster.config().clone());
@@ -145,7 +145,7 @@ impl Sending {
     }
 }
 
-/// A topic's name, by Kafka's rule.
+/// Parses a topic name, by Kafka's rules.
 pub fn topic_name(text: &str) -> Result<TopicName, String> {
     if TopicName::is_valid(text) {
         Ok(TopicName::from(text))

@@ -1,4 +1,4 @@
-//! Prints consumed records on stdout, as text or as JSON. Called by `consume` and `consume_group`.
+//! Prints consumed records on stdout, as text or as JSON.
 
 use std::io::{self, BufWriter, Write};
 
@@ -12,10 +12,10 @@ use serde::ser::SerializeTuple;
 
 use crate::Failure;
 
-/// Output that is gathered before it's written.
+/// The size of the output buffer.
 const OUTPUT_BUFFER: usize = 256 * 1024;
 
-/// How a record becomes a line.
+/// The output format of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// The value and a newline
@@ -24,12 +24,12 @@ pub enum Format {
     Json,
 }
 
-/// Whether somebody still reads stdout. A pipe without a reader says so to the next write, which may never come.
-fn is_read() -> bool {
+/// Whether stdout still has a reader. A closed pipe only fails the next write, which may never come.
+fn has_reader() -> bool {
     let stdout = io::stdout();
-    let mut looked_at = [PollFd::new(&stdout, PollFlags::empty())];
+    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut looked_at, Some(&now)).is_err() || !looked_at[0].revents().contains(PollFlags::ERR)
+    poll(&mut polled, Some(&now)).is_err() || !polled[0].revents().contains(PollFlags::ERR)
 }
 
 /// Where records go.
@@ -45,7 +45,7 @@ impl Output {
         Self { out, format, left: max.unwrap_or(u64::MAX) }
     }
 
-    /// Whether as many as were asked for are printed.
+    /// Whether `--max` records are printed.
     pub const fn is_full(&self) -> bool {
         self.left == 0
     }
@@ -70,7 +70,7 @@ impl Output {
     /// Flushes stdout, and checks that it still has a reader.
     pub fn flush(&mut self) -> Result<(), Failure> {
         self.out.flush()?;
-        if is_read() { Ok(()) } else { Err(Failure::Unread) }
+        if has_reader() { Ok(()) } else { Err(Failure::Unread) }
     }
 }
 

@@ -1,4 +1,5 @@
-//! `loggos produce`: lines of files or of stdin, one record each, written when the command ends.
+//! `loggos produce`: one record for each line of files or of stdin. All are acknowledged before the command
+//! exits.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -17,12 +18,12 @@ use tokio::sync::mpsc;
 
 use crate::Failure;
 use crate::input_lines::{Line, Splitter};
-use crate::options::{Bootstrap, Sending, pair, topic_name};
+use crate::options::{Bootstrap, ProducerOptions, pair, topic_name};
 
-/// Pieces of input that wait to be sent.
-const PIECES_AHEAD: usize = 4;
-/// Bytes asked of the input at a time.
-const PIECE: usize = 256 * 1024;
+/// Chunks of input that wait to be sent.
+const CHUNKS_AHEAD: usize = 4;
+/// The size of one read.
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Lines that were not written are listed up to this number; the rest are counted.
 const LISTED_FAILURES: usize = 10;
 
@@ -33,14 +34,15 @@ pub struct Options {
     #[arg(value_parser = topic_name)]
     topic: TopicName,
 
-    /// Files to read; stdin when there's none. CR LF and byte-order marks are removed, and UTF-16 after one becomes UTF-8
+    /// Files to read; stdin when there's none. CR LF and byte-order marks are removed, and UTF-16 after one
+    /// becomes UTF-8
     files: Vec<PathBuf>,
 
     /// Send everything to this partition; by default the key decides, or round robin
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
 
-    /// Take what stands in a line before this text as the key
+    /// Use the text before this separator as the key
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
 
@@ -52,58 +54,58 @@ pub struct Options {
     #[arg(long)]
     raw: bool,
 
-    /// The largest record, 1 MiB by default; longer lines are left out and listed at the end
+    /// The largest record, 1 MiB by default; longer lines are skipped and listed at the end
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1024..=100 * 1024 * 1024))]
     max_record_bytes: Option<u32>,
 
-    /// Say at the end how much was sent
+    /// Print at the end how much was sent
     #[arg(long)]
     verbose: bool,
 
     #[command(flatten)]
-    sending: Sending,
+    producer: ProducerOptions,
 
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
 /// The lines that one read has completed.
-struct Piece {
+struct Chunk {
     lines: Vec<Line>,
-    first: Place,
+    first: LinePosition,
     read: u64,
 }
 
-/// Where a line is: the index of its file, and its number from 1.
-type Place = (usize, u64);
+/// The index of a line's file, and the line's number from 1.
+type LinePosition = (usize, u64);
 
 /// The outcomes of the records.
 #[derive(Default)]
 struct Tally {
-    waiting: VecDeque<(Place, Delivery)>,
+    waiting: VecDeque<(LinePosition, Delivery)>,
     sent: u64,
     bytes: u64,
     failed: u64,
-    listed: Vec<(Place, String)>,
+    listed: Vec<(LinePosition, String)>,
 }
 
 impl Tally {
-    fn note<T>(&mut self, place: Place, outcome: Result<T, impl Display>) {
+    fn note<T>(&mut self, position: LinePosition, outcome: Result<T, impl Display>) {
         if let Err(error) = outcome {
             self.failed += 1;
             if self.listed.len() < LISTED_FAILURES {
-                self.listed.push((place, error.to_string()));
+                self.listed.push((position, error.to_string()));
             }
         }
     }
 
-    /// Takes the outcomes that are there, without waiting.
+    /// Collects the completed deliveries, without waiting.
     fn collect(&mut self) {
-        while let Some(&mut (place, ref mut delivery)) = self.waiting.front_mut()
+        while let Some(&mut (position, ref mut delivery)) = self.waiting.front_mut()
             && let Some(outcome) = delivery.try_outcome()
         {
             self.waiting.pop_front();
-            self.note(place, outcome);
+            self.note(position, outcome);
         }
     }
 
@@ -114,8 +116,8 @@ impl Tally {
             .listed
             .iter()
             .map(|((file, line), why)| format!("{}, line {line}: {why}", name(files, *file)));
-        let sentence = format!("{} of {} records were not written:", self.failed, self.sent);
-        (self.failed > 0).then(|| (sentence, each.collect()))
+        let summary = format!("{} of {} records were not written:", self.failed, self.sent);
+        (self.failed > 0).then(|| (summary, each.collect()))
     }
 }
 
@@ -128,34 +130,35 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let started = Instant::now();
     let bar = progress(&options.files)?;
     let cluster = options.bootstrap.cluster().await?;
-    let mut config = options.sending.config(&cluster);
+    let mut config = options.producer.config(&cluster);
     if let Some(limit) = options.max_record_bytes {
         config.max_request_bytes = limit as usize;
         config.batch_bytes = config.batch_bytes.min(limit as usize);
     }
     let line_limit = config.max_request_bytes;
     let producer = Producer::with_security(config, cluster.security().clone());
-    // The topic is looked at before anything is read: a wrong name shall not swallow the input.
+    // Checks the topic first, so that a wrong name does not consume the input.
     producer.cluster().topic(&options.topic).await?;
-    let (pieces, mut ahead) = mpsc::channel(PIECES_AHEAD);
+    let (chunks, mut ahead) = mpsc::channel(CHUNKS_AHEAD);
     let (files, raw) = (options.files.clone(), options.raw);
-    let reading = tokio::task::spawn_blocking(move || read_all(&files, line_limit, raw, &pieces));
+    let reading = tokio::task::spawn_blocking(move || read_all(&files, line_limit, raw, &chunks));
     let mut tally = Tally::default();
-    while let Some(piece) = ahead.recv().await {
-        bar.inc(piece.read);
-        send_lines(&producer, &options, line_limit, piece, &mut tally).await?;
+    while let Some(input_chunk) = ahead.recv().await {
+        bar.inc(input_chunk.read);
+        send_lines(&producer, &options, line_limit, input_chunk, &mut tally).await?;
         tally.collect();
     }
     let input =
         reading.await.map_err(|error| Failure::Failed(format!("reading the input failed: {error}")))?;
     producer.close().await?;
-    for (place, delivery) in std::mem::take(&mut tally.waiting) {
-        tally.note(place, delivery.await);
+    for (position, delivery) in std::mem::take(&mut tally.waiting) {
+        tally.note(position, delivery.await);
     }
     bar.finish_and_clear();
     // Lines read before a file failed are written; the failure is still reported.
-    let (sentence, lines) = tally.failures(&options.files).unzip();
-    let failures: Vec<String> = input.err().into_iter().chain(sentence).collect();
+    let (summary, lines) = tally.failures(&options.files).unzip();
+    let failures: Vec<String> =
+        input.err().map(|error| error.to_string()).into_iter().chain(summary).collect();
     if !failures.is_empty() {
         return Err(Failure::Listed(failures.join("; "), lines.unwrap_or_default()));
     }
@@ -166,7 +169,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A bar over the files' sizes; hidden where it has no place.
+/// A progress bar over the files' sizes; hidden for stdin.
 fn progress(files: &[PathBuf]) -> Result<ProgressBar, Failure> {
     if files.is_empty() {
         return Ok(ProgressBar::hidden());
@@ -183,7 +186,7 @@ async fn send_lines(
     producer: &Producer,
     options: &Options,
     line_limit: usize,
-    piece: Piece,
+    input_chunk: Chunk,
     tally: &mut Tally,
 ) -> Result<(), Failure> {
     let partition = options.partition.map(PartitionId::new);
@@ -192,21 +195,23 @@ async fn send_lines(
         value: Some(Bytes::copy_from_slice(value.as_bytes())),
     };
     let headers: Vec<RecordHeader> = options.header.iter().map(header).collect();
-    for (number, line) in (piece.first.1..).zip(piece.lines) {
-        let place = (piece.first.0, number);
+    for (number, line) in (input_chunk.first.1..).zip(input_chunk.lines) {
+        let position = (input_chunk.first.0, number);
         tally.sent += 1;
         let Line::Text(line) = line else {
-            tally
-                .note::<()>(place, Err(format!("it is longer than {line_limit} bytes (--max-record-bytes)")));
+            tally.note::<()>(
+                position,
+                Err(format!("it is longer than {line_limit} bytes (--max-record-bytes)")),
+            );
             continue;
         };
         let (key, value) = split_key(&line, options.key_separator.as_deref());
         let message = Message { key, value: Some(value), headers: headers.clone(), timestamp: None };
         tally.bytes += line.len() as u64;
         match producer.queue(&options.topic, partition, message).await {
-            Ok(delivery) => tally.waiting.push_back((place, delivery)),
+            Ok(delivery) => tally.waiting.push_back((position, delivery)),
             // The next record may fit.
-            Err(error @ ClientError::RecordTooLarge { .. }) => tally.note::<()>(place, Err(error)),
+            Err(error @ ClientError::RecordTooLarge { .. }) => tally.note::<()>(position, Err(error)),
             Err(error) => return Err(error.into()),
         }
     }
@@ -225,20 +230,29 @@ fn split_key(line: &Bytes, separator: Option<&str>) -> (Option<Bytes>, Bytes) {
     }
 }
 
-/// Reads the files, or stdin, on a thread of its own; ends early when nobody takes the pieces any more.
+/// A file or stdin could not be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{input}: {error}")]
+struct ReadError {
+    input: String,
+    #[source]
+    error: io::Error,
+}
+
+/// Reads the files or stdin on a blocking thread, and stops early if the receiver is dropped.
 fn read_all(
     files: &[PathBuf],
     line_limit: usize,
     raw: bool,
-    pieces: &mpsc::Sender<Piece>,
-) -> Result<(), String> {
+    chunks: &mpsc::Sender<Chunk>,
+) -> Result<(), ReadError> {
     for index in 0..files.len().max(1) {
         let mut splitter = Splitter::new(line_limit, raw);
         let outcome = match files.get(index) {
-            Some(file) => File::open(file).and_then(|file| read_pieces(file, index, &mut splitter, pieces)),
-            None => read_pieces(io::stdin().lock(), index, &mut splitter, pieces),
+            Some(file) => File::open(file).and_then(|file| read_pieces(file, index, &mut splitter, chunks)),
+            None => read_pieces(io::stdin().lock(), index, &mut splitter, chunks),
         };
-        outcome.map_err(|error| format!("{}: {error}", name(files, index)))?;
+        outcome.map_err(|error| ReadError { input: name(files, index), error })?;
         if splitter.lossy {
             loggos_runtime::telemetry::complain(&format!(
                 "{}: invalid UTF-16 was replaced by U+FFFD",
@@ -253,18 +267,18 @@ fn read_pieces(
     mut input: impl Read,
     index: usize,
     splitter: &mut Splitter,
-    pieces: &mpsc::Sender<Piece>,
+    chunks: &mpsc::Sender<Chunk>,
 ) -> io::Result<()> {
-    let (mut chunk, mut number) = (vec![0; PIECE], 1);
+    let (mut chunk, mut number) = (vec![0; CHUNK_BYTES], 1);
     loop {
         let read = match input.read(&mut chunk) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             outcome => outcome?,
         };
         let lines = splitter.push(&chunk[..read]).map_err(io::Error::other)?;
-        let piece = Piece { lines, first: (index, number), read: read as u64 };
-        number += piece.lines.len() as u64;
-        if pieces.blocking_send(piece).is_err() || read == 0 {
+        let input_chunk = Chunk { lines, first: (index, number), read: read as u64 };
+        number += input_chunk.lines.len() as u64;
+        if chunks.blocking_send(input_chunk).is_err() || read == 0 {
             return Ok(());
         }
     }
@@ -275,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_stands_before_the_first_separator() {
+    fn the_key_precedes_the_first_separator() {
         let line = Bytes::from_static(b"k::v::w");
         assert_eq!(split_key(&line, Some("::")), (Some("k".into()), "v::w".into()));
         assert_eq!(split_key(&line, Some("#")), (None, line.clone()));

@@ -1,5 +1,4 @@
-//! `loggos topic reassign`: what has to move for a topic's replicas to be where `placement` wants them, and the moving
-//! itself.
+//! `loggos topic reassign`: plans a topic's reassignment with `placement`, and executes it.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -15,27 +14,27 @@ use tokio::time::sleep;
 
 use crate::Failure;
 use crate::options::{Bootstrap, topic_name};
-use crate::placement::{self, Placed};
+use crate::placement::{self, Assignment};
 
-/// Between two looks at how far it is.
-const PAUSE: Duration = Duration::from_millis(200);
-/// The configs that a throttled move sets, and takes back in the end.
+/// The pause between two progress checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The configs that a throttled reassignment sets, and removes at its end.
 const REPLICAS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 const RATES: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
 
-/// A topic, and where it is to be.
+/// Options of `reassign`.
 #[derive(Args)]
 pub struct Options {
     /// The topic
     #[arg(value_name = "NAME", value_parser = topic_name)]
     topic: TopicName,
 
-    /// The brokers that are to hold it; by default all that are there
+    /// The target brokers; by default all live ones
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     brokers: Vec<i32>,
 
-    /// How many copies there are to be; by default as many as now
+    /// The new replication factor; by default the current one
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
 
@@ -47,7 +46,7 @@ pub struct Options {
     #[arg(long, conflicts_with_all = ["brokers", "replication_factor", "throttle"])]
     cancel: bool,
 
-    /// Copy no faster than so many bytes a second per broker
+    /// Limit replication to this many bytes per second per broker
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     throttle: Option<u64>,
 
@@ -55,12 +54,12 @@ pub struct Options {
     bootstrap: Bootstrap,
 }
 
-/// Where a topic's replicas are, and where they go.
+/// A topic's current and target replicas.
 pub struct ReassignPlan {
     /// The replica lists that change.
     pub moves: BTreeMap<TopicPartition, Option<Vec<BrokerId>>>,
-    now: Placed,
-    wanted: Placed,
+    current: Assignment,
+    target: Assignment,
     moving: BTreeMap<TopicPartition, Reassignment>,
     live: Vec<BrokerId>,
 }
@@ -73,24 +72,26 @@ impl ReassignPlan {
         brokers: &[i32],
         factor: Option<usize>,
     ) -> Result<Self, Failure> {
-        // Before the topic: a move that ends in between then does no harm.
+        // Read before the topic, so that a reassignment that completes in between does no harm.
         let moving = moves_of(admin, name).await?;
         let mut topic = admin.describe_topic(name).await?;
         placement::complete_moves([(name, &mut topic)], &moving);
-        let now: Placed = topic.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
+        let current: Assignment =
+            topic.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
         let nodes = admin.describe_cluster().await?.brokers;
         let live: Vec<BrokerId> = nodes.iter().map(|node| node.id).collect();
-        let asked: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
-        if let Some(dead) = asked.iter().find(|broker| !live.contains(broker)) {
+        let requested: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
+        if let Some(dead) = requested.iter().find(|broker| !live.contains(broker)) {
             return Err(Failure::Refused(format!("--brokers: broker {dead} is not there")));
         }
-        let targets =
-            placement::racks(nodes.iter().filter(|node| asked.is_empty() || asked.contains(&node.id)));
-        let wanted = placement::plan(&now, &targets, factor).ok_or_else(|| {
+        let targets = placement::racks(
+            nodes.iter().filter(|node| requested.is_empty() || requested.contains(&node.id)),
+        );
+        let target = placement::plan(&current, &targets, factor).ok_or_else(|| {
             Failure::Refused(format!("{} brokers can't hold so many copies of each partition", targets.len()))
         })?;
-        let moves = changes(name, &now, &wanted);
-        Ok(Self { moves, now, wanted, moving, live })
+        let moves = changes(name, &current, &target);
+        Ok(Self { moves, current, target, moving, live })
     }
 }
 
@@ -101,7 +102,7 @@ async fn moves_of(
     Ok(admin.reassignments().await?.into_iter().filter(|(partition, _)| partition.topic == *topic).collect())
 }
 
-/// Does it, and waits until it is done.
+/// Reassigns the topic, and waits until that has completed.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
     if options.cancel {
@@ -114,8 +115,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         &options.brokers,
         options.replication_factor.map(usize::from),
     );
-    let ReassignPlan { moves, now, wanted, moving, live } = plan.await?;
-    print(&now, &wanted, moving.len())?;
+    let ReassignPlan { moves, current, target, moving, live } = plan.await?;
+    print(&current, &target, moving.len())?;
     if options.dry_run || (moves.is_empty() && moving.is_empty()) {
         return Ok(());
     }
@@ -125,7 +126,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     };
     let moved = async {
         if !moves.is_empty() {
-            refuse_failures(&admin.reassign(&moves).await?)?;
+            check_outcomes(&admin.reassign(&moves).await?)?;
         }
         // Also wait for the moves that an earlier call began.
         wait(&admin, moves.keys().chain(moving.keys())).await
@@ -140,10 +141,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 /// The reassignments to request; none of them is a cancellation.
 fn changes(
     topic: &TopicName,
-    now: &Placed,
-    wanted: &Placed,
+    current: &Assignment,
+    target: &Assignment,
 ) -> BTreeMap<TopicPartition, Option<Vec<BrokerId>>> {
-    let differs = wanted.iter().filter(|(id, replicas)| now.get(id) != Some(replicas));
+    let differs = target.iter().filter(|(id, replicas)| current.get(id) != Some(replicas));
     differs
         .map(|(id, replicas)| {
             (TopicPartition { topic: topic.clone(), partition: *id }, Some(replicas.clone()))
@@ -160,11 +161,11 @@ async fn cancel(
         return Err(Failure::Refused(format!("nothing of '{topic}' is moving")));
     }
     let moves = moving.into_keys().map(|partition| (partition, None)).collect();
-    refuse_failures(&admin.reassign(&moves).await?)
+    check_outcomes(&admin.reassign(&moves).await?)
 }
 
-/// The first partition that couldn't be, as a sentence.
-pub fn refuse_failures(outcomes: &[Outcome]) -> Result<(), Failure> {
+/// Fails with the error of the first partition that has one.
+pub fn check_outcomes(outcomes: &[Outcome]) -> Result<(), Failure> {
     match outcomes.iter().find(|outcome| !outcome.code.is_none()) {
         None => Ok(()),
         Some(failed) => {
@@ -174,7 +175,7 @@ pub fn refuse_failures(outcomes: &[Outcome]) -> Result<(), Failure> {
     }
 }
 
-/// Waits until none of `partitions` moves.
+/// Waits until none of `partitions` is being reassigned.
 pub(super) async fn wait(
     admin: &Admin,
     partitions: impl Iterator<Item = &TopicPartition> + Clone,
@@ -188,13 +189,15 @@ pub(super) async fn wait(
         if !bar.is_hidden() {
             draw(&bar, admin).await;
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Shows the progress of all moves, since they share the brokers. A finished one stays in the total.
 async fn draw(bar: &ProgressBar, admin: &Admin) {
-    let Ok(inspector) = Inspector::begin(admin.cluster(), PAUSE, Default::default()).await else { return };
+    let Ok(inspector) = Inspector::begin(admin.cluster(), POLL_INTERVAL, Default::default()).await else {
+        return;
+    };
     let Some(moves) = inspector.moves().await else { return };
     let total = bar.length().unwrap_or(0).max(moves.bytes.unsigned_abs());
     bar.set_length(total);
@@ -229,12 +232,12 @@ async fn release(admin: &Admin, set: Set) -> Result<(), Failure> {
 }
 
 /// One line per partition that changes, and one for those that `moving` counts.
-fn print(now: &Placed, wanted: &Placed, moving: usize) -> Result<(), Failure> {
+fn print(current: &Assignment, target: &Assignment, moving: usize) -> Result<(), Failure> {
     let mut out = terminal::stdout();
     let shown =
         |replicas: &[BrokerId]| replicas.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    for (id, replicas) in wanted {
-        let before = now.get(id).map(Vec::as_slice).unwrap_or_default();
+    for (id, replicas) in target {
+        let before = current.get(id).map(Vec::as_slice).unwrap_or_default();
         if before != replicas {
             writeln!(out, "partition {id}: {} -> {}", shown(before), shown(replicas))?;
         }

@@ -1,4 +1,4 @@
-//! `loggos coordinator recover`: shows what a stopped survivor has, and makes a new cell out of it.
+//! `loggos coordinator recover`: shows the state of a stopped survivor, and makes a new ensemble out of it.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -13,10 +13,10 @@ use loggos_trust::{Trust, TrustOptions};
 use crate::Failure;
 
 const CONSEQUENCES: &str = "
-Whatever the cell decided after this server's last entry is lost: topics, configs, ACLs, users, committed
+Whatever the ensemble decided after this server's last entry is lost: topics, configs, ACLs, users, committed
 offsets, transactions and ISR changes. If several servers survive, recover the one with the highest slot.
 All sessions end. Epochs and ids skip ahead, so that none is issued twice.
-The other servers must stay down: two of them that cannot reach this one would go on as the old cell.
+The other servers must stay down: two of them that cannot reach this one would go on as the old ensemble.
 ";
 
 /// The survivor, and the confirmation.
@@ -31,26 +31,26 @@ pub struct Options {
     yes: bool,
 }
 
-/// Runs it.
+/// Runs the command.
 pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
-    let refused = |why: &dyn std::fmt::Display| Failure::Refused(format!("--data-dir: {why}"));
+    let invalid = |why: &dyn std::fmt::Display| Failure::Refused(format!("--data-dir: {why}"));
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(FsDisk), data_dir.join("coordinator"));
     if !dir.is_dir() {
-        return Err(refused(&RecoveryError::NoMember(data_dir)));
+        return Err(invalid(&RecoveryError::NoMember(data_dir)));
     }
     let _lock = loggos_runtime::data_dir::claim(&data_dir).map_err(Failure::usage)?;
-    refuse_other_user(&dir)?;
-    let survivor = Survivor::open(&disk, &dir).map_err(|error| refused(&error))?;
+    require_owner(&dir)?;
+    let survivor = Survivor::open(&disk, &dir).map_err(|error| invalid(&error))?;
     let mut text = describe(survivor.preview());
     if survivor.is_standalone() {
         return Ok(writeln!(io::stdout(), "{text}\nThis server is a cell of its own already: start it.")?);
     }
     let names = vec!["localhost".to_owned()];
     let trust = Trust::open(TrustOptions { data_dir: Some(data_dir), names, ..TrustOptions::default() });
-    let peers = survivor.peers(&trust.map_err(|error| refused(&error))?).await;
+    let peers = survivor.peers(&trust.map_err(|error| invalid(&error))?).await;
     for (member, state) in &peers {
         let state = match state {
-            PeerState::Lost => "does not answer as a member",
+            PeerState::Lost => "does not respond as a member",
             PeerState::Running => "runs without a leader, and may have more: stop it, and compare",
             PeerState::Serving => "runs and has a leader",
             PeerState::Recovered => "has been recovered already",
@@ -60,13 +60,13 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     // A closed pipe must not pass for a finished recovery.
     let unprinted = |error: io::Error| Failure::Failed(format!("nothing is changed: {error}"));
     write!(io::stdout(), "{text}{CONSEQUENCES}").map_err(unprinted)?;
-    let any = |wanted| peers.iter().any(|(_, state)| *state == wanted);
+    let any = |expected| peers.iter().any(|(_, state)| *state == expected);
     let obstacle = if any(PeerState::Recovered) {
-        Some(format!("move {} away, and this server joins the recovered cell", dir.display()))
+        Some(format!("move {} away, and this server joins the recovered ensemble", dir.display()))
     } else if any(PeerState::Serving) || survivor.has_majority(&peers) {
-        Some("the cell still has a majority; start this server again".to_owned())
+        Some("the ensemble still has a majority; start this server again".to_owned())
     } else if any(PeerState::Running) {
-        Some("stop the other servers of the cell first".to_owned())
+        Some("stop the other servers of the ensemble first".to_owned())
     } else {
         (!yes).then(|| "repeat with --yes".to_owned())
     };
@@ -76,11 +76,11 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     let cell =
         survivor.recover().map_err(|error| Failure::Failed(format!("{error}; run the recovery again")))?;
     let next = "Start it as before, and then its replacements on empty directories.";
-    Ok(writeln!(io::stdout(), "\nThis server is now the only member of cell {cell}.\n{next}")?)
+    Ok(writeln!(io::stdout(), "\nThis server is now the only member of ensemble {cell}.\n{next}")?)
 }
 
-/// Files that root creates would be closed to the server's own user.
-fn refuse_other_user(dir: &std::path::Path) -> Result<(), Failure> {
+/// The server's own user could not open files that root creates.
+fn require_owner(dir: &std::path::Path) -> Result<(), Failure> {
     let owner = std::os::unix::fs::MetadataExt::uid(&dir.metadata()?);
     if owner == rustix::process::geteuid().as_raw() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `loggos registry`: the coordinator's tree as files: ls, get, set, watch. It speaks to any ZooKeeper.
+//! `loggos registry ls, get, set, watch`: the coordinator's tree as files. It works with any ZooKeeper.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -11,13 +11,13 @@ use loggos_runtime::terminal;
 use crate::credentials::{Access, Credentials};
 use crate::{Failure, registry_access, registry_user};
 
-/// How long the ensemble keeps our session when we vanish.
+/// How long the ensemble keeps the session if this process dies.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The subcommands of `loggos registry`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Print the names of the nodes below a node
+    /// Print the names of a node's children
     Ls(Ls),
     /// Print a node's data
     Get(Named),
@@ -37,8 +37,7 @@ pub struct Named {
     #[arg(value_name = "PATH", value_parser = path)]
     path: String,
 
-    /// The ensemble, Loggos' or ZooKeeper's; 127.0.0.1:2181 where neither this nor LOGGOS_COORDINATOR, the variable of a
-    /// broker on an ensemble elsewhere, says another
+    /// The ensemble, Loggos' or ZooKeeper's; by default $LOGGOS_COORDINATOR, or 127.0.0.1:2181
     #[arg(long, env = "LOGGOS_REGISTRY", value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 
@@ -51,8 +50,8 @@ pub struct Named {
     data_dir: Option<PathBuf>,
 }
 
-/// Where a server on this machine has its coordinator.
-const USUAL: &str = "127.0.0.1:2181";
+/// The default address of a local coordinator.
+const DEFAULT_ADDRESS: &str = "127.0.0.1:2181";
 
 impl Named {
     fn ensemble(&self, access: &Access) -> String {
@@ -61,7 +60,7 @@ impl Named {
             .clone()
             .or_else(of_broker)
             .or_else(|| access.local_address("coordinator"))
-            .unwrap_or_else(|| USUAL.to_owned())
+            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned())
     }
 }
 
@@ -71,7 +70,7 @@ pub struct Ls {
     #[command(flatten)]
     named: Named,
 
-    /// Also print each node's bytes, version, zxid of its last change, and the session that it goes with
+    /// Also print each node's size, version, last modified zxid and ephemeral owner
     #[arg(long, short)]
     long: bool,
 }
@@ -90,7 +89,7 @@ pub struct Set {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..), conflicts_with = "create")]
     version: Option<i32>,
 
-    /// Make the node, and those above it, if it isn't there
+    /// Create the node and its parents if it does not exist
     #[arg(long)]
     create: bool,
 }
@@ -101,7 +100,7 @@ pub struct Watch {
     #[command(flatten)]
     named: Named,
 
-    /// End after so many changes
+    /// Stop after this many changes
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 }
@@ -114,7 +113,7 @@ fn path(text: &str) -> Result<String, String> {
     }
 }
 
-/// Runs it to its end.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::User(command) => registry_user::run(command).await,
@@ -185,17 +184,17 @@ async fn get(named: &Named) -> Result<(), Failure> {
 async fn write(set: &Set) -> Result<(), Failure> {
     let (path, data) = (set.named.path.as_str(), set.text.as_bytes());
     let session = connect(&set.named).await?;
-    let refused = |error: RegistryError| failed(path, &error);
+    let failure = |error: RegistryError| failed(path, &error);
     match session.set(path, data, set.version).await {
         Err(RegistryError::Absent) if set.create => {
             for (at, _) in path.match_indices('/').skip(1) {
-                session.create_if_absent(&path[..at], b"").await.map_err(refused)?;
+                session.create_if_absent(&path[..at], b"").await.map_err(failure)?;
             }
-            session.create_if_absent(path, data).await.map_err(refused)?;
-            // Somebody else may have made it.
-            session.set(path, data, None).await.map_err(refused)?;
+            session.create_if_absent(path, data).await.map_err(failure)?;
+            // Another client may have created it.
+            session.set(path, data, None).await.map_err(failure)?;
         }
-        other => drop(other.map_err(refused)?),
+        other => drop(other.map_err(failure)?),
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ fn subtree(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Runs it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(&connect(&options.target).await?, &options).await,
@@ -98,7 +98,7 @@ async fn find(cluster: &SecuredCluster, node: &str) -> Result<Option<RegistryUse
     Ok(found.and_then(|found| RegistryUser::open(&found.data, &cluster.policy.secret, node)))
 }
 
-/// Before a user's record goes: keeps its unmarked certificate, if it has one, from ever counting as a Kafka user's.
+/// Keeps the unmarked certificate of a user that is being removed from ever counting as a Kafka user's.
 async fn retire_certificate(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
     let Some(since) = find(cluster, &node_of(name)?).await?.and_then(|user| user.unmarked_since()) else {
         return Ok(());
@@ -150,7 +150,8 @@ enum Login {
     Certificate(IssuedCertificate),
 }
 
-/// Waits for the next second and returns it. Certificates count in seconds, and a namesake's earlier one must not pass.
+/// Waits for the next second and returns it. Certificates count in seconds, and an earlier one of the same
+/// name must not pass.
 async fn fresh_second() -> i64 {
     let now = || loggos_registry::clock::now().raw();
     let next = now() / 1000 + 1;
@@ -179,14 +180,14 @@ impl Create {
 
     fn password(&self) -> Result<Option<Password>, Failure> {
         let Some(path) = &self.password_file else { return Ok((!self.certificate).then(Password::generate)) };
-        let refused = |why: String| Failure::Refused(format!("--password-file: {}: {why}", path.display()));
-        let bytes = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
+        let invalid = |why: String| Failure::Refused(format!("--password-file: {}: {why}", path.display()));
+        let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
         match loggos_trust::text::decode(&bytes)
-            .map_err(|error| refused(error.to_string()))?
+            .map_err(|error| invalid(error.to_string()))?
             .trim_end_matches(['\r', '\n'])
         {
             line if line.is_empty() || line.contains('\n') => {
-                Err(refused("it must have one line".to_owned()))
+                Err(invalid("it must have one line".to_owned()))
             }
             line => Ok(Some(line.into())),
         }
@@ -209,7 +210,7 @@ fn write_files(dir: &Path, name: &str, login: &Login, authority: &Authority) -> 
                 "jaas.conf",
                 &format!("Client {{\n  {module} required username=\"{user}\" password=\"{secret}\";\n}};\n"),
             )?;
-            // Java's client refuses DIGEST-MD5 in its FIPS mode, which is the default in 3.9.5.
+            // Java's client rejects DIGEST-MD5 in its FIPS mode, which is the default in 3.9.5.
             format!(
                 "zookeeper.fips-mode=false\ndigest.username={}\ndigest.password={}",
                 escape(name),

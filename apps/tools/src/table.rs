@@ -1,4 +1,4 @@
-//! Rows of text in columns of equal width. Called by the tools that print tables.
+//! Rows of text in aligned columns.
 
 use std::io::{self, Write};
 

@@ -18,10 +18,10 @@ use crate::json::{self, Shown};
 use crate::options::{Bootstrap, pair, topic_name};
 use crate::{Failure, compaction, ends, reassign, table};
 
-/// How long a command waits until what it did is seen by the broker that it asks; nothing fails after that.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks.
-const SETTLE_PAUSE: Duration = Duration::from_millis(50);
+/// How long a command waits for its change to show in the metadata; the timeout is not an error.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two metadata checks.
+const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The subcommands of `loggos topic`.
 #[derive(Subcommand)]
@@ -32,11 +32,11 @@ pub enum Command {
     List(Shown<List>),
     /// Print a topic's partitions, and the configurations that differ from the defaults
     Describe(Shown<Named>),
-    /// Give a topic more partitions, or other configurations
+    /// Add partitions to a topic, or change its configurations
     Alter(Alter),
     /// Delete a topic and its records
     Delete(Named),
-    /// Move a topic's replicas to other brokers, or change how many there are
+    /// Move a topic's replicas to other brokers, or change its replication factor
     Reassign(reassign::Options),
 }
 
@@ -46,11 +46,11 @@ pub struct Create {
     #[command(flatten)]
     named: Named,
 
-    /// How many partitions; by default as many as the broker's num.partitions says
+    /// The number of partitions; by default the broker's num.partitions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
-    /// How many brokers hold a copy; by default default.replication.factor, or 3 in a cluster of three or more
+    /// The number of replicas; by default default.replication.factor, or 3 in a cluster of three or more
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
 
@@ -58,7 +58,7 @@ pub struct Create {
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     config: Vec<(String, String)>,
 
-    /// Succeed if the topic exists, whatever it looks like
+    /// Succeed if the topic exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -66,7 +66,7 @@ pub struct Create {
 /// Which topics to list.
 #[derive(Args)]
 pub struct List {
-    /// Name the cluster's own topics too
+    /// Include internal topics
     #[arg(long)]
     internal: bool,
 
@@ -85,13 +85,13 @@ pub struct Named {
     bootstrap: Bootstrap,
 }
 
-/// Changes.
+/// Options of `alter`.
 #[derive(Args)]
 pub struct Alter {
     #[command(flatten)]
     named: Named,
 
-    /// How many partitions there are to be, all in all
+    /// The new total number of partitions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
@@ -99,7 +99,7 @@ pub struct Alter {
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     config: Vec<(String, String)>,
 
-    /// Set a configuration back to the default; may be given several times
+    /// Reset a configuration to its default; may be given several times
     #[arg(long, value_name = "KEY")]
     delete_config: Vec<String>,
 }
@@ -127,16 +127,16 @@ async fn create(options: Create) -> Result<(), Failure> {
     };
     match admin.create_topic(&topic).await {
         Err(error) if options.if_not_exists && error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
-            say(&format!("topic {name} is there already"))
+            confirm(&format!("topic {name} is there already"))
         }
         Err(error) => Err(error.into()),
         Ok(()) => {
             let is_led = |topic: Result<TopicMetadata, ClientError>| {
                 topic.is_ok_and(|topic| topic.partitions.values().all(|partition| partition.leader.is_some()))
             };
-            settle(&admin, &name, is_led).await;
-            say(&match admin.describe_topic(&name).await {
-                Ok(made) => format!("created topic {name}: {}", extent(&made)),
+            await_metadata(&admin, &name, is_led).await;
+            confirm(&match admin.describe_topic(&name).await {
+                Ok(made) => format!("created topic {name}: {}", describe_size(&made)),
                 Err(_) => format!("created topic {name}"),
             })
         }
@@ -144,22 +144,26 @@ async fn create(options: Create) -> Result<(), Failure> {
 }
 
 /// Prints a confirmation.
-fn say(sentence: &str) -> Result<(), Failure> {
-    Ok(writeln!(terminal::stdout(), "{sentence}")?)
+fn confirm(message: &str) -> Result<(), Failure> {
+    Ok(writeln!(terminal::stdout(), "{message}")?)
 }
 
-/// How many partitions there are, and how many copies of each.
-fn extent(topic: &TopicMetadata) -> String {
+/// The numbers of partitions and replicas, as text.
+fn describe_size(topic: &TopicMetadata) -> String {
     let copies = topic.partitions.values().map(|partition| partition.replicas.len()).max().unwrap_or(0);
     let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     format!("{}, {} of each", counted(topic.partitions.len(), "partition"), counted(copies, "replica"))
 }
 
-/// Waits until `done` says that the topic is as it should be, as far as patience goes.
-async fn settle(admin: &Admin, topic: &TopicName, done: impl Fn(Result<TopicMetadata, ClientError>) -> bool) {
-    let deadline = Instant::now() + SETTLE_PATIENCE;
+/// Waits until `done` accepts the topic's metadata, or the timeout expires.
+async fn await_metadata(
+    admin: &Admin,
+    topic: &TopicName,
+    done: impl Fn(Result<TopicMetadata, ClientError>) -> bool,
+) {
+    let deadline = Instant::now() + METADATA_TIMEOUT;
     while !done(admin.describe_topic(topic).await) && Instant::now() < deadline {
-        sleep(SETTLE_PAUSE).await;
+        sleep(METADATA_POLL_INTERVAL).await;
     }
 }
 
@@ -195,7 +199,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
     let consumer = SimpleConsumer::with_cluster(admin.cluster().clone(), config);
     let at = |partition: PartitionId| TopicPartition { topic: name.clone(), partition };
-    // Without a leader nobody knows.
+    // Only a leader knows a partition's offsets.
     let led: Vec<TopicPartition> = topic
         .partitions
         .iter()
@@ -249,8 +253,8 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     let delete = options.delete_config.into_iter().map(ConfigChange::Delete);
     let changes: Vec<ConfigChange> = set.chain(delete).collect();
     if changes.is_empty() && options.partitions.is_none() {
-        let sentence = "nothing to alter: give --partitions, --config or --delete-config";
-        return Err(Failure::Refused(sentence.to_owned()));
+        let message = "nothing to alter: give --partitions, --config or --delete-config";
+        return Err(Failure::Refused(message.to_owned()));
     }
     let (admin, name) = (Admin::new(options.named.bootstrap.cluster().await?), options.named.topic);
     if !changes.is_empty() {
@@ -265,7 +269,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
                 led.count() >= count
             })
         };
-        settle(&admin, &name, has_them).await;
+        await_metadata(&admin, &name, has_them).await;
     }
     Ok(())
 }
@@ -273,6 +277,6 @@ async fn alter(options: Alter) -> Result<(), Failure> {
 async fn delete(named: Named) -> Result<(), Failure> {
     let admin = Admin::new(named.bootstrap.cluster().await?);
     admin.delete_topic(&named.topic).await?;
-    settle(&admin, &named.topic, |topic| topic.is_err()).await;
+    await_metadata(&admin, &named.topic, |topic| topic.is_err()).await;
     Ok(())
 }

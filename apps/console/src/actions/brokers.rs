@@ -1,4 +1,5 @@
-//! Moving replicas and electing leaders. The plans are those of `loggos topic reassign` and `loggos broker drain`.
+//! Moving replicas and electing leaders. The plans are those of `loggos topic reassign` and `loggos broker
+//! drain`.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ fn steps(moves: &Moves) -> Vec<String> {
 }
 
 async fn start(admin: &Admin, moves: &Moves) -> Result<()> {
-    Ok(reassign::refuse_failures(&admin.reassign(moves).await?)?)
+    Ok(reassign::check_outcomes(&admin.reassign(moves).await?)?)
 }
 
 pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {

@@ -1,20 +1,20 @@
-//! What gets a stuck group going: new offsets, a skipped record, a removed member, an aborted transaction.
+//! The fixes for a stuck group: new offsets, a skipped record, a removed member, an aborted transaction.
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::facts::ClientName;
-use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::humanize::count;
 use loggos_inspect::{EARLIEST, Inspector, LATEST};
+use loggos_protocol::facts::ClientName;
+use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
 
 use super::plan::Plan;
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
 use crate::{record_query, widgets};
 
-/// Running members would overwrite new offsets, so brokers refuse them.
-fn members_in_the_way(group: &Group) -> Option<String> {
+/// Running members would overwrite new offsets, so brokers reject them.
+fn active_members_obstacle(group: &Group) -> Option<String> {
     let members = count(group.members.len(), "member");
     (!group.members.is_empty())
         .then(|| format!("The group still has {members}. Stop its consumers, and then confirm."))
@@ -36,7 +36,7 @@ fn commit(
     let run = async move { Ok(admin.set_group_offsets(&id, &offsets).await?) };
     Ok(Plan::new(title, Link::group(&group.summary.group), run)
         .steps(steps)
-        .obstacle(members_in_the_way(group)))
+        .obstacle(active_members_obstacle(group)))
 }
 
 pub async fn set_offsets(request: &Request, id: GroupId) -> Result<Plan> {
@@ -98,10 +98,11 @@ pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
 }
 
 pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
-    let (inspector, wanted) = (request.inspect().await?, request.required("member")?);
+    let (inspector, member_id) = (request.inspect().await?, request.required("member")?);
     let group = inspector.group(&id).await?;
-    let member = group.members.iter().find(|member| member.member == wanted);
-    let member = member.ok_or_else(|| Error::not_found(format_args!("group {id} has no member {wanted}")))?;
+    let member = group.members.iter().find(|member| member.member == member_id);
+    let member =
+        member.ok_or_else(|| Error::not_found(format_args!("group {id} has no member {member_id}")))?;
     let (coordinator, group_id, removed) = (group.summary.broker, id.clone(), member.clone());
     let run = async move {
         let (member, instance, reason) =
@@ -121,7 +122,7 @@ pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
         group.partitions.iter().filter_map(|row| Some(format!("{}: {}", row.id, row.committed?))).collect();
     let title = format!("Delete group {id} with its committed offsets");
     let plan = Plan::new(title, Link::to("groups"), async move { Ok(admin.delete_group(&id).await?) });
-    Ok(plan.steps(steps).obstacle(members_in_the_way(&group)).confirmed_by(group.summary.group.as_str()))
+    Ok(plan.steps(steps).obstacle(active_members_obstacle(&group)).confirmed_by(group.summary.group.as_str()))
 }
 
 pub async fn abort_transaction(request: &Request) -> Result<Plan> {

@@ -1,7 +1,8 @@
-//! The changes. A handler checks its parameters and returns a plan, which a dry run shows and a real run carries out.
+//! The changes. A handler checks its parameters and returns a plan, which a dry run shows and a real run
+//! carries out.
 
 mod brokers;
-mod cell;
+mod ensemble;
 mod groups;
 mod plan;
 mod records;
@@ -13,7 +14,7 @@ use futures::future::{BoxFuture, ready};
 use loggos_client::admin::ConfigOwner;
 use loggos_protocol::ids::BrokerId;
 
-pub use self::cell::is_editable_node;
+pub use self::ensemble::is_editable_node;
 use self::plan::Plan;
 use crate::record_query;
 use crate::request::{Error, Request, Result, number, require};
@@ -70,9 +71,11 @@ fn find<'a>(request: &'a Request, path: &[&str]) -> Result<Action<'a>> {
         }
         ["brokers", id, "drain"] => (&["replicas"], brokers::drain(request, broker(id)?).boxed()),
         ["elect"] => (&[], brokers::elect_preferred(request).boxed()),
-        ["cell", "tree"] => (&["path", "version", "data", "data_encoding"], cell::set_data(request).boxed()),
+        ["cell", "tree"] => {
+            (&["path", "version", "data", "data_encoding"], ensemble::set_data(request).boxed())
+        }
         ["cell", change @ ("voters" | "remove" | "transfer")] => {
-            (&["servers"], ready(cell::change(request, change)).boxed())
+            (&["servers"], ready(ensemble::change(request, change)).boxed())
         }
         _ => return Err(Error::not_found("there is no such action")),
     })

@@ -1,4 +1,5 @@
-//! A change that is described before it is made. Pages always show the plan first; `/api` does with `dry_run`.
+//! A change that is described before it is made. Pages always show the plan first; `/api` does with
+//! `dry_run`.
 
 use std::time::Duration;
 
@@ -70,16 +71,16 @@ impl Plan {
     /// Shows the plan or runs it.
     pub async fn respond(self, request: &Request) -> Result<Response> {
         let is_dry = request.flag("dry_run")? || (!request.is_api && request.given("plan").is_none());
-        let refusal = if is_dry { None } else { self.refusal(request) };
-        if !request.is_api && (is_dry || refusal.is_some()) {
+        let rejection = if is_dry { None } else { self.rejection(request) };
+        if !request.is_api && (is_dry || rejection.is_some()) {
             return Ok(layout::page(
                 request,
                 &self.title,
-                self.preview(request, refusal.or(self.obstacle.clone())),
+                self.preview(request, rejection.or(self.obstacle.clone())),
             ));
         }
-        if let Some(refusal) = refusal {
-            return Err(Error::conflict(refusal));
+        if let Some(rejection) = rejection {
+            return Err(Error::conflict(rejection));
         }
         let model = json!({
             "action": self.title, "steps": self.steps, "warning": self.warning, "confirm": self.confirm,
@@ -101,7 +102,7 @@ impl Plan {
         })
     }
 
-    fn refusal(&self, request: &Request) -> Option<String> {
+    fn rejection(&self, request: &Request) -> Option<String> {
         if request.given("plan").is_some_and(|seen| seen != self.digest()) {
             return Some("The plan has changed since its preview. Check it again.".to_owned());
         }
@@ -115,7 +116,7 @@ impl Plan {
         let late =
             || Error::unavailable("the change hasn't ended within a minute; check whether it was made");
         let outcome = tokio::time::timeout(RUN_TIMEOUT, self.run).await.unwrap_or_else(|_| Err(late()));
-        let error = outcome.as_ref().err().map(|error| error.sentence.as_str());
+        let error = outcome.as_ref().err().map(|error| error.message.as_str());
         tracing::info!(target: "audit", user, action = self.title, steps = ?self.steps, error, "console action");
         outcome
     }

@@ -57,7 +57,8 @@ pub async fn send(request: &Request, topic: TopicName) -> Result<Plan> {
 pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
     let (target, inspector) = (request.topic("to")?, request.inspect().await?);
     let target_partitions = inspector.partitions(&target).ok().map(|ids| ids.len());
-    // Whichever partitioner placed the keys, they stay with their kind if the topics are partitioned alike.
+    // If the topics have equally many partitions, records keep theirs, whichever partitioner assigned the
+    // keys.
     let keeps_partitions = target_partitions == Some(inspector.partitions(&topic)?.len());
     let found = matches(request, &topic).await?;
     let mut steps = Vec::from_iter(target_partitions.is_none().then(|| format!("Create topic {target}")));
@@ -175,6 +176,6 @@ async fn deliver(
         }
     }
     failure.map_or(Ok(()), |error| {
-        Err(Error { sentence: format!("{error} ({sent} of {total} sent)"), ..error.into() })
+        Err(Error { message: format!("{error} ({sent} of {total} sent)"), ..error.into() })
     })
 }

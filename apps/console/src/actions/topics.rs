@@ -39,17 +39,17 @@ pub async fn create(request: &Request) -> Result<Plan> {
 }
 
 pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> {
-    let (admin, wanted) = (request.admin()?, request.required_number::<i32>("count")?);
+    let (admin, requested) = (request.admin()?, request.required_number::<i32>("count")?);
     let current = request.inspect().await?.partitions(&name)?.len();
-    if wanted as usize <= current {
+    if requested as usize <= current {
         return Err(Error::invalid(
             "count",
             format_args!("{name} has {}, and can only grow", count(current, "partition")),
         ));
     }
     let (title, back) =
-        (format!("Grow topic {name} from {current} to {wanted} partitions"), Link::topic(&name));
-    let run = async move { Ok(admin.create_partitions(&name, wanted).await?) };
+        (format!("Grow topic {name} from {current} to {requested} partitions"), Link::topic(&name));
+    let run = async move { Ok(admin.create_partitions(&name, requested).await?) };
     Ok(Plan::new(title, back, run)
         .warning("Keys will move to other partitions, and partitions can't be removed again."))
 }
@@ -94,22 +94,22 @@ pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> 
     };
     let ids = record_query::partitions(request, &inspector, &name)?;
     let (firsts, ends) = tokio::join!(inspector.offsets(&ids, EARLIEST), inspector.offsets(&ids, LATEST));
-    let (mut cuts, mut steps) = (Vec::new(), Vec::new());
+    let (mut new_starts, mut steps) = (Vec::new(), Vec::new());
     for id in ids {
         let range = firsts.get(&id).zip(ends.get(&id));
         let (&first, &end) =
             range.ok_or_else(|| Error::unavailable(format_args!("no leader responds for {id}")))?;
-        let cut = before.unwrap_or(end);
-        if cut > end {
+        let new_start = before.unwrap_or(end);
+        if new_start > end {
             return Err(Error::invalid("before", format_args!("{id} ends at offset {end}")));
-        } else if cut > first {
-            steps.push(format!("{id}: offsets {first}–{}", cut.plus(-1)));
-            cuts.push((id, cut));
+        } else if new_start > first {
+            steps.push(format!("{id}: offsets {first}–{}", new_start.plus(-1)));
+            new_starts.push((id, new_start));
         }
     }
     let run = async move {
-        for (id, cut) in cuts {
-            admin.delete_records(&id, cut).await?;
+        for (id, new_start) in new_starts {
+            admin.delete_records(&id, new_start).await?;
         }
         Ok(())
     };

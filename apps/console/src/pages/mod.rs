@@ -1,9 +1,9 @@
 //! The pages. Each handler collects a model, and returns it as JSON or renders it.
 
 mod brokers;
-mod cell;
 mod clients;
 mod configs;
+mod ensemble;
 mod groups;
 mod now;
 mod record;
@@ -43,8 +43,8 @@ pub fn show<'a>(request: &'a Request, path: &[&str]) -> Result<BoxFuture<'a, Res
         ["brokers"] => brokers::list(request).boxed(),
         ["brokers", id] => brokers::show(request, broker(id)?).boxed(),
         ["brokers", id, "configs"] => configs::show(request, ConfigOwner::Broker(broker(id)?)).boxed(),
-        ["cell"] => cell::show(request).boxed(),
-        ["cell", "tree"] => cell::tree(request).boxed(),
+        ["cell"] => ensemble::show(request).boxed(),
+        ["cell", "tree"] => ensemble::tree(request).boxed(),
         ["clients"] => clients::list(request).boxed(),
         _ => return Err(no_page()),
     })

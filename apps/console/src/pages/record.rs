@@ -1,4 +1,5 @@
-//! One record: its content in every view, its batch, the groups that have passed it, and the forms that send it again.
+//! One record: its content in every view, its batch, the groups that have passed it, and the forms that send
+//! it again.
 
 use std::time::Duration;
 
@@ -44,10 +45,11 @@ async fn read(
     let consumer = request.consumer()?;
     inspector.partitions(&id.topic)?;
     let connection = consumer.cluster().connection(consumer.cluster().leader(id).await?, Lane::Fetch).await?;
-    let wanted = FetchPartition::default().with_partition(id.partition.raw()).with_fetch_offset(offset.raw());
+    let fetch_partition =
+        FetchPartition::default().with_partition(id.partition.raw()).with_fetch_offset(offset.raw());
     let topic = FetchTopic::default()
         .with_topic(wire_text(id.topic.as_str()))
-        .with_partitions(vec![wanted.with_partition_max_bytes(1)]);
+        .with_partitions(vec![fetch_partition.with_partition_max_bytes(1)]);
     let response = connection.call(&FetchRequest::default().with_topics(vec![topic]), FETCH_TIMEOUT).await?;
     let data = response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
     let code = ErrorCode::new(data.error_code);
@@ -191,14 +193,15 @@ pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
     };
-    let cut =
-        |text: &str, max| if bytes.len() > max { format!("{text}\n… (cut off)") } else { text.to_owned() };
+    let truncated = |text: &str, max| {
+        if bytes.len() > max { format!("{text}\n… (truncated)") } else { text.to_owned() }
+    };
     let json = json_text::valid(bytes).filter(|text| text.len() <= TEXT_MAX && text.contains(['{', '[']));
     let views = [
         json.map(|text| ("JSON", json_text::indent(text))),
         encoding::readable(bytes)
-            .map(|text| ("Text", cut(&text[..text.floor_char_boundary(TEXT_MAX)], TEXT_MAX))),
-        Some(("Hex", cut(&encoding::hex_dump(&bytes[..bytes.len().min(DUMP_MAX)]), DUMP_MAX))),
+            .map(|text| ("Text", truncated(&text[..text.floor_char_boundary(TEXT_MAX)], TEXT_MAX))),
+        Some(("Hex", truncated(&encoding::hex_dump(&bytes[..bytes.len().min(DUMP_MAX)]), DUMP_MAX))),
     ];
     html! {
         h2 { (title) " " small { (humanize::bytes(bytes.len() as f64)) } }

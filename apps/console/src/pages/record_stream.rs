@@ -1,7 +1,8 @@
-//! Streams a search or a live tail into a response. It goes at the reader's pace, and ends when the reader leaves
-//! or may no longer read the topic.
+//! Streams a search or a live tail into a response. It goes at the reader's pace, and ends when the reader
+//! leaves or may no longer read the topic.
 //!
-//! A page is streamed too: each report of progress is a table row that the style sheet hides once there is a newer one.
+//! A page is streamed too: each report of progress is a table row that the style sheet hides once there is a
+//! newer one.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,9 +29,9 @@ use crate::slots::Slot;
 use crate::state::{Console, User};
 use crate::widgets::{self, preview};
 
-/// Output is sent when there is this much,
+/// Output is sent when it reaches this size.
 const CHUNK_BYTES: usize = 64 << 10;
-/// or after this time, together with the progress.
+/// Output is sent at least this often, together with the progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// A reader that takes nothing for this long loses its search.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,8 +80,8 @@ enum Chunk {
 }
 
 impl Output {
-    /// An output and its body. Unless it is finished, the body ends in an error, so that a partial export can't pass
-    /// for a whole one.
+    /// An output and its body. Unless it is finished, the body ends in an error, so that a partial export
+    /// can't pass for a whole one.
     pub fn new(request: &Request, format: Format, topic: TopicName, slot: Slot) -> (Self, Body) {
         let (chunks, mut received) = mpsc::channel(2);
         let body = futures::stream::poll_fn(move |context| {

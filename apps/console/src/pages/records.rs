@@ -35,7 +35,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
             "{missing}; choose the other partitions to go on without them"
         )));
     }
-    // Once the response has begun, a refusal can't change its status.
+    // Once the response has begun, a rejection can't change its status.
     if let Some((id, range)) = query.ranges.first_key_value()
         && let Err(error) = consumer.fetch(id, range.end, 1, std::time::Duration::ZERO).await
         && error.code().is_some_and(|code| !code.retriable())

@@ -1,4 +1,5 @@
-//! `loggos doctor --bundle`: one JSON file for a bug report. Brokers do not reveal sensitive configs, so it has none.
+//! `loggos doctor --bundle`: one JSON file for a bug report. Brokers do not reveal sensitive configs, so it
+//! has none.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
 const JOURNAL_ARGUMENTS: [&str; 4] = ["--unit=loggos", "--lines=1000", "--output=cat", "--quiet"];
 
-/// Writes the bundle. A part that cannot be had is `null`.
+/// Writes the bundle. A part that is unavailable is `null`.
 pub async fn write(
     file: &Path,
     checks: &[Check],

@@ -1,4 +1,5 @@
-//! Checks of a cluster: what the console finds, and the settings under which the next failure would lose data.
+//! Checks of a cluster: what the console finds, and the settings under which the next failure would lose
+//! data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +24,13 @@ use crate::options::Bootstrap;
 
 /// A greater difference shows in timestamps, retention and lag.
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
-/// Topics whose configs one request asks for.
+/// Topics whose configs are described in one request.
 const TOPICS_AT_ONCE: usize = 200;
 
 /// The configs that differ from their defaults.
 type Changed = BTreeMap<String, Option<String>>;
 
-/// What the brokers answered.
+/// The brokers' responses.
 #[derive(Serialize)]
 pub struct Survey {
     overview: Overview,
@@ -55,7 +56,7 @@ impl Topic {
 }
 
 impl Survey {
-    /// Asks every broker, at its advertised address.
+    /// Queries every broker, at its advertised address.
     pub async fn take(bootstrap: &Bootstrap) -> Result<Self, Failure> {
         let collect = async |inspector: &Inspector| {
             let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
@@ -82,7 +83,7 @@ impl Survey {
         Ok(Inspector::settled(&bootstrap.cluster().await?, collect).await?)
     }
 
-    /// Judges the answers.
+    /// Evaluates the responses.
     pub fn checks(&self) -> Vec<Check> {
         let findings = self.overview.findings.iter().map(|finding| {
             let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
@@ -190,7 +191,7 @@ impl Survey {
     }
 }
 
-/// How far a broker's time lies outside the span of the request that asked for it.
+/// How far a broker's time lies outside the interval between request and response.
 async fn clock_skew_ms(inspector: &Inspector, broker: BrokerId) -> Option<i64> {
     let before = clock::now().raw();
     let theirs = inspector.facts(broker, &Query::default()).await?.now.raw();

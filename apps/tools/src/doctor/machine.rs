@@ -38,11 +38,12 @@ pub struct Machine {
     total_bytes: u64,
     free_bytes: u64,
     /// The median time of a flushed write.
-    write_time: Result<Duration, String>,
+    write_time: io::Result<Duration>,
 }
 
 impl Machine {
-    /// Measures the file system of `directory`, and the limits of the server that runs on it, or else our own.
+    /// Measures the file system of `directory`, and the limits of the server that runs on it, or else our
+    /// own.
     pub fn measure(directory: &Path) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(directory)?;
         let process = server_process(directory).unwrap_or_else(|| "/proc/self".into());
@@ -53,11 +54,11 @@ impl Machine {
             file_system: rustix::fs::statfs(directory)?.f_type as u32,
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-            write_time: time_writes(directory).map_err(|error| error.to_string()),
+            write_time: time_writes(directory),
         })
     }
 
-    /// Judges the measurements.
+    /// Evaluates the measurements.
     pub fn checks(&self) -> Vec<Check> {
         let (directory, free) = (self.directory.display(), self.free_bytes);
         let space = Check::ok(

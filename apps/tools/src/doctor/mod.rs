@@ -31,11 +31,13 @@ pub struct Options {
     #[command(flatten)]
     bootstrap: Bootstrap,
 
-    /// Also write the findings, configs, metrics and last log lines to this JSON file; never records or passwords
+    /// Also write the findings, configs, metrics and last log lines to this JSON file; never records or
+    /// passwords
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
 
-    /// The HTTP port whose metrics go into the bundle [default: that of the data directory, or 127.0.0.1:9644]
+    /// The HTTP port whose metrics go into the bundle [default: that of the data directory, or
+    /// 127.0.0.1:9644]
     #[arg(long, env = "LOGGOS_HTTP", value_name = "HOST:PORT")]
     http: Option<String>,
 

@@ -1,4 +1,5 @@
-//! `loggos perf` alone: what the disk and the processors give, and what a broker makes of it.
+//! `loggos perf` without a subcommand: the capacity of the disk and the processors, and how much of it a
+//! broker reaches.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ pub struct Machine {
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
 
-    /// The most that each of them writes; never more than a quarter of the free space
+    /// The most that each measurement writes; never more than a quarter of the free space
     #[arg(long, value_name = "MIB", default_value_t = 4_096, value_parser = clap::value_parser!(u64).range(16..))]
     mib: u64,
 
@@ -36,7 +37,7 @@ pub struct Machine {
     json: bool,
 }
 
-/// A directory that goes with its value.
+/// A directory that is removed on drop.
 struct ScratchDir(PathBuf);
 
 impl Drop for ScratchDir {
@@ -48,12 +49,12 @@ impl Drop for ScratchDir {
 }
 
 pub async fn run(options: Machine) -> Result<(), Failure> {
-    let refused =
+    let invalid =
         |why: &dyn std::fmt::Display| Failure::Refused(format!("--dir {}: {why}", options.dir.display()));
-    let space = rustix::fs::statvfs(&options.dir).map_err(|error| refused(&error))?;
+    let space = rustix::fs::statvfs(&options.dir).map_err(|error| invalid(&error))?;
     let free_mib = (space.f_bavail * space.f_frsize) >> 20;
     if free_mib < 2 * JOURNALS_MIB {
-        return Err(refused(&format!(
+        return Err(invalid(&format!(
             "{free_mib} MiB are free, and the measurement needs {}",
             2 * JOURNALS_MIB
         )));
@@ -61,7 +62,7 @@ pub async fn run(options: Machine) -> Result<(), Failure> {
     let budget =
         Budget { time: Duration::from_secs(options.seconds), bytes: options.mib.min(free_mib / 4) << 20 };
     let path = options.dir.join(format!("loggos-perf-{:08x}", rand::random::<u32>()));
-    std::fs::create_dir(&path).map_err(|error| refused(&error))?;
+    std::fs::create_dir(&path).map_err(|error| invalid(&error))?;
     let dir = ScratchDir(path);
     let report = tokio::select! {
         biased;

@@ -24,19 +24,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::Failure;
-use super::options::{Bootstrap, Sending, topic_name};
+use super::options::{Bootstrap, ProducerOptions, topic_name};
 
 /// Latencies are kept in microseconds with three digits, up to this one.
 const SLOWEST_MICROS: u64 = 600_000_000;
 const DIGITS: u8 = 3;
-/// Deliveries between a sender and the one who times them.
+/// The capacity of the queue from a sender to the task that times its deliveries.
 const DELIVERIES_AHEAD: usize = 4_096;
-/// Different payloads; one alone would make every codec look wonderful.
+/// Distinct payloads; a single one would compress unrealistically well.
 const PAYLOADS: usize = 64;
 /// How long one poll waits.
 const POLL: Duration = Duration::from_millis(500);
-/// A measurement of reading ends when nothing comes for so long.
-const SILENCE: Duration = Duration::from_secs(10);
+/// A consume measurement fails when no record arrives for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The arguments of `loggos perf`.
 #[derive(Args)]
@@ -52,28 +52,28 @@ pub struct Options {
 /// The subcommands of `loggos perf`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Send records as fast as they go, or at a rate, and time their acknowledgements
+    /// Send records as fast as possible, or at a rate, and time their acknowledgements
     Produce(Produce),
     /// Read a topic from its beginning, or live with --live
     Consume(Consume),
 }
 
-/// How to send.
+/// Options of `perf produce`.
 #[derive(Args)]
 pub struct Produce {
     /// The topic
     #[arg(value_parser = topic_name)]
     topic: TopicName,
 
-    /// How many records
+    /// The number of records
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     records: u64,
 
-    /// Bytes of each
+    /// The size of each record
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=64 * 1024 * 1024))]
     size: u32,
 
-    /// Records per second, all producers together; as many as go when not given
+    /// Records per second, for all producers together; unlimited by default
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
 
@@ -82,24 +82,24 @@ pub struct Produce {
     producers: u64,
 
     #[command(flatten)]
-    sending: Sending,
+    producer: ProducerOptions,
 
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
-/// How to read.
+/// Options of `perf consume`.
 #[derive(Args)]
 pub struct Consume {
     /// The topic
     #[arg(value_parser = topic_name)]
     topic: TopicName,
 
-    /// End after this many records; by default at the end of the topic
+    /// Stop after this many records; by default at the end of the topic
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     records: Option<u64>,
 
-    /// Begin at the end, wait for records, and time them from their creation; needs --records
+    /// Start at the end, wait for records, and time them from their creation; needs --records
     #[arg(long, requires = "records")]
     live: bool,
 
@@ -133,7 +133,7 @@ struct Pace {
 
 async fn produce(options: Produce) -> Result<(), Failure> {
     let cluster = options.bootstrap.cluster().await?;
-    let mut config = options.sending.config(&cluster);
+    let mut config = options.producer.config(&cluster);
     config.max_request_bytes = config.max_request_bytes.max(options.size as usize + 1024);
     let payloads: Arc<[Bytes]> = (0..PAYLOADS).map(|_| payload(options.size as usize)).collect();
     let mut producers = Vec::new();
@@ -145,9 +145,9 @@ async fn produce(options: Produce) -> Result<(), Failure> {
     let start = Instant::now();
     let interval = options.rate.map(|rate| Duration::from_secs_f64(options.producers as f64 / rate as f64));
     let mut running = JoinSet::new();
-    for (place, producer) in producers.into_iter().enumerate() {
+    for (index, producer) in producers.into_iter().enumerate() {
         let share = options.records / options.producers
-            + u64::from((place as u64) < options.records % options.producers);
+            + u64::from((index as u64) < options.records % options.producers);
         let (topic, payloads) = (options.topic.clone(), Arc::clone(&payloads));
         running.spawn(one_producer(producer, topic, payloads, share, Pace { start, interval }));
     }
@@ -160,7 +160,7 @@ async fn produce(options: Produce) -> Result<(), Failure> {
     report(options.records, bytes, start.elapsed(), Some(&latencies))
 }
 
-/// Noise of which every codec can save about half, as of much real data: hexadecimal digits.
+/// Random hexadecimal digits, which every codec compresses by about half, like much real data.
 fn payload(size: usize) -> Bytes {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     (0..size).map(|_| DIGITS[usize::from(rand::random::<u8>() & 0x0f)]).collect()
@@ -176,7 +176,7 @@ async fn one_producer(
     let (deliveries, timed) = mpsc::channel(DELIVERIES_AHEAD);
     let timing = tokio::spawn(time_deliveries(timed));
     for number in 0..records {
-        // With a rate, a record's time begins when it is due: a stalled broker isn't forgiven what it held up.
+        // With a rate, latency counts from when a record is due, which avoids coordinated omission.
         let begun = match pace.interval {
             None => Instant::now(),
             Some(interval) => {
@@ -227,15 +227,15 @@ async fn consume(options: Consume) -> Result<(), Failure> {
     let (mut records, mut bytes) = (0u64, 0u64);
     let mut latencies = histogram()?;
     let (mut first, mut last) = (Instant::now(), Instant::now());
-    let wanted = options.records.unwrap_or(u64::MAX);
+    let limit = options.records.unwrap_or(u64::MAX);
     let is_at_end = |reader: &Reader| {
         reader.positions().all(|(at, position)| ends.get(&at.partition).is_none_or(|end| position >= *end))
     };
-    while records < wanted && (options.live || !is_at_end(&reader)) {
+    while records < limit && (options.live || !is_at_end(&reader)) {
         let found = reader.poll(POLL).await?;
-        if found.is_empty() && records > 0 && last.elapsed() > SILENCE {
-            let sentence = format!("nothing came for {} s after {records} records", SILENCE.as_secs());
-            return Err(Failure::Failed(sentence));
+        if found.is_empty() && records > 0 && last.elapsed() > IDLE_TIMEOUT {
+            let message = format!("nothing came for {} s after {records} records", IDLE_TIMEOUT.as_secs());
+            return Err(Failure::Failed(message));
         }
         if found.is_empty() {
             continue;

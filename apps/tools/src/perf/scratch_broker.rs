@@ -1,4 +1,4 @@
-//! A broker of the measurement's own on loopback, and a producer that costs little: its requests are encoded once.
+//! A temporary broker on loopback, and a cheap producer whose requests are encoded once.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -26,7 +26,7 @@ const TOPIC: &str = "perf";
 const PRODUCE_VERSION: i16 = 9;
 /// Requests in flight.
 const WINDOW: usize = 16;
-/// How long the broker may take to start, and to answer.
+/// How long the broker may take to start, and to respond.
 const DEADLINE: Duration = Duration::from_secs(30);
 const START_POLL: Duration = Duration::from_millis(20);
 
@@ -55,7 +55,7 @@ impl ScratchBroker {
             configs: Default::default(),
         };
         Admin::new(cluster.clone()).create_topic(&topic).await?;
-        // This is answered once every partition is led.
+        // This returns once every partition has a leader.
         SimpleConsumer::with_cluster(cluster, ConsumerConfig::default())
             .offsets(&topic.name, OffsetSpec::Latest)
             .await?;
@@ -161,8 +161,8 @@ fn read_acknowledgement(socket: &mut TcpStream) -> io::Result<()> {
         decode_response::<ProduceRequest>(frame.into(), PRODUCE_VERSION).map_err(io::Error::other)?;
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != 0) {
-        Some(refused) => {
-            Err(io::Error::other(format!("it refused a batch with error code {}", refused.error_code)))
+        Some(rejected) => {
+            Err(io::Error::other(format!("it rejected a batch with error code {}", rejected.error_code)))
         }
         None => Ok(()),
     }

@@ -1,5 +1,6 @@
 //! A cluster as the holder of its secret sees it: its policy, and the servers that follow it.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -12,15 +13,19 @@ use loggos_trust::{Credentials, Mode, Policy, Recipient, Trust, TrustOptions};
 use crate::credentials::{self, Access};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the servers may take to apply a policy,
+/// How long the servers may take to apply a policy.
 const APPLY_DEADLINE: Duration = Duration::from_secs(60);
-/// and the pause between two checks.
+/// The pause between two checks.
 const APPLY_POLL: Duration = Duration::from_millis(200);
+
+const NO_SECRET: &str =
+    "has no cluster secret yet; if that lasts, restart it with this version (a broker alone with --secret)";
 
 /// The server whose secret a command uses.
 #[derive(Args)]
 pub struct Target {
-    /// The data directory of a running server. Without it, $LOGGOS_DATA_DIR, ./loggos-data and /var/lib/loggos are tried
+    /// The data directory of a running server. Without it, $LOGGOS_DATA_DIR, ./loggos-data and
+    /// /var/lib/loggos are tried
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
@@ -50,7 +55,7 @@ pub struct Server {
     pub problem: Option<String>,
     /// Whether it runs with the secret, and so will catch up.
     pub follows: bool,
-    /// Whether it has a later policy than the server that this command has asked.
+    /// Whether it has a later policy than the server that this command is connected to.
     pub is_ahead: bool,
     /// How it receives a replaced secret; `None` if it is too old for that, or not ready.
     pub recipient: Option<Recipient>,
@@ -71,7 +76,7 @@ impl Target {
         let mut access = credentials::Credentials::of_data_dir(self.data_dir.clone()).resolve()?;
         let own = access.server.take().filter(|own| !own.secret().is_witness()).ok_or_else(|| {
             Failure::Refused(
-                "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. A cell makes \
+                "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. An ensemble makes \
                  its secret when all its servers run this version; servers on loopback need --secure, and a witness has none"
                     .to_owned(),
             )
@@ -109,35 +114,38 @@ impl Target {
 impl SecuredCluster {
     /// All coordination servers and live brokers, compared with `policy`.
     pub async fn servers(&self, policy: &Policy) -> Result<Vec<Server>, Failure> {
-        let server = |name, epoch: Result<u64, String>, recipient| Server {
+        let server = |name, epoch: Result<u64, &dyn Display>, recipient| Server {
             name,
             follows: epoch.is_ok(),
             is_ahead: epoch.as_ref().is_ok_and(|epoch| *epoch > policy.epoch),
-            problem: epoch.map_or_else(Some, |epoch| {
-                (epoch < policy.epoch).then(|| "has not applied the last change yet".to_owned())
-            }),
+            problem: epoch.map_or_else(
+                |why| Some(why.to_string()),
+                |epoch| (epoch < policy.epoch).then(|| "has not applied the last change yet".to_owned()),
+            ),
             recipient,
             shares_secret: false,
             unauthenticated: Vec::new(),
         };
         let mut servers = Vec::new();
         if let Some(peer) = &self.peer {
-            let cell = loggos_coordinator::security_status(peer, &policy.secret).await;
-            for one in cell.map_err(|error| failed(format!("can't ask the cell at {peer}: {error}")))? {
+            let ensemble = loggos_coordinator::security_status(peer, &policy.secret).await;
+            for one in
+                ensemble.map_err(|error| failed(format!("can't reach the ensemble at {peer}: {error}")))?
+            {
                 servers.push(Server {
                     shares_secret: one.epoch.is_ok() && !one.is_supplied,
                     unauthenticated: one.unauthenticated,
                     ..server(
                         format!("server {} at {}", one.server, one.address),
-                        one.epoch.map_err(|error| error.to_string()),
+                        one.epoch.as_ref().copied().map_err(|error| error as &dyn Display),
                         one.recipient,
                     )
                 });
             }
         }
         for (id, epoch) in self.registry.policy_epochs().await.map_err(failed)? {
-            let epoch = epoch.ok_or_else(|| "has no cluster secret yet; if that lasts, restart it with this version (a broker alone with --secret)".to_owned());
             let key = self.registry.exchange_key(id).await.map_err(failed)?;
+            let epoch = epoch.ok_or(&NO_SECRET as &dyn Display);
             servers.push(server(
                 format!("broker {id}"),
                 epoch,
@@ -147,7 +155,7 @@ impl SecuredCluster {
         Ok(servers)
     }
 
-    /// The servers, before a change that would cut off one that isn't ready.
+    /// The servers; fails if one isn't ready, because a change would lock it out.
     pub async fn ready_servers(&self, force: bool) -> Result<Vec<Server>, Failure> {
         let servers = self.servers(&self.policy).await?;
         match problems(&servers) {

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `cluster` | writes a policy, and waits until every server has applied it |
-//! | `preview` | who is refused, and who keeps access, in mode `required` |
+//! | `preview` | who is rejected, and who keeps access, in mode `required` |
 //! | `replacement` | replaces a secret that former servers hold |
 //! | `secret` | `loggos secret` |
 
@@ -35,7 +35,7 @@ pub struct Options {
     #[arg(long)]
     yes: bool,
 
-    /// Go on although some servers are down or not ready
+    /// Continue although some servers are down or not ready
     #[arg(long)]
     force: bool,
 
@@ -53,7 +53,7 @@ enum Action {
     Open,
 }
 
-/// Runs it.
+/// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let cluster = options.target.connect().await?;
     let mode = match options.action {

@@ -1,4 +1,5 @@
-//! The effects of mode `required`. Anybody could create users and ACLs while the cluster was open, so they are listed too.
+//! The effects of mode `required`. Anybody could create users and ACLs while the cluster was open, so they
+//! are listed too.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -9,23 +10,23 @@ use loggos_runtime::exit::Failure;
 
 use super::cluster::{SecuredCluster, Server, failed};
 
-/// Prints who would be refused, and who would keep access.
+/// Prints who would be rejected, and who would keep access.
 pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), Failure> {
-    let (registry, mut refused) = (&cluster.registry, BTreeSet::new());
+    let (registry, mut rejected) = (&cluster.registry, BTreeSet::new());
     // Before their update, brokers replicated without a login.
     let is_broker = |client_id: &str| servers.iter().any(|server| server.name.replace(' ', "-") == client_id);
     for (broker, report) in registry.client_reports().await.map_err(failed)? {
         let clients = report.refusals.iter().filter(|refusal| !is_broker(&refusal.client_id));
-        refused.extend(clients.map(ToString::to_string));
-        refused
+        rejected.extend(clients.map(ToString::to_string));
+        rejected
             .extend(report.is_truncated.then(|| format!("more clients than broker {broker} keeps track of")));
     }
     for address in servers.iter().flat_map(|server| &server.unauthenticated) {
-        refused.insert(format!("a ZooKeeper client at {address} lacks TLS or a login: loggos registry user create NAME --path PATH"));
+        rejected.insert(format!("a ZooKeeper client at {address} lacks TLS or a login: loggos registry user create NAME --path PATH"));
     }
     section(
         "Clients that will be refused (Kafka's in the last hour, ZooKeeper's now)",
-        Vec::from_iter(refused),
+        Vec::from_iter(rejected),
     )?;
     section("Servers", servers.iter().map(|server| server.name.clone()).collect())?;
     section(

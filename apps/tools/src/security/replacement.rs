@@ -1,7 +1,7 @@
 //! Replaces a secret that former servers hold, without an outage (docs/decisions/0033).
 //!
-//! The first step gives the new secret to the running servers only, which still trust the old one. The second ends that
-//! trust. A command that fails between them is repeated, and goes on with the same secret.
+//! The first step gives the new secret to the running servers only, which still trust the old one. The second
+//! ends that trust. A command that fails between them is repeated, and goes on with the same secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -102,7 +102,7 @@ impl Replacement {
             );
         })?;
         let next = [
-            "the cluster has a new secret, and refuses the old one. Clients keep working. Next:",
+            "the cluster has a new secret, and rejects the old one. Clients keep working. Next:",
             "  1. update your copies of the secret, and those of stopped brokers: loggos secret show",
             super::secret::REFRESH_CLIENTS,
             "  3. loggos secret rotate --drop-old; until then, holders of the old secret can pose as servers to those clients",

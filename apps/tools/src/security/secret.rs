@@ -34,7 +34,8 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Give a running cluster a new secret and certificate authority. The old ones are trusted until --drop-old
+    /// Give a running cluster a new secret and certificate authority. The old ones are trusted until
+    /// --drop-old
     Rotate {
         /// End the rotation: the old secret, ca.pem and certificates stop working
         #[arg(long)]
@@ -45,7 +46,8 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
     },
-    /// Lock out a removed server: give the running servers a new secret, and refuse the old one. Clients keep working
+    /// Lock out a removed server: give the running servers a new secret, and reject the old one. Clients keep
+    /// working
     Replace {
         /// Make the change. Without this, its effects are only listed
         #[arg(long)]
@@ -55,7 +57,7 @@ pub enum Command {
     },
 }
 
-/// Runs it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::New { file: None } => print(&ClusterSecret::generate()),
@@ -88,7 +90,9 @@ fn write_new(path: &Path) -> Result<(), Failure> {
 async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
     let cluster = target.connect().await?;
     if cluster.policy.mode != Mode::Required {
-        return Err(failed("an open cluster refuses nobody; secure it with `loggos security required`"));
+        return Err(failed(
+            "an open cluster accepts every server; secure it with `loggos security required`",
+        ));
     }
     let servers = cluster.servers(&cluster.policy).await?;
     let replacement = Replacement::prepare(&cluster, &servers).await?;

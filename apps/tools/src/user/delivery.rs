@@ -1,5 +1,5 @@
-//! Hands a user's files over. They are written under temporary names before the cluster is changed, and renamed after:
-//! no password is set that could not be saved, and no working file is replaced by one that does not work.
+//! Writes a user's files. They get temporary names before the cluster is changed, and are renamed after: no
+//! password is set that could not be saved, and no working file is replaced by one that does not work.
 
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, chown};
@@ -48,7 +48,7 @@ impl Destination {
             } else {
                 output.clone()
             };
-            files.extend(profile.files(*format, &path).map_err(Failure::Refused)?);
+            files.extend(profile.files(*format, &path).map_err(|error| Failure::Refused(error.to_string()))?);
         }
         files.sort_by(|one, other| other.path.cmp(&one.path));
         files.dedup_by(|one, other| one.path == other.path);
@@ -73,7 +73,7 @@ impl Delivery {
     }
 
     /// Fails if a file with other content would be replaced.
-    pub fn refuse_to_replace(&self) -> Result<(), Failure> {
+    pub fn check_no_overwrite(&self) -> Result<(), Failure> {
         let is_same =
             |file: &File| std::fs::read(&file.path).is_ok_and(|old| old == file.text.expose().as_bytes());
         match self.on_disk().iter().find(|file| file.path.exists() && !is_same(file)) {
@@ -115,7 +115,7 @@ impl Drop for Delivery {
     }
 }
 
-/// Whoever could read the old file can read the new one, if this process may arrange that.
+/// Keeps the old file's owner and permissions, if this process is allowed to.
 fn replace(file: &File) -> io::Result<()> {
     if let Ok(old) = file.path.metadata()
         && chown(staged(file), Some(old.uid()), Some(old.gid())).is_ok()

@@ -1,5 +1,5 @@
-//! What a new user may do, as ACLs and in words. The ACLs are those of `kafka-acls.sh --producer` and `--consumer`.
-//! Pure.
+//! What a new user may do, as ACLs and in words. The ACLs are those of `kafka-acls.sh --producer` and
+//! `--consumer`. Pure.
 
 use std::slice;
 
@@ -43,7 +43,8 @@ pub struct Grants {
     #[arg(long, value_name = "TOPIC", value_delimiter = ',', value_parser = topic_pattern)]
     mirror_to: Vec<String>,
 
-    /// May run the Kafka Streams application with this application.id: its group, internal topics and transactions
+    /// May run the Kafka Streams application with this application.id: its group, internal topics and
+    /// transactions
     #[arg(long, value_name = "ID", value_parser = application_id)]
     streams: Option<String>,
 
@@ -98,7 +99,7 @@ pub fn only_group(acls: &[Acl]) -> Option<String> {
 }
 
 impl Grants {
-    /// Refuses flags that would leave the user's client without a permission that it needs.
+    /// Rejects flags that would leave the user's client without a permission that it needs.
     pub fn check(&self) -> Result<(), Failure> {
         if self.connect.is_some() && !self.consume.is_empty() && self.group.is_empty() {
             let why = "a sink connector consumes in the group connect-CONNECTOR: add that with --group";
@@ -181,7 +182,7 @@ impl Grants {
         acls
     }
 
-    /// The same as a sentence.
+    /// The permissions, as a message.
     pub fn summary(&self, user: &str) -> String {
         let clause = |action: &str, names: &[String]| {
             let is_plural = names.first()?.ends_with(WILDCARD) || names.len() > 1;

@@ -43,6 +43,27 @@ pub struct LoginOptions {
     ca: Option<String>,
 }
 
+/// Why the options give no login.
+#[derive(Debug, thiserror::Error)]
+enum LoginError {
+    #[error("--certificate needs the --data-dir of a secured server")]
+    NoAuthority,
+    #[error(transparent)]
+    Certificate(#[from] loggos_trust::TrustError),
+    #[error("--password-file {path}: {1}", path = .0.display())]
+    PasswordFile(PathBuf, #[source] PasswordFileError),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PasswordFileError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error(transparent)]
+    Encoding(#[from] loggos_trust::text::TextError),
+    #[error("expected one line with the password")]
+    NotOneLine,
+}
+
 fn endpoint(url: &str) -> Result<String, &'static str> {
     let is_url = url.starts_with("https://") || url.starts_with("http://");
     is_url.then(|| url.to_owned()).ok_or("it must begin with https://")
@@ -61,7 +82,7 @@ impl LoginOptions {
         let connect_group = grants::connect_group(acls);
         Ok(Profile {
             user: user.to_owned(),
-            login: self.login(user, access).map_err(Failure::Refused)?,
+            login: self.login(user, access).map_err(|error| Failure::Refused(error.to_string()))?,
             brokers: admin.describe_cluster().await?.brokers.iter().map(Node::address).collect(),
             http_port: http.rsplit_once(':').map_or(DEFAULT_HTTP_PORT, |(_, port)| port).to_owned(),
             is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
@@ -71,11 +92,10 @@ impl LoginOptions {
         })
     }
 
-    fn login(&self, user: &str, access: &Access) -> Result<Login, String> {
+    fn login(&self, user: &str, access: &Access) -> Result<Login, LoginError> {
         if self.certificate {
-            let server =
-                access.server.as_ref().ok_or("--certificate needs the --data-dir of a secured server")?;
-            let issued = server.authority().issue_client(user).map_err(|error| error.to_string())?;
+            let server = access.server.as_ref().ok_or(LoginError::NoAuthority)?;
+            let issued = server.authority().issue_client(user)?;
             return Ok(Login::Certificate {
                 chain: issued.chain_pem.clone(),
                 key: issued.key_pem.as_str().into(),
@@ -83,7 +103,7 @@ impl LoginOptions {
         }
         let secret = match &self.password_file {
             Some(path) => {
-                read_password(path).map_err(|error| format!("--password-file {}: {error}", path.display()))?
+                read_password(path).map_err(|error| LoginError::PasswordFile(path.clone(), error))?
             }
             None => Password::generate(),
         };
@@ -109,7 +129,7 @@ pub fn authority(ca: Option<&str>, access: &Access) -> Result<Option<String>, Fa
     pem.map_err(|error| Failure::Refused(error.to_string()))
 }
 
-fn read_password(path: &Path) -> Result<Password, String> {
+fn read_password(path: &Path) -> Result<Password, PasswordFileError> {
     let mut bytes = Vec::new();
     let read = match path == Path::new("-") {
         true => std::io::stdin().take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes),
@@ -117,17 +137,17 @@ fn read_password(path: &Path) -> Result<Password, String> {
             std::fs::File::open(path).and_then(|file| file.take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes))
         }
     };
-    let is_cut = read.map_err(|error| error.to_string())? as u64 == PASSWORD_FILE_LIMIT;
-    let text = Password::from(loggos_trust::text::decode(&bytes).map_err(|error| error.to_string())?);
+    let is_truncated = read? as u64 == PASSWORD_FILE_LIMIT;
+    let text = Password::from(loggos_trust::text::decode(&bytes)?);
     let line = text.expose().trim();
-    match is_cut || line.is_empty() || line.contains(char::is_control) {
-        true => Err("expected one line with the password".to_owned()),
+    match is_truncated || line.is_empty() || line.contains(char::is_control) {
+        true => Err(PasswordFileError::NotOneLine),
         false => Ok(line.into()),
     }
 }
 
-/// Connects as the user's client will, and says what stands in its way.
-pub async fn try_out(profile: &Profile) {
+/// Connects as the user's client will, and warns of what would stop it.
+pub async fn test_login(profile: &Profile) {
     if let Login::OAuth { url, .. } = &profile.login {
         return complain(&format!(
             "Java clients from 4.0 on also need -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url}"

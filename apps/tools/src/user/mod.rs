@@ -1,8 +1,9 @@
-//! `loggos user create, renew, refresh, list, describe, delete`. A user is its SCRAM credentials and its ACLs, as in Kafka.
+//! `loggos user create, renew, refresh, list, describe, delete`. A user is its SCRAM credentials and its
+//! ACLs, as in Kafka.
 //!
 //! | file | job |
 //! |---|---|
-//! | `grants` | from `--produce` and its kin to ACLs |
+//! | `grants` | from `--produce` and similar flags to ACLs |
 //! | `issue` | the new password or certificate |
 //! | `profile`, `delivery` | the text of the client's files; writing them |
 //! | `refresh` | a new authority in files that exist |
@@ -34,7 +35,8 @@ use super::{Failure, table};
 pub enum Command {
     /// Create a user with its ACLs, and write the file that its client needs
     Create(Box<Create>),
-    /// Give a user a new password or certificate, and write its file again. The old password stops working at once
+    /// Give a user a new password or certificate, and write its file again. The old password stops working at
+    /// once
     Renew(Box<Issue>),
     /// Put the cluster's current authority into users' files, after `loggos secret rotate`. Passwords stay
     Refresh(refresh::Options),
@@ -91,7 +93,7 @@ fn user_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Runs it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(*options).await,
@@ -117,14 +119,14 @@ async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure
     let delivery = options
         .destination
         .stage(&profile, if grants.metrics { Format::Prometheus } else { Format::Java })?;
-    delivery.refuse_to_replace()?;
+    delivery.check_no_overwrite()?;
     // The credentials come last, so that an interrupted command can be repeated.
     if !acls.is_empty() {
         admin.create_acls(&acls).await?;
     }
     store_login(&admin, &profile, &User::default()).await?;
     delivery.deliver(&grants.summary(name))?;
-    issue::try_out(&profile).await;
+    issue::test_login(&profile).await;
     Ok(())
 }
 
@@ -142,14 +144,14 @@ async fn renew(options: Issue) -> Result<(), Failure> {
         }
         Login::OAuth { .. } => format!("User:{name} is unchanged, since its issuer keeps the secret"),
     })?;
-    issue::try_out(&profile).await;
+    issue::test_login(&profile).await;
     Ok(())
 }
 
 async fn store_login(admin: &Admin, profile: &Profile, before: &User) -> Result<(), ClientError> {
     match &profile.login {
         Login::Password(password) => admin.set_password(&profile.user, password.expose()).await,
-        // Brokers revoke a user's certificates when its credentials are deleted, so it gets some that nobody knows.
+        // Brokers revoke a user's certificates when its credentials are deleted, so it gets random ones.
         Login::Certificate { .. } if before.mechanisms.is_empty() => {
             admin.set_password(&profile.user, Password::generate().expose()).await
         }
@@ -157,7 +159,7 @@ async fn store_login(admin: &Admin, profile: &Profile, before: &User) -> Result<
     }
 }
 
-/// What the cluster has about one name.
+/// A user's mechanisms and ACLs.
 #[derive(Default)]
 struct User {
     mechanisms: Vec<&'static str>,

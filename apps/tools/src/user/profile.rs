@@ -80,7 +80,7 @@ type Lines = Vec<(&'static str, String)>;
 
 impl Profile {
     /// The file at `path`, followed by those that it refers to.
-    pub fn files(&self, format: Format, path: &Path) -> Result<Vec<File>, String> {
+    pub fn files(&self, format: Format, path: &Path) -> Result<Vec<File>, Unquotable> {
         let mut files = if format == Format::Java { Vec::new() } else { self.pem_files(path) };
         let (lines, purpose): (Vec<String>, _) = match format {
             Format::Java => (
@@ -239,10 +239,17 @@ pub fn beside(path: &Path, extension: &str) -> String {
     path.with_extension(extension).display().to_string()
 }
 
+/// A value that no quoting makes the same for a shell and for Docker.
+#[derive(Debug, thiserror::Error)]
+#[error("--for env: {key} contains ', which readers of such files don't agree on")]
+pub struct Unquotable {
+    key: String,
+}
+
 /// Quotes only where a shell needs it, because `docker run --env-file` keeps quotes.
-fn variable(key: &str, value: &str) -> Result<String, String> {
+fn variable(key: &str, value: &str) -> Result<String, Unquotable> {
     if value.contains('\'') {
-        return Err(format!("--for env: {key} contains ', which readers of such files don't agree on"));
+        return Err(Unquotable { key: key.to_owned() });
     }
     let is_plain = value.chars().all(|next| next.is_alphanumeric() || "_-+=.,:/@[]".contains(next));
     let quote = if is_plain { "" } else { "'" };

@@ -1,5 +1,5 @@
-//! `loggos user refresh`: puts the current authority into files that `loggos user` wrote. The cluster keeps no
-//! passwords, so it can't write such a file anew; everything else in the file stays as it is.
+//! `loggos user refresh`: puts the current authority into files that `loggos user` wrote. The cluster keeps
+//! no passwords, so it can't write such a file anew; everything else in the file stays as it is.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -104,8 +104,8 @@ fn with_authority(text: &str, authority: &str) -> Option<String> {
     has_authority.then_some(new_text)
 }
 
-/// Why the first broker of a file fails the handshake with this authority, as one of another cluster does, or one with
-/// its own certificate. A broker that can't be reached from here proves nothing.
+/// Why the first broker of a file fails the handshake with this authority, as one of another cluster does, or
+/// one with its own certificate. A broker that can't be reached from here proves nothing.
 async fn mismatch(text: &str, authority: &str) -> Option<String> {
     let mut file = ClientConfigFile::default();
     file.properties = Properties::parse(text.as_bytes()).ok()?;

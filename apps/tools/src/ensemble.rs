@@ -1,4 +1,5 @@
-//! `loggos coordinator status, members, add, remove, replace, transfer`: asks a coordination server over its HTTP port.
+//! `loggos coordinator status, members, add, remove, replace, transfer`: requests to a coordination server's
+//! HTTP port.
 
 use std::fmt::Write as _;
 
@@ -12,26 +13,27 @@ use crate::json::{self, Shown};
 /// The subcommands of `loggos coordinator`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Print the state of the server and its cell: the leader, the progress
+    /// Print the state of the server and its ensemble: the leader, the progress
     Status(Shown<Server>),
-    /// Print the cell's members, with their roles and addresses
+    /// Print the ensemble's members, with their roles and addresses
     Members(Shown<Server>),
-    /// Make servers that were let in (with --join) voters, beside those that vote already; one that was started with
-    /// --witness becomes a witness
-    Add(Some),
-    /// Take servers out of the cell; their numbers are never used again
-    Remove(Some),
-    /// Give a voter's vote to a spare, and take the voter out of the cell
+    /// Make servers that have joined (with --join) additional voters; one that was started with --witness
+    /// becomes a witness
+    Add(Servers),
+    /// Remove servers from the ensemble; their numbers are never used again
+    Remove(Servers),
+    /// Replace a voter with a spare, and remove the voter from the ensemble
     Replace(Swap),
-    /// Make a new cell out of this stopped server, after a majority is lost for good; shows first what may be lost
+    /// Make a new ensemble out of this stopped server, after a majority is permanently lost; first shows what
+    /// may be lost
     Recover(super::recover::Options),
     /// Transfer leadership to a server, or to the best one
-    Transfer(Maybe),
+    Transfer(Transfer),
 }
 
-/// The server to ask, and the servers to change.
+/// The server to contact, and the servers to change.
 #[derive(Args)]
-pub struct Some {
+pub struct Servers {
     #[command(flatten)]
     server: Server,
     /// Numbers of servers, as `members` shows them
@@ -39,7 +41,7 @@ pub struct Some {
     numbers: Vec<u16>,
 }
 
-/// The server to ask, and the servers to swap.
+/// The server to contact, and the servers to swap.
 #[derive(Args)]
 pub struct Swap {
     #[command(flatten)]
@@ -52,35 +54,35 @@ pub struct Swap {
     new: u16,
 }
 
-/// The server to ask, and the new leader, if one is named.
+/// The server to contact, and the new leader, if one is named.
 #[derive(Args)]
-pub struct Maybe {
+pub struct Transfer {
     #[command(flatten)]
     server: Server,
-    /// The number of the server that shall lead
+    /// The number of the new leader
     #[arg(value_name = "NUMBER")]
     number: Option<u16>,
 }
 
-/// Runs it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(Shown { options: server, json }) => {
-            let status = ask(&server, "GET", "status").await?;
+            let status = call(&server, "GET", "status").await?;
             if json { json::print(&status) } else { print(&show_status(&status)) }
         }
         Command::Members(Shown { options: server, json }) => {
-            let status = ask(&server, "GET", "status").await?;
+            let status = call(&server, "GET", "status").await?;
             if json { json::print(&status["members"]) } else { print(&show_members(&status)) }
         }
         Command::Add(change) => {
-            let status = ask(&change.server, "GET", "status").await?;
+            let status = call(&change.server, "GET", "status").await?;
             let mut voters = voters(&status);
             voters.extend(change.numbers.iter().map(|number| u64::from(*number)));
             request_change(&change.server, "voters", voters).await
         }
         Command::Replace(Swap { server, old, new }) => {
-            let status = ask(&server, "GET", "status").await?;
+            let status = call(&server, "GET", "status").await?;
             request_change(&server, "voters", swapped(&status, old.into(), new.into())?).await
         }
         Command::Recover(options) => super::recover::run(options).await,
@@ -110,7 +112,7 @@ async fn request_change(
     numbers: impl IntoIterator<Item = u64>,
 ) -> Result<(), Failure> {
     let numbers: Vec<String> = numbers.into_iter().map(|number| number.to_string()).collect();
-    ask(server, "POST", &format!("{name}?servers={}", numbers.join(","))).await?;
+    call(server, "POST", &format!("{name}?servers={}", numbers.join(","))).await?;
     print("done\n")
 }
 
@@ -164,7 +166,7 @@ fn show_status(status: &Value) -> String {
     if status["mode"] == "witness" {
         let _ = writeln!(shown, "{:<18}{}", "votes kept", text(&status["votes_kept"]));
     }
-    if let Option::Some(millis @ 1..) = status["round_trip_ms"].as_u64() {
+    if let Some(millis @ 1..) = status["round_trip_ms"].as_u64() {
         let _ = writeln!(shown, "{:<18}{millis}", "round trip, ms");
     }
     if status["uncertain"] == true {
@@ -193,16 +195,16 @@ fn show_members(status: &Value) -> String {
     shown
 }
 
-/// One request: the answer's JSON, or what it says is wrong.
-async fn ask(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
+/// Sends one command, and returns the JSON response or its error.
+async fn call(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
     let Response { status, body } = server.request(method, &format!("/commands/{path}")).await?;
-    let told: Value = serde_json::from_str(&body).map_err(|_| {
+    let response: Value = serde_json::from_str(&body).map_err(|_| {
         Failure::Failed(format!(
-            "--http: the port answers something else than a coordination server's commands (status {status})"
+            "--http: the response is not that of a coordination server (status {status})"
         ))
     })?;
-    match &told["error"] {
-        Value::Null => Ok(told),
+    match &response["error"] {
+        Value::Null => Ok(response),
         error => Err(Failure::Failed(text(error))),
     }
 }

@@ -23,29 +23,29 @@ use crate::widgets::Column::{Number, Text};
 use crate::widgets::{self, Paging, badge, button, known, stat};
 use crate::{actions, layout};
 
-/// How long a server may take to answer `srvr`.
+/// How long a server may take to respond to `srvr`.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(600);
-/// The most of that answer that is read.
-const ANSWER_MAX: u64 = 4096;
+/// The most of that response that is read.
+const RESPONSE_MAX: u64 = 4096;
 
 /// A coordination server.
 #[derive(Default, Serialize)]
 struct Server {
-    /// Its id and role are known only in the cell of this process.
+    /// Its id and role are known only for the ensemble of this process.
     server: Option<u16>,
     role: Option<&'static str>,
     /// Where clients connect; empty for a witness.
     address: String,
-    /// The lines of its answer to `srvr`.
+    /// The lines of its response to `srvr`.
     report: Option<BTreeMap<String, String>>,
 }
 
 impl Server {
-    async fn ask(mut self, word: &[u8; 4]) -> Self {
+    async fn query(mut self, word: &[u8; 4]) -> Self {
         let srvr = async {
             let (mut socket, mut text) = (TcpStream::connect(&self.address).await.ok()?, String::new());
             socket.write_all(word).await.ok()?;
-            socket.take(ANSWER_MAX).read_to_string(&mut text).await.ok()?;
+            socket.take(RESPONSE_MAX).read_to_string(&mut text).await.ok()?;
             let lines = text.lines().filter_map(|line| line.split_once(": "));
             Some(lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
         };
@@ -62,10 +62,10 @@ impl Server {
     }
 }
 
-/// The members of this process' cell, or else the servers of the connection string.
-fn servers(status: Option<&EnsembleStatus>, ensemble: &str) -> Vec<Server> {
+/// The members of this process's ensemble, or else the servers of the connection string.
+fn servers(status: Option<&EnsembleStatus>, connect_string: &str) -> Vec<Server> {
     let Some(status) = status else {
-        let addresses = ensemble.split('/').next().unwrap_or_default().split_terminator(',');
+        let addresses = connect_string.split('/').next().unwrap_or_default().split_terminator(',');
         return addresses
             .map(|address| Server { address: address.trim().to_owned(), ..Server::default() })
             .collect();
@@ -83,21 +83,21 @@ fn servers(status: Option<&EnsembleStatus>, ensemble: &str) -> Vec<Server> {
 
 fn heading(request: &Request) -> Markup {
     html! {
-        h1 { "Cell" } (widgets::tabs(request, &[("Servers", Link::to("cell")), ("Tree", Link::to("cell/tree"))]))
+        h1 { "Ensemble" } (widgets::tabs(request, &[("Servers", Link::to("cell")), ("Tree", Link::to("cell/tree"))]))
     }
 }
 
 pub async fn show(request: &Request) -> Result<Response> {
-    require(request.user.may_describe_cluster, "the cell needs the permission Describe on the cluster")?;
-    let cell = &request.console.cell;
-    let status = match &cell.operator {
+    require(request.user.may_describe_cluster, "the ensemble needs the permission Describe on the cluster")?;
+    let ensemble = &request.console.ensemble;
+    let status = match &ensemble.operator {
         Some(operator) => operator.status().await,
         None => None,
     };
-    let servers = servers(status.as_ref(), cell.ensemble.as_deref().unwrap_or_default());
-    // A secured server tells anonymous clients only that it is up.
-    let word = if cell.trust.mode() == loggos_trust::Mode::Required { b"ruok" } else { b"srvr" };
-    let servers = join_all(servers.into_iter().map(|server| server.ask(word))).await;
+    let servers = servers(status.as_ref(), ensemble.connect_string.as_deref().unwrap_or_default());
+    // A secured server reports to anonymous clients only that it is up.
+    let word = if ensemble.trust.mode() == loggos_trust::Mode::Required { b"ruok" } else { b"srvr" };
+    let servers = join_all(servers.into_iter().map(|server| server.query(word))).await;
     let down = servers.iter().filter(|server| server.is_down());
     let mut missing: Vec<String> =
         down.map(|one| format!("the server at {} doesn't respond", one.address)).collect();
@@ -125,7 +125,7 @@ pub async fn show(request: &Request) -> Result<Response> {
         @if let Some(status) = &status { (figures(request, status)) }
         (widgets::table(request, &columns, html! { @for server in &servers { (row(request, server, leader)) } }))
     };
-    Ok(layout::live(request, "Cell", &missing, body))
+    Ok(layout::live(request, "Ensemble", &missing, body))
 }
 
 fn figures(request: &Request, status: &EnsembleStatus) -> Markup {

@@ -1,4 +1,4 @@
-//! Changing the cell's membership and leader, and the data of an application's node.
+//! Changing the ensemble's membership and leader, and the data of an application's node.
 
 use loggos_inspect::model::humanize::{count, joined};
 
@@ -32,19 +32,22 @@ pub fn is_editable_node(path: &str) -> bool {
 
 /// `change` is `voters`, `remove` or `transfer`.
 pub fn change(request: &Request, change: &str) -> Result<Plan> {
-    require(request.user.may_alter_cluster, "changing the cell needs the permission Alter on the cluster")?;
-    let operator = request.console.cell.operator.clone();
+    require(
+        request.user.may_alter_cluster,
+        "changing the ensemble needs the permission Alter on the cluster",
+    )?;
+    let operator = request.console.ensemble.operator.clone();
     let operator = operator.ok_or_else(|| Error::not_found("no coordination server runs in this process"))?;
     let servers: Vec<u16> = request.numbers("servers")?;
     let (named, back) = (joined(&servers), Link::to("cell"));
     match (change, &servers[..]) {
         ("transfer", &[to]) => {
             let run = async move { operator.transfer(Some(to)).await.map_err(Error::conflict) };
-            Ok(Plan::new(format!("Make server {to} the leader of the cell"), back, run))
+            Ok(Plan::new(format!("Make server {to} the leader of the ensemble"), back, run))
         }
         ("remove", [_, ..]) => {
             let run = async move { operator.remove(servers).await.map_err(Error::conflict) };
-            Ok(Plan::new(format!("Remove server {named} from the cell for good"), back, run)
+            Ok(Plan::new(format!("Remove server {named} from the ensemble for good"), back, run)
                 .confirmed_by(&named))
         }
         ("voters", [_, ..]) => {
