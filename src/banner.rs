@@ -13,6 +13,7 @@ use loggos_trust::{Mode, Trust};
 use serde::Serialize;
 
 use crate::endpoints::shown;
+use crate::error::StartError;
 
 /// The file that records the peer address, if the default port was in use.
 const PEER_FILE: &str = "peer-address";
@@ -49,13 +50,14 @@ pub struct Addresses {
 
 impl Addresses {
     /// Writes the addresses into the data directory.
-    pub fn save(&self, dir: &Path) -> Result<(), String> {
+    pub fn save(&self, dir: &Path) -> Result<(), StartError> {
         let path: PathBuf = dir.join(ADDRESSES_FILE);
         let temporary = dir.join("addresses.json.new");
-        let text = serde_json::to_string_pretty(self).map_err(|error| error.to_string())?;
-        std::fs::write(&temporary, text + "\n")
+        serde_json::to_string_pretty(self)
+            .map_err(std::io::Error::from)
+            .and_then(|text| std::fs::write(&temporary, text + "\n"))
             .and_then(|()| std::fs::rename(&temporary, &path))
-            .map_err(|error| format!("--data-dir: can't write {}: {error}", path.display()))
+            .map_err(|source| StartError::Write { path, source })
     }
 }
 
@@ -65,10 +67,9 @@ pub fn saved_peer(dir: &Path) -> Option<SocketAddr> {
 }
 
 /// Records the peer address for the next start, because servers that join will dial it.
-pub fn save_peer(dir: &Path, peer: SocketAddr) -> Result<(), String> {
+pub fn save_peer(dir: &Path, peer: SocketAddr) -> Result<(), StartError> {
     let path = dir.join(PEER_FILE);
-    std::fs::write(&path, format!("{peer}\n"))
-        .map_err(|error| format!("--data-dir: can't write {}: {error}", path.display()))
+    std::fs::write(&path, format!("{peer}\n")).map_err(|source| StartError::Write { path, source })
 }
 
 /// The advertised addresses, as one line.

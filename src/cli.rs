@@ -123,7 +123,7 @@ pub enum Exit {
     /// Help, the version, or a bad flag (exit code 2).
     Usage(clap::Error),
     /// An invalid config file or option value.
-    Sentence(String),
+    Options(config::OptionsError),
 }
 
 /// All commands and their options.
@@ -181,12 +181,12 @@ fn resolve<O: Args + RoleOptions>(
 ) -> Result<Command, Exit> {
     let options = match (&role.config, matches) {
         (Some(file), Some(matches)) => {
-            config::merge_file(role.options, matches, file).map_err(Exit::Sentence)?
+            config::merge_file(role.options, matches, file).map_err(Exit::Options)?
         }
         _ => role.options,
     };
     if role.dump_config {
-        return config::dump(&options).map(Command::Print).map_err(Exit::Sentence);
+        return config::dump(&options).map(Command::Print).map_err(Exit::Options);
     }
     Ok(command(options))
 }

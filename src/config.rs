@@ -396,9 +396,22 @@ impl Origins {
     }
 }
 
+/// Why `--config` or `--dump-config` fails.
+#[derive(Debug, thiserror::Error)]
+pub enum OptionsError {
+    #[error("--config: {0}")]
+    Merge(#[source] toml::ser::Error),
+    #[error(transparent)]
+    Dump(#[from] toml::ser::Error),
+    #[error(transparent)]
+    File(#[from] config_file::ReadError),
+    #[error(transparent)]
+    Setting(#[from] crate::settings::SettingError),
+}
+
 /// Merges the config file into the options: a key applies unless a flag or an environment variable sets it.
-pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path) -> Result<O, String> {
-    let mut merged = Table::try_from(&options).map_err(|error| format!("--config: {error}"))?;
+pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path) -> Result<O, OptionsError> {
+    let mut merged = Table::try_from(&options).map_err(OptionsError::Merge)?;
     let known: Vec<String> = merged.keys().cloned().collect();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
     config_file::read(file, |root| {
@@ -417,7 +430,7 @@ pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path)
         options.common().origins = Origins { file: file.to_owned(), lines };
         Ok(options)
     })
-    .map_err(|error| error.to_string())
+    .map_err(OptionsError::File)
 }
 
 /// A value of the file, converted to the type of the option's default.
@@ -442,15 +455,15 @@ fn convert(key: &str, node: &Node, default: &Value) -> Result<Value, Error> {
 }
 
 /// The options as a TOML file that `--config` reads back.
-pub fn dump<O: RoleOptions>(options: &O) -> Result<String, String> {
-    let mut table = Table::try_from(options).map_err(|error| error.to_string())?;
+pub fn dump<O: RoleOptions>(options: &O) -> Result<String, OptionsError> {
+    let mut table = Table::try_from(options)?;
     if let Some(Value::Array(settings)) = table.remove("set") {
         let pairs: Vec<String> = settings.iter().filter_map(Value::as_str).map(str::to_owned).collect();
         let pairs = crate::settings::redacted(&pairs)?;
         let pairs = pairs.into_iter().map(|(key, value)| (key, Value::String(value))).collect();
         table.insert("set".to_owned(), Value::Table(pairs));
     }
-    toml::to_string(&table).map_err(|error| error.to_string())
+    Ok(toml::to_string(&table)?)
 }
 
 fn is_unset(matches: &ArgMatches, id: &str) -> bool {

@@ -5,6 +5,8 @@ use loggos_broker::listeners::ListenerSpec;
 pub use loggos_broker::listeners::address::{dialable, shown};
 pub use loggos_trust::listen_address::parse as listen;
 
+use crate::error::StartError;
+
 /// Kafka configs that are options here, each with its replacement.
 const OPTIONS: &[(&str, &str)] = &[
     ("advertised.host.name", "--advertise HOST:PORT"),
@@ -27,13 +29,13 @@ const OPTIONS: &[(&str, &str)] = &[
 ];
 
 /// The broker's listeners, from `--listen` and `--advertise` or from Kafka's configs.
-pub fn listeners(options: &BrokerOptions) -> Result<Vec<ListenerSpec>, String> {
-    for (name, instead) in OPTIONS {
-        if let Some(value) = options.configs.get(*name) {
-            return Err(format!("--set {name}={value}: that is no config here, give {instead}"));
+pub fn listeners(options: &BrokerOptions) -> Result<Vec<ListenerSpec>, StartError> {
+    for &(name, option) in OPTIONS {
+        if let Some(value) = options.configs.get(name) {
+            return Err(StartError::ConfigIsOption { name, value: value.clone(), option });
         }
     }
-    options.listeners().map_err(|error| error.to_string())
+    Ok(options.listeners()?)
 }
 
 /// The hosts that are advertised to clients.
@@ -49,7 +51,10 @@ mod tests {
     fn a_config_that_is_an_option_here_is_rejected_with_that_option() {
         let configs = [("broker.id".to_owned(), "3".to_owned())].into();
         assert!(
-            listeners(&BrokerOptions { configs, ..Default::default() }).unwrap_err().contains("--broker-id")
+            listeners(&BrokerOptions { configs, ..Default::default() })
+                .unwrap_err()
+                .to_string()
+                .contains("--broker-id")
         );
     }
 }

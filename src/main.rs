@@ -7,6 +7,7 @@ mod cli;
 mod config;
 mod embedded_console;
 mod endpoints;
+mod error;
 mod generate;
 mod host_address;
 mod http_login;
@@ -26,16 +27,16 @@ fn main() -> ExitCode {
     let command = match cli::parse(std::env::args_os()) {
         Ok(command) => command,
         Err(cli::Exit::Usage(error)) => error.exit(),
-        Err(cli::Exit::Sentence(sentence)) => return exit::Failure::Refused(sentence).report(),
+        Err(cli::Exit::Options(error)) => return exit::Failure::Refused(error.to_string()).report(),
     };
     let outcome = match command {
         cli::Command::Serve(options) => {
             let origins = options.common.origins.clone();
-            roles::serve(*options).map_err(|refusal| origins.annotate(&refusal))
+            roles::serve(*options).map_err(|error| origins.annotate(&error.to_string()))
         }
         cli::Command::Coordinator(options) => {
             let origins = options.common.origins.clone();
-            roles::coordinate(*options).map_err(|refusal| origins.annotate(&refusal))
+            roles::coordinate(*options).map_err(|error| origins.annotate(&error.to_string()))
         }
         cli::Command::Mirror(options) => Ok(loggos_mirror::run(&options)),
         cli::Command::Load(options) => Ok(loggos_load::run(&options)),
@@ -49,5 +50,5 @@ fn main() -> ExitCode {
         cli::Command::Tool(cli::Tool::Access(tool)) => Ok(tool.run()),
         cli::Command::Tool(cli::Tool::Operator(tool)) => Ok(tool.run()),
     };
-    outcome.unwrap_or_else(|refusal| exit::Failure::Refused(refusal).report())
+    outcome.unwrap_or_else(|message| exit::Failure::Refused(message).report())
 }

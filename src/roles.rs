@@ -20,6 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::banner;
 use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, ServeOptions};
+use crate::error::StartError;
 use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
@@ -35,20 +36,16 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
 /// Runs `loggos serve` until a signal ends it.
-pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
+pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
-    telemetry::start_for_server(&options.common.lines()).map_err(|error| error.to_string())?;
+    telemetry::start_for_server(&options.common.lines())?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
     if external && (!options.ensemble.servers.is_empty() || !options.ensemble.join.is_empty()) {
-        return Err(String::from(
-            "--coordinator names an ensemble elsewhere, --servers and --join make one here: give one or the other",
-        ));
+        return Err(StartError::TwoEnsembles);
     }
     if !external && !options.coordinator_config.is_empty() {
-        return Err(
-            "--coordinator-config is for an external ZooKeeper: name it with --coordinator".to_owned()
-        );
+        return Err(StartError::ConfigWithoutCoordinator);
     }
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_foreign_variables();
@@ -59,11 +56,11 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
 fn run_until_signal(
     builder: Builder,
     started: Instant,
-    starting: impl Future<Output = Result<Parts, String>>,
-) -> Result<ExitCode, String> {
+    starting: impl Future<Output = Result<Parts, StartError>>,
+) -> Result<ExitCode, StartError> {
     let runtime = runtime(builder)?;
     let outcome = runtime.block_on(async {
-        let mut shutdown = Shutdown::handle().map_err(|error| error.to_string())?;
+        let mut shutdown = Shutdown::handle().map_err(StartError::Signals)?;
         let up = tokio::select! {
             up = starting => up?,
             signal = shutdown.signal() => {
@@ -79,7 +76,7 @@ fn run_until_signal(
 }
 
 /// Starts a broker, and a coordination server unless the ensemble is external.
-async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> Result<Parts, String> {
+async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> Result<Parts, StartError> {
     let external = !options.coordinator.is_empty();
     let trust = security_options::open(
         &options.common,
@@ -88,7 +85,7 @@ async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> R
     )?;
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
     let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust).await?;
-    let policy = options.console.policy().map_err(|error| error.to_string())?;
+    let policy = options.console.policy()?;
     let coordinator = if external {
         tracing::info!(
             ensemble = options.coordinator,
@@ -105,9 +102,7 @@ async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> R
             start_coordinator(&options.common.data_dir, &ensemble, Deployment::Combined, &trust).await?;
         if !handle.takes_clients() {
             handle.shutdown().await;
-            return Err(String::from(
-                "--data-dir: it belongs to a witness, which serves no clients: run `loggos coordinator` on it",
-            ));
+            return Err(StartError::WitnessDirectory);
         }
         Some(supervised(handle, &options.common.data_dir, ensemble, Deployment::Combined, &trust))
     };
@@ -123,8 +118,7 @@ async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> R
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
-    let broker =
-        Broker::start_with(broker_options, trust.clone()).await.map_err(|error| error.to_string())?;
+    let broker = Broker::start_with(broker_options, trust.clone()).await?;
     let ensemble = coordinator_options(&options.common.data_dir, &options.ensemble)?;
     if ensemble.spans_machines() || host_address::towards(&options.coordinator).is_some() {
         broker
@@ -138,10 +132,10 @@ async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> R
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
-pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
+pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
-    telemetry::start_for_server(&options.common.lines()).map_err(|error| error.to_string())?;
-    let _lock = data_dir::claim(&options.common.data_dir).map_err(|error| error.to_string())?;
+    telemetry::start_for_server(&options.common.lines())?;
+    let _lock = data_dir::claim(&options.common.data_dir)?;
     let common = &options.common;
     let starting = async {
         let trust = security_options::open(&options.common, reach(&options.ensemble, None)?, "")?;
@@ -165,7 +159,7 @@ fn server_hosts(ensemble: &EnsembleOptions) -> impl Iterator<Item = String> {
 }
 
 /// The listeners and hosts that the options name.
-fn reach(ensemble: &EnsembleOptions, broker: Option<&BrokerOptions>) -> Result<Reach, String> {
+fn reach(ensemble: &EnsembleOptions, broker: Option<&BrokerOptions>) -> Result<Reach, StartError> {
     let mut reach = Reach::default();
     if broker.is_none_or(|broker| broker.coordinator.is_empty()) {
         let own = coordinator_options(Path::new(""), ensemble)?;
@@ -174,7 +168,7 @@ fn reach(ensemble: &EnsembleOptions, broker: Option<&BrokerOptions>) -> Result<R
         reach.spans_machines = own.spans_machines();
     }
     if let Some(broker) = broker {
-        let listeners = broker.listeners().map_err(|error| error.to_string())?;
+        let listeners = broker.listeners()?;
         reach.listeners.extend(listeners.iter().map(|listener| listener.listen));
         reach.hosts.extend(endpoints::advertised_hosts(&listeners));
         reach.hosts.extend(broker.replication_advertise.clone().map(|(host, _)| host));
@@ -192,24 +186,17 @@ async fn open_http(
     ensemble: &EnsembleOptions,
     advertised: impl IntoIterator<Item = String>,
     trust: &Trust,
-) -> Result<(Port, Arc<Guard>), String> {
+) -> Result<(Port, Arc<Guard>), StartError> {
     let servers = server_hosts(ensemble);
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
-    let (listener, guard) = (
-        http::bind(common.http_listen).await.map_err(|error| error.to_string())?,
-        Arc::new(Guard::new(trust.clone())),
-    );
-    Ok((
-        Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())
-            .map_err(|error| error.to_string())?,
-        guard,
-    ))
+    let (listener, guard) = (http::bind(common.http_listen).await?, Arc::new(Guard::new(trust.clone())));
+    Ok((Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())?, guard))
 }
 
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.
-async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Result<ExitCode, String> {
+async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Result<ExitCode, StartError> {
     let addresses = parts.publish().await?;
     let broker = parts.broker.as_ref().and_then(|part| Some((part.handle.as_ref()?, &part.options)));
     let advertised = broker.map(|(broker, given)| banner::describe_advertised(given, broker.listeners()));
@@ -306,7 +293,7 @@ fn is_loopback(host: &str) -> bool {
         || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
+fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartError> {
     let configs = crate::settings::resolved(&options.set)?;
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
     let advertise = advertised("--advertise", &options.advertise)?;
@@ -338,8 +325,7 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
         broker.advertise = first.advertise;
     }
     if options.listen != default && options.listen != first.listen {
-        let (given, spelled) = (options.listen, first.listen);
-        return Err(format!("--listen {given} and --set listeners ({spelled}) disagree: give one of them"));
+        return Err(StartError::ListenConflict { option: options.listen, config: first.listen });
     }
     if first.listen != default {
         broker.listen = first.listen;
@@ -348,21 +334,17 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
 }
 
 /// Parses an advertised address; `None` if it is empty.
-fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, String> {
-    if text.is_empty() {
-        Ok(None)
-    } else {
-        Ok(Some(endpoints::dialable(option, text).map_err(|error| error.to_string())?))
-    }
+fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, StartError> {
+    if text.is_empty() { Ok(None) } else { Ok(Some(endpoints::dialable(option, text)?)) }
 }
 
-fn coordinator_options(data_dir: &Path, ensemble: &EnsembleOptions) -> Result<CoordinatorOptions, String> {
+fn coordinator_options(
+    data_dir: &Path,
+    ensemble: &EnsembleOptions,
+) -> Result<CoordinatorOptions, StartError> {
     let bulk_listen = match ensemble.bulk_listen.as_str() {
         "" => None,
-        text => Some(
-            text.parse()
-                .map_err(|_| format!("--bulk-listen: '{text}' is not ADDR:PORT, as in 0.0.0.0:3888"))?,
-        ),
+        text => Some(text.parse().map_err(|_| StartError::BulkListen(text.to_owned()))?),
     };
     Ok(CoordinatorOptions {
         data_dir: data_dir.join("coordinator"),
@@ -401,7 +383,7 @@ async fn start_coordinator(
     ensemble: &EnsembleOptions,
     part: Deployment,
     trust: &Trust,
-) -> Result<CoordinatorHandle, String> {
+) -> Result<CoordinatorHandle, StartError> {
     let mut options = CoordinatorOptions {
         witness: part == Deployment::Witness,
         ..coordinator_options(data_dir, ensemble)?
@@ -417,19 +399,18 @@ async fn start_coordinator(
     {
         options.peer_listen = before;
     }
-    let failed = |error: CoordinatorError| error.to_string();
     let error = match Coordinator::start_with(options.clone(), trust.clone()).await {
         Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
-        outcome => return outcome.map_err(failed),
+        outcome => return Ok(outcome?),
     };
     // No peer dials a standalone server, so any port will do. The next start reuses it, for servers that
     // join.
     let taken = options.peer_listen;
     options.peer_listen = free_port_near(default);
-    let handle = Coordinator::start_with(options, trust.clone()).await.map_err(failed)?;
+    let handle = Coordinator::start_with(options, trust.clone()).await?;
     if handle.operator().status().await.is_some_and(|status| status.members.len() > 1) {
         handle.shutdown().await;
-        return Err(failed(error));
+        return Err(error.into());
     }
     banner::save_peer(data_dir, handle.peer_addr())?;
     tracing::info!(%taken, instead = %handle.peer_addr(), "another server has the port for peers (--peer-listen)");
@@ -474,7 +455,7 @@ fn thread_pool(threads: usize) -> Builder {
     builder
 }
 
-fn runtime(mut builder: Builder) -> Result<Runtime, String> {
+fn runtime(mut builder: Builder) -> Result<Runtime, StartError> {
     raise_descriptor_limit();
-    builder.enable_all().build().map_err(|error| format!("can't start the runtime: {error}"))
+    builder.enable_all().build().map_err(StartError::Runtime)
 }

@@ -9,6 +9,7 @@ use loggos_trust::{Trust, TrustOptions};
 use rustls::pki_types::ServerName;
 
 use crate::config::CommonOptions;
+use crate::error::StartError;
 use crate::host_address;
 
 /// How a server is reached.
@@ -25,12 +26,10 @@ pub struct Reach {
 }
 
 /// Opens the security state of the data directory.
-pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) -> Result<Trust, String> {
+pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) -> Result<Trust, StartError> {
     let given = || common.names.iter().map(|name| normalized(name)).filter(|name| !name.is_empty());
     if let Some(bad) = given().find(|name| ServerName::try_from(name.as_str()).is_err()) {
-        return Err(format!(
-            "--names: '{bad}' is neither a host name nor an IP address; give it without a port or wildcard"
-        ));
+        return Err(StartError::CertificateName(bad));
     }
     reach.listeners.push(common.http_listen);
     let listening = || reach.listeners.iter().map(SocketAddr::ip);
@@ -54,12 +53,9 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
         names: names.into_iter().collect(),
     };
     if common.secret.starts_with("loggos-") && common.secret.contains(':') {
-        return Err(
-            "--secret: give the path of a file that holds the secret, not the secret itself".to_owned()
-        );
+        return Err(StartError::InlineSecret);
     }
-    Trust::open(options)
-        .map_err(|error| format!("can't load the cluster secret (--secret, --data-dir): {error}"))
+    Trust::open(options).map_err(StartError::Secret)
 }
 
 fn normalized(host: &str) -> String {

@@ -14,8 +14,34 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 type Settings = BTreeMap<String, String>;
 
+/// Why a `--set` has no value. No variant holds a value that may be a password.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingError {
+    #[error("--set: '{0}' is not KEY=VALUE, as in --set num.partitions=12")]
+    Malformed(String),
+    #[error("--set: a TLS or SASL setting is not KEY=VALUE")]
+    MalformedSecret,
+    #[error("--set {key}: --dump-config has hidden this value; give @FILE or env:NAME")]
+    Hidden { key: String },
+    #[error("--set {key}: its environment variable is not set")]
+    UnsetVariable { key: String },
+    #[error("--set {key}: can't read its file: {source}; a literal @ is written @@")]
+    File { key: String, source: FileError },
+}
+
+/// Why the file of a `KEY=@FILE` has no value.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error("it is larger than 1 MiB")]
+    TooLarge,
+    #[error(transparent)]
+    Encoding(#[from] loggos_trust::text::TextError),
+}
+
 /// The pairs as a map; a later pair wins. The command line was split at `;`, which some values contain.
-fn parse(pieces: &[String]) -> Result<Settings, String> {
+fn parse(pieces: &[String]) -> Result<Settings, SettingError> {
     let is_key =
         |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     let mut pairs: Vec<(&str, String)> = Vec::new();
@@ -29,9 +55,9 @@ fn parse(pieces: &[String]) -> Result<Settings, String> {
             }
             (Some((key, value)), _) if !key.is_empty() => pairs.push((key, value.to_owned())),
             _ if is_sensitive(piece) => {
-                return Err("--set: a TLS or SASL setting is not KEY=VALUE".to_owned());
+                return Err(SettingError::MalformedSecret);
             }
-            _ => return Err(format!("--set: '{piece}' is not KEY=VALUE, as in --set num.partitions=12")),
+            _ => return Err(SettingError::Malformed(piece.clone())),
         }
     }
     Ok(pairs.into_iter().map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect())
@@ -54,7 +80,7 @@ fn source(value: &str) -> Source<'_> {
 }
 
 /// The settings as they were given, without the secrets.
-pub fn redacted(pieces: &[String]) -> Result<Settings, String> {
+pub fn redacted(pieces: &[String]) -> Result<Settings, SettingError> {
     let mut settings = parse(pieces)?;
     for (key, value) in &mut settings {
         if is_sensitive(key) && matches!(source(value), Source::Literal(_)) {
@@ -64,28 +90,24 @@ pub fn redacted(pieces: &[String]) -> Result<Settings, String> {
     Ok(settings)
 }
 
-/// The settings with files and variables read. An error doesn't repeat the value, which may be a password.
-pub fn resolved(pieces: &[String]) -> Result<Settings, String> {
+/// The settings with files and variables read.
+pub fn resolved(pieces: &[String]) -> Result<Settings, SettingError> {
     let mut settings = parse(pieces)?;
     for (key, value) in &mut settings {
+        let key = key.clone();
         let found = match source(value) {
-            Source::Literal(HIDDEN) => {
-                Err("--dump-config has hidden this value; give @FILE or env:NAME".to_owned())
-            }
-            Source::Literal(literal) => Ok(literal.to_owned()),
-            Source::Variable(name) => {
-                std::env::var(name).map_err(|_| "its environment variable is not set".to_owned())
-            }
-            Source::File(path) => read(key, path)
-                .map_err(|why| format!("can't read its file: {why}; a literal @ is written @@")),
+            Source::Literal(HIDDEN) => return Err(SettingError::Hidden { key }),
+            Source::Literal(literal) => literal.to_owned(),
+            Source::Variable(name) => std::env::var(name).map_err(|_| SettingError::UnsetVariable { key })?,
+            Source::File(path) => read(&key, path).map_err(|source| SettingError::File { key, source })?,
         };
-        *value = found.map_err(|why| format!("--set {key}: {why}"))?.trim().to_owned();
+        *value = found.trim().to_owned();
     }
     Ok(settings)
 }
 
 /// The files of the settings that are given as `@FILE`.
-pub fn files(pieces: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
+pub fn files(pieces: &[String]) -> Result<BTreeMap<String, PathBuf>, SettingError> {
     let file = |(key, value): (String, String)| match source(&value) {
         Source::File(path) => Some((key, path.into())),
         _ => None,
@@ -93,14 +115,14 @@ pub fn files(pieces: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
     Ok(parse(pieces)?.into_iter().filter_map(file).collect())
 }
 
-fn read(key: &str, path: &str) -> Result<String, Box<dyn std::error::Error>> {
+fn read(key: &str, path: &str) -> Result<String, FileError> {
     let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
     if is_sensitive(key) && !key.contains("certificate") && file.metadata()?.permissions().mode() & 0o004 != 0
     {
         tracing::warn!(path, "every user of this machine can read the file of {key}; run chmod o-r on it");
     }
     if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err("it is larger than 1 MiB".into());
+        return Err(FileError::TooLarge);
     }
     Ok(loggos_trust::text::decode(&bytes)?)
 }
@@ -133,7 +155,7 @@ mod tests {
         }
         assert_eq!(redacted(&given).unwrap()["b.password"], HIDDEN);
         for mistake in ["a.password=@hunter2", "a.password:hunter2"] {
-            assert!(!resolved(&split(mistake)).unwrap_err().contains("hunter2"));
+            assert!(!resolved(&split(mistake)).unwrap_err().to_string().contains("hunter2"));
         }
     }
 }

@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 use crate::banner::Addresses;
 use crate::config::EnsembleOptions;
 use crate::embedded_console::Embedded;
+use crate::error::StartError;
 use crate::http_login::Guard;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,7 +34,7 @@ const QUORUM_GRACE: Duration = Duration::from_secs(2);
 
 /// Starts the coordination server with these options.
 pub type StartCoordinator =
-    Box<dyn Fn(EnsembleOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, String>>>;
+    Box<dyn Fn(EnsembleOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, StartError>>>;
 
 /// The restart schedule of a failed part.
 #[derive(Default)]
@@ -65,10 +66,10 @@ impl Restart {
     }
 
     /// Records the outcome of a start, and returns the started part.
-    fn started<T>(&mut self, part: &str, started: Result<T, String>) -> Option<T> {
+    fn started<T>(&mut self, part: &str, started: Result<T, StartError>) -> Option<T> {
         self.not_before = None;
         if let Err(error) = &started {
-            tracing::error!(error, "the {part} can't start again yet; retrying");
+            tracing::error!(error = error.to_string(), "the {part} can't start again yet; retrying");
             self.failed(self.failed_path.clone().as_deref());
         }
         started.ok()
@@ -154,7 +155,7 @@ pub struct Parts {
 
 impl Parts {
     /// Mounts the parts on the HTTP port, and records their addresses.
-    pub async fn publish(&mut self) -> Result<Addresses, String> {
+    pub async fn publish(&mut self) -> Result<Addresses, StartError> {
         let coordinator = self.coordinator.as_ref().and_then(|part| part.handle.as_ref());
         if let Some(part) = &mut self.broker {
             part.detach().await;
@@ -170,7 +171,7 @@ impl Parts {
                     let authentication = broker.authentication();
                     let reloading =
                         loggos_runtime::signals::on_hangup(move || authentication.reload_certificates());
-                    part.reloading = Some(reloading.map_err(|error| error.to_string())?);
+                    part.reloading = Some(reloading.map_err(StartError::Signals)?);
                 }
             }
         }
@@ -231,7 +232,10 @@ impl Parts {
             if (self.restart_coordinator().await || (has_quorum && self.restart_broker().await))
                 && let Err(error) = self.publish().await
             {
-                tracing::warn!(error, "the server runs again, but can't record its addresses");
+                tracing::warn!(
+                    error = error.to_string(),
+                    "the server runs again, but can't record its addresses"
+                );
             }
         }
     }
@@ -296,7 +300,7 @@ impl Parts {
         self.guard.stopping();
         part.stop().await;
         let started = Broker::start_with(part.options.clone(), self.trust.clone()).await;
-        part.handle = part.restart.started("broker", started.map_err(|error| error.to_string()));
+        part.handle = part.restart.started("broker", started.map_err(StartError::from));
         part.handle.is_some()
     }
 

@@ -149,8 +149,7 @@ impl Settings {
                 .unwrap_or_default()
         };
         let allow_if_no_acl = value("allow.everyone.if.no.acl.found") == "true";
-        let policy = Policy::new(value("super.users"), allow_if_no_acl)
-            .map_err(|error| Failure::Failed(error.to_string()))?;
+        let policy = Policy::new(value("super.users"), allow_if_no_acl).map_err(Failure::failed)?;
         Ok(Self {
             is_enforced: !value(keys::broker::authorizer_class_name.name).is_empty(),
             allow_if_no_acl,

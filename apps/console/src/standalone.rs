@@ -58,7 +58,7 @@ pub fn run(options: Options) -> ExitCode {
 
 async fn serve(options: Options) -> Result<(), Failure> {
     telemetry::start_for_server(telemetry::DEFAULT_FILTER).map_err(Failure::usage)?;
-    let policy = options.console.policy().map_err(|error| Failure::Refused(error.to_string()))?;
+    let policy = options.console.policy().map_err(Failure::usage)?;
     let cluster = options.bootstrap.cluster().await?;
     cluster.refresh_now(&[]).await?;
     let listener = http::bind(options.http_listen).await.map_err(Failure::usage)?;

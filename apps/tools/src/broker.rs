@@ -162,7 +162,7 @@ impl DrainPlan {
         let nodes = admin.describe_cluster().await?.brokers;
         let others = placement::racks(nodes.iter().filter(|node| node.id != id));
         let moves = if with_replicas {
-            moves_away(&topics, id, &others).map_err(|error| Failure::Refused(error.to_string()))?
+            moves_away(&topics, id, &others).map_err(Failure::usage)?
         } else {
             demotions(&topics, id)
         };

@@ -18,7 +18,7 @@ pub async fn connect(
 ) -> Result<Registry, Failure> {
     let open = async |security: RegistrySecurity| {
         let options = SessionOptions::new(timeout, security);
-        Registry::connect_with(ensemble, options).await.map_err(|error| Failure::Failed(error.to_string()))
+        Registry::connect_with(ensemble, options).await.map_err(Failure::failed)
     };
     match (file, &access.server) {
         (Some(file), _) => open(RegistrySecurity::from_file(file).map_err(Failure::Refused)?).await,

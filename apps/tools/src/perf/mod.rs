@@ -117,7 +117,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 }
 
 fn histogram() -> Result<Histogram<u64>, Failure> {
-    Histogram::new_with_bounds(1, SLOWEST_MICROS, DIGITS).map_err(|error| Failure::Failed(error.to_string()))
+    Histogram::new_with_bounds(1, SLOWEST_MICROS, DIGITS).map_err(Failure::failed)
 }
 
 fn note(histogram: &mut Histogram<u64>, latency: Duration) {
@@ -154,7 +154,7 @@ async fn produce(options: Produce) -> Result<(), Failure> {
     let mut latencies = histogram()?;
     while let Some(ended) = running.join_next().await {
         let one = ended.map_err(|error| Failure::Failed(format!("a producer failed: {error}")))??;
-        latencies.add(&one).map_err(|error| Failure::Failed(error.to_string()))?;
+        latencies.add(&one).map_err(Failure::failed)?;
     }
     let bytes = options.records * u64::from(options.size);
     report(options.records, bytes, start.elapsed(), Some(&latencies))

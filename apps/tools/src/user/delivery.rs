@@ -48,7 +48,7 @@ impl Destination {
             } else {
                 output.clone()
             };
-            files.extend(profile.files(*format, &path).map_err(|error| Failure::Refused(error.to_string()))?);
+            files.extend(profile.files(*format, &path).map_err(Failure::usage)?);
         }
         files.sort_by(|one, other| other.path.cmp(&one.path));
         files.dedup_by(|one, other| one.path == other.path);

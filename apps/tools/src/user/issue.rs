@@ -82,7 +82,7 @@ impl LoginOptions {
         let connect_group = grants::connect_group(acls);
         Ok(Profile {
             user: user.to_owned(),
-            login: self.login(user, access).map_err(|error| Failure::Refused(error.to_string()))?,
+            login: self.login(user, access).map_err(Failure::usage)?,
             brokers: admin.describe_cluster().await?.brokers.iter().map(Node::address).collect(),
             http_port: http.rsplit_once(':').map_or(DEFAULT_HTTP_PORT, |(_, port)| port).to_owned(),
             is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
@@ -126,7 +126,7 @@ pub fn authority(ca: Option<&str>, access: &Access) -> Result<Option<String>, Fa
         (None, Some(server)) => Ok(Some(server.authority().pem().to_owned())),
         (None, None) => access.file.trusted_pem(),
     };
-    pem.map_err(|error| Failure::Refused(error.to_string()))
+    pem.map_err(Failure::usage)
 }
 
 fn read_password(path: &Path) -> Result<Password, PasswordFileError> {
