@@ -16,7 +16,7 @@ pub struct StartupConfigError {
     name: String,
     /// Masked if the config is sensitive.
     value: String,
-    problem: StartupProblem,
+    problem: Box<StartupProblem>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ impl BrokerConfig {
                 Ok(value) => Ok((name, value)),
                 Err(problem) => {
                     let value = if is_sensitive(&name) { "***".to_owned() } else { value };
-                    Err(StartupConfigError { name, value, problem })
+                    Err(StartupConfigError { name, value, problem: Box::new(problem) })
                 }
             }
         };
@@ -93,7 +93,7 @@ impl TopicConfig {
         let overridden = |key: &Key| key.read_stored(overrides.get(key.name)?);
         let is_set =
             |key: &Key| overridden(key).is_some() || broker.sources.first_set(key.synonyms).is_some();
-        let mut config = broker.topic_defaults.clone().overridden(&|key| overridden(key));
+        let mut config = broker.topic_defaults.clone().overridden(&overridden);
         // Setting `flush.ms` alone means that interval, and not "at once".
         if is_set(flush_ms) && !is_set(flush_messages) {
             config.flush_messages = i64::MAX.unsigned_abs();
