@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_present_path_overrides_a_former_parent() {
         let filter = filter(&["loggos_broker=debug", "loggos_log=warn", "loggos_broker::lifecycle=warn"]);
-        for target in ["loggos_log::dir", "loggos_broker::lifecycle::handover"] {
+        for target in ["loggos_log::dir", "loggos_broker::lifecycle::controlled_shutdown"] {
             assert!(!enables_debug(&filter, target), "{target}");
         }
     }
