@@ -20,35 +20,37 @@ mod supervisor;
 use std::io::Write;
 use std::process::ExitCode;
 
-use loggos_runtime::{exit, signals};
+use loggos_runtime::exit::{self, Failure};
+use loggos_runtime::signals;
 
 fn main() -> ExitCode {
     signals::handle_as_pid_1();
     let command = match cli::parse(std::env::args_os()) {
         Ok(command) => command,
         Err(cli::Exit::Usage(error)) => error.exit(),
-        Err(cli::Exit::Options(error)) => return exit::Failure::Refused(error.to_string()).report(),
+        Err(cli::Exit::Options(error)) => return Failure::usage(error).report(),
     };
-    let outcome = match command {
+    match command {
         cli::Command::Serve(options) => {
             let origins = options.common.origins.clone();
-            roles::serve(*options).map_err(|error| origins.annotate(&error.to_string()))
+            roles::serve(*options)
+                .unwrap_or_else(|error| Failure::Usage(origins.annotate(&error.to_string())).report())
         }
         cli::Command::Coordinator(options) => {
             let origins = options.common.origins.clone();
-            roles::coordinate(*options).map_err(|error| origins.annotate(&error.to_string()))
+            roles::coordinate(*options)
+                .unwrap_or_else(|error| Failure::Usage(origins.annotate(&error.to_string())).report())
         }
-        cli::Command::Mirror(options) => Ok(loggos_mirror::run(&options)),
-        cli::Command::Load(options) => Ok(loggos_load::run(&options)),
-        cli::Command::Agent(options) => Ok(loggos_agent::run(&options)),
-        cli::Command::Generate(artifact) => Ok(exit::code(generate::run(&artifact, cli::definition()))),
+        cli::Command::Mirror(options) => loggos_mirror::run(&options),
+        cli::Command::Load(options) => loggos_load::run(&options),
+        cli::Command::Agent(options) => loggos_agent::run(&options),
+        cli::Command::Generate(artifact) => exit::code(generate::run(&artifact, cli::definition())),
         cli::Command::Print(text) => {
-            Ok(exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into)))
+            exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into))
         }
-        cli::Command::Console(options) => Ok(loggos_console::standalone::run(*options)),
-        cli::Command::Tool(cli::Tool::Client(tool)) => Ok(tool.run()),
-        cli::Command::Tool(cli::Tool::Access(tool)) => Ok(tool.run()),
-        cli::Command::Tool(cli::Tool::Operator(tool)) => Ok(tool.run()),
-    };
-    outcome.unwrap_or_else(|message| exit::Failure::Refused(message).report())
+        cli::Command::Console(options) => loggos_console::standalone::run(*options),
+        cli::Command::Tool(cli::Tool::Client(tool)) => tool.run(),
+        cli::Command::Tool(cli::Tool::Access(tool)) => tool.run(),
+        cli::Command::Tool(cli::Tool::Operator(tool)) => tool.run(),
+    }
 }

@@ -107,15 +107,15 @@ impl Rule {
     fn acls(&self, permission: Permission) -> Result<Vec<Acl>, Failure> {
         let resource_type = self.resource_type;
         let name = self.name.as_deref().or((resource_type == ResourceType::Cluster).then_some(CLUSTER_NAME));
-        let name = name
-            .ok_or_else(|| Failure::Refused(format!("name the {}, or '*' for all", resource_type.word())))?;
+        let name =
+            name.ok_or_else(|| Failure::Usage(format!("name the {}, or '*' for all", resource_type.word())))?;
         let pattern = if self.literal {
             ResourcePattern { resource_type, name: name.to_owned(), pattern_type: PatternType::Literal }
         } else {
             ResourcePattern::parse(resource_type, name)
         };
         let acl = |word: &str| {
-            let operation: Operation = word.parse().map_err(Failure::Refused)?;
+            let operation: Operation = word.parse().map_err(Failure::Usage)?;
             let entry = AclEntry {
                 principal: self.principal.clone(),
                 permission,
@@ -174,7 +174,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 async fn create(rule: &Rule, permission: Permission) -> Result<Vec<Acl>, Failure> {
     let acls = rule.acls(permission)?;
     if let Some((acl, why)) = acls.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
-        return Err(Failure::Refused(format!("\"{acl}\" would never match: {why}")));
+        return Err(Failure::Usage(format!("\"{acl}\" would never match: {why}")));
     }
     let admin = Admin::new(rule.bootstrap.cluster().await?);
     // A user may create ACLs without the permission to read configs.

@@ -129,7 +129,7 @@ impl EntityArgs {
         let components: Vec<_> = components
             .map(|(entity_type, name)| (entity_type, name.filter(|name| !["*", DEFAULT].contains(name))))
             .collect();
-        ClientEntity::from_components(&components).map_err(Failure::Refused)
+        ClientEntity::from_components(&components).map_err(Failure::Usage)
     }
 }
 

@@ -52,9 +52,9 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         [word] if word == "cluster" => Resource::CLUSTER,
         [topic] => Resource::topic(topic),
         [resource_type, name] => {
-            Resource { resource_type: resource_type.parse().map_err(Failure::Refused)?, name }
+            Resource { resource_type: resource_type.parse().map_err(Failure::Usage)?, name }
         }
-        _ => return Err(Failure::Refused("name one resource".to_owned())),
+        _ => return Err(Failure::Usage("name one resource".to_owned())),
     };
     let user = options.user.strip_prefix("User:").unwrap_or(&options.user);
     let action = Action {

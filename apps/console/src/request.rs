@@ -79,9 +79,9 @@ impl From<ClientError> for Error {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(message) | Failure::Failed(message) => Self::conflict(message),
+            Failure::Usage(message) | Failure::Failed(message) => Self::conflict(message),
             Failure::Listed(message, items) => Self::conflict(format_args!("{message} {}", items.join("; "))),
-            Failure::Unread | Failure::Reported(_) => Self::unavailable("the output was closed"),
+            Failure::BrokenPipe | Failure::Reported(_) => Self::unavailable("the output was closed"),
         }
     }
 }

@@ -238,7 +238,7 @@ pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup
                 @if let Some(group) = finding.group.as_ref().filter(|_| is_elsewhere) {
                     "Group " a href=(Link::group(group)) { (group) } ": "
                 }
-                (finding.sentence)
+                (finding.message)
             }
             p.muted { (finding.remedy) }
             (evidence)

@@ -96,7 +96,7 @@ impl Inspector {
     }
 
     /// Collects a model for a command, again for a few seconds while a part of it is missing.
-    pub async fn settled<T>(
+    pub async fn collect<T>(
         cluster: &Cluster,
         collect: impl AsyncFn(&Self) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
@@ -189,13 +189,14 @@ impl Inspector {
     }
 
     /// Sends a request to a broker, unless it doesn't respond.
-    pub async fn ask<T: KafkaRequest>(&self, broker: BrokerId, request: &T) -> Option<T::Response> {
+    pub async fn send<T: KafkaRequest>(&self, broker: BrokerId, request: &T) -> Option<T::Response> {
         self.call(broker, |admin| admin.call(request)).await
     }
 
     /// Sends a request to every broker that responds.
     pub(super) async fn send_to_all<T: KafkaRequest>(&self, request: &T) -> Vec<(BrokerId, T::Response)> {
-        let each = self.responsive.keys().map(|id| async move { Some((*id, self.ask(*id, request).await?)) });
+        let each =
+            self.responsive.keys().map(|id| async move { Some((*id, self.send(*id, request).await?)) });
         join_all(each).await.into_iter().flatten().collect()
     }
 
@@ -207,7 +208,7 @@ impl Inspector {
     /// A broker's facts, if it keeps any.
     pub async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
         self.responsive.get(&broker)?.as_ref()?;
-        facts_of(&self.ask(broker, &facts_request(query)).await?)
+        facts_of(&self.send(broker, &facts_request(query)).await?)
     }
 
     /// The facts of all brokers.

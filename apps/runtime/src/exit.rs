@@ -14,13 +14,13 @@ use crate::telemetry::{complain, complain_with_list};
 #[derive(Debug)]
 pub enum Failure {
     /// Invalid usage: exit code 2.
-    Refused(String),
+    Usage(String),
     /// It didn't work: exit code 1.
     Failed(String),
     /// The same, with a line for each item that failed.
     Listed(String, Vec<String>),
     /// The reader closed stdout: exit code 0.
-    Unread,
+    BrokenPipe,
     /// The command has printed its findings, and ends with this exit code.
     Reported(u8),
 }
@@ -34,7 +34,7 @@ impl From<ClientError> for Failure {
 impl From<ConsumerError> for Failure {
     fn from(error: ConsumerError) -> Self {
         match error {
-            ConsumerError::OtherKind { .. } | ConsumerError::Invalid(_) => Self::Refused(error.to_string()),
+            ConsumerError::OtherKind { .. } | ConsumerError::Invalid(_) => Self::Usage(error.to_string()),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -42,14 +42,18 @@ impl From<ConsumerError> for Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::BrokenPipe { Self::Unread } else { Self::Failed(error.to_string()) }
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            Self::BrokenPipe
+        } else {
+            Self::Failed(error.to_string())
+        }
     }
 }
 
 impl Failure {
     /// Reports `error` with exit code 2.
     pub fn usage(error: impl Display) -> Self {
-        Self::Refused(error.to_string())
+        Self::Usage(error.to_string())
     }
 
     /// Reports `error` with exit code 1.
@@ -60,14 +64,14 @@ impl Failure {
     /// Prints the message, if there is one, and returns the exit code.
     pub fn report(self) -> ExitCode {
         let (message, code) = match self {
-            Self::Unread => return ExitCode::SUCCESS,
+            Self::BrokenPipe => return ExitCode::SUCCESS,
             Self::Reported(code) => return ExitCode::from(code),
             Self::Listed(message, items) => {
                 complain_with_list(&message, &items);
                 return ExitCode::FAILURE;
             }
             Self::Failed(message) => (message, 1),
-            Self::Refused(message) => (message, 2),
+            Self::Usage(message) => (message, 2),
         };
         complain(&message);
         ExitCode::from(code)
@@ -83,7 +87,7 @@ pub fn run(runtime: &mut Builder, command: impl Future<Output = Result<(), Failu
 fn run_boxed(runtime: &mut Builder, command: LocalBoxFuture<'_, Result<(), Failure>>) -> ExitCode {
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::Refused(format!("can't start the runtime: {error}")).report(),
+        Err(error) => return Failure::Usage(format!("can't start the runtime: {error}")).report(),
     };
     let outcome = runtime.block_on(command);
     // Reading stdin leaves a blocked thread behind: don't wait for the user's next line.

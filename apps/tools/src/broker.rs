@@ -76,7 +76,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let cluster = options.bootstrap.cluster().await?;
     if json {
-        let brokers = Inspector::settled(&cluster, async |inspector| Ok(inspector.brokers().await)).await?;
+        let brokers = Inspector::collect(&cluster, async |inspector| Ok(inspector.brokers().await)).await?;
         return json::print(&json!(brokers));
     }
     let mut rows =
@@ -103,7 +103,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     };
     if json {
         let broker =
-            Inspector::settled(admin.cluster(), async |inspector| inspector.broker(id).await).await?;
+            Inspector::collect(admin.cluster(), async |inspector| inspector.broker(id).await).await?;
         return json::print(&json!(broker));
     }
     let topics = admin.list_topics().await?;

@@ -129,7 +129,7 @@ pub async fn run(
         OffsetSpec::Latest => OffsetReset::Latest,
         _ => {
             let why = "--from: a group begins at the beginning or at the end; rewind it to go elsewhere";
-            return Err(Failure::Refused(why.to_owned()));
+            return Err(Failure::Usage(why.to_owned()));
         }
     };
     let (cluster, access) = bootstrap.connect().await?;

@@ -63,7 +63,7 @@ impl Credentials {
     pub fn resolve(&self) -> Result<Access, Failure> {
         match (&self.data_dir, self.client_config.as_deref()) {
             (Some(directory), _) => {
-                Access::of_server(directory).map_err(|error| Failure::Refused(format!("--data-dir: {error}")))
+                Access::of_server(directory).map_err(|error| Failure::Usage(format!("--data-dir: {error}")))
             }
             (None, None) => Ok(Access::guess().unwrap_or_default()),
             (None, path) => {

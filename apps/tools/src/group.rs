@@ -118,7 +118,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
     if json {
         let groups =
-            Inspector::settled(admin.cluster(), async |inspector| Ok(inspector.groups(Scope::All).await))
+            Inspector::collect(admin.cluster(), async |inspector| Ok(inspector.groups(Scope::All).await))
                 .await?;
         return json::print(&groups.iter().map(|group| json!(group.summary)).collect());
     }
@@ -138,7 +138,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     // This waits for a group that is moving to another coordinator.
     admin.describe_group(&named.group).await?;
     let group =
-        Inspector::settled(admin.cluster(), async |inspector| inspector.group(&named.group).await).await?;
+        Inspector::collect(admin.cluster(), async |inspector| inspector.group(&named.group).await).await?;
     if json {
         return json::print(&json!(group));
     }
@@ -152,7 +152,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     writeln!(out, "broker {}", summary.broker)?;
     writeln!(out, "members {}{without}", group.members.len())?;
     for finding in &summary.findings {
-        writeln!(out, "{}: {}", finding.reason, finding.sentence)?;
+        writeln!(out, "{}: {}", finding.reason, finding.message)?;
         writeln!(out, "  {}", finding.remedy)?;
     }
     print(&partition_rows(&group))
@@ -205,7 +205,7 @@ async fn reset(options: Reset) -> Result<(), Failure> {
     }
     if topics.is_empty() {
         let why = format!("group '{group}' has committed nothing; say which topics with --topic");
-        return Err(Failure::Refused(why));
+        return Err(Failure::Usage(why));
     }
     let reader = consumer(&admin);
     let mut partitions: Vec<TopicPartition> = Vec::new();

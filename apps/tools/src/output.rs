@@ -70,7 +70,7 @@ impl Output {
     /// Flushes stdout, and checks that it still has a reader.
     pub fn flush(&mut self) -> Result<(), Failure> {
         self.out.flush()?;
-        if has_reader() { Ok(()) } else { Err(Failure::Unread) }
+        if has_reader() { Ok(()) } else { Err(Failure::BrokenPipe) }
     }
 }
 

@@ -177,7 +177,7 @@ fn progress(files: &[PathBuf]) -> Result<ProgressBar, Failure> {
     let mut total = 0;
     for file in files {
         let metadata = std::fs::metadata(file);
-        total += metadata.map_err(|error| Failure::Refused(format!("{}: {error}", file.display())))?.len();
+        total += metadata.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?.len();
     }
     Ok(loggos_runtime::progress::bytes(total))
 }

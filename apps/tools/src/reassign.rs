@@ -82,13 +82,13 @@ impl ReassignPlan {
         let live: Vec<BrokerId> = nodes.iter().map(|node| node.id).collect();
         let requested: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
         if let Some(dead) = requested.iter().find(|broker| !live.contains(broker)) {
-            return Err(Failure::Refused(format!("--brokers: broker {dead} is not there")));
+            return Err(Failure::Usage(format!("--brokers: broker {dead} is not there")));
         }
         let targets = placement::racks(
             nodes.iter().filter(|node| requested.is_empty() || requested.contains(&node.id)),
         );
         let target = placement::plan(&current, &targets, factor).ok_or_else(|| {
-            Failure::Refused(format!("{} brokers can't hold so many copies of each partition", targets.len()))
+            Failure::Usage(format!("{} brokers can't hold so many copies of each partition", targets.len()))
         })?;
         let moves = changes(name, &current, &target);
         Ok(Self { moves, current, target, moving, live })
@@ -158,7 +158,7 @@ async fn cancel(
     moving: BTreeMap<TopicPartition, Reassignment>,
 ) -> Result<(), Failure> {
     if moving.is_empty() {
-        return Err(Failure::Refused(format!("nothing of '{topic}' is moving")));
+        return Err(Failure::Usage(format!("nothing of '{topic}' is moving")));
     }
     let moves = moving.into_keys().map(|partition| (partition, None)).collect();
     check_outcomes(&admin.reassign(&moves).await?)

@@ -33,7 +33,7 @@ pub struct Options {
 
 /// Runs the command.
 pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
-    let invalid = |why: &dyn std::fmt::Display| Failure::Refused(format!("--data-dir: {why}"));
+    let invalid = |why: &dyn std::fmt::Display| Failure::Usage(format!("--data-dir: {why}"));
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(FsDisk), data_dir.join("coordinator"));
     if !dir.is_dir() {
         return Err(invalid(&RecoveryError::NoMember(data_dir)));
@@ -85,9 +85,7 @@ fn require_owner(dir: &std::path::Path) -> Result<(), Failure> {
     if owner == rustix::process::geteuid().as_raw() {
         return Ok(());
     }
-    Err(Failure::Refused(format!(
-        "--data-dir: run this as the directory's owner: sudo -u '#{owner}' loggos …"
-    )))
+    Err(Failure::Usage(format!("--data-dir: run this as the directory's owner: sudo -u '#{owner}' loggos …")))
 }
 
 fn describe(preview: &Preview) -> String {

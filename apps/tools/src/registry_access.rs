@@ -21,7 +21,7 @@ pub async fn connect(
         Registry::connect_with(ensemble, options).await.map_err(Failure::failed)
     };
     match (file, &access.server) {
-        (Some(file), _) => open(RegistrySecurity::from_file(file).map_err(Failure::Refused)?).await,
+        (Some(file), _) => open(RegistrySecurity::from_file(file).map_err(Failure::Usage)?).await,
         (None, None) => open(RegistrySecurity::default()).await,
         (None, Some(server)) => {
             let is_local = access.local_address("coordinator").as_deref() == Some(ensemble);
@@ -32,7 +32,7 @@ pub async fn connect(
                 return Ok(registry);
             }
             let trust = Trust::fixed(Mode::Required, server.secret().clone());
-            open(RegistrySecurity::of_server(&trust, false).map_err(Failure::Refused)?).await
+            open(RegistrySecurity::of_server(&trust, false).map_err(Failure::Usage)?).await
         }
     }
 }

@@ -83,14 +83,14 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 async fn connect(target: &Target) -> Result<SecuredCluster, Failure> {
     let cluster = target.connect().await?;
     if cluster.registry.session().is_external() {
-        return Err(Failure::Refused("an external ZooKeeper has its own users".to_owned()));
+        return Err(Failure::Usage("an external ZooKeeper has its own users".to_owned()));
     }
     Ok(cluster)
 }
 
 fn node_of(name: &str) -> Result<String, Failure> {
     policy_path::registry_user(name)
-        .ok_or_else(|| Failure::Refused("a user's name is not empty, and has no / or :".to_owned()))
+        .ok_or_else(|| Failure::Usage("a user's name is not empty, and has no / or :".to_owned()))
 }
 
 async fn find(cluster: &SecuredCluster, node: &str) -> Result<Option<RegistryUser>, Failure> {
@@ -180,7 +180,7 @@ impl Create {
 
     fn password(&self) -> Result<Option<Password>, Failure> {
         let Some(path) = &self.password_file else { return Ok((!self.certificate).then(Password::generate)) };
-        let invalid = |why: String| Failure::Refused(format!("--password-file: {}: {why}", path.display()));
+        let invalid = |why: String| Failure::Usage(format!("--password-file: {}: {why}", path.display()));
         let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
         match loggos_trust::text::decode(&bytes)
             .map_err(|error| invalid(error.to_string()))?

@@ -177,7 +177,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
             inspector.add_lag(&mut topics).await;
             Ok(json!(topics))
         };
-        return json::print(&Inspector::settled(admin.cluster(), collect).await?);
+        return json::print(&Inspector::collect(admin.cluster(), collect).await?);
     }
     let topics = admin.list_topics().await?;
     let topics = topics.iter().filter(|(_, topic)| options.internal || !topic.internal);
@@ -193,7 +193,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     let topic = admin.describe_topic(&name).await?;
     if json {
         let topic =
-            Inspector::settled(admin.cluster(), async |inspector| inspector.topic(&name).await).await?;
+            Inspector::collect(admin.cluster(), async |inspector| inspector.topic(&name).await).await?;
         return json::print(&json!(topic));
     }
     let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
@@ -254,7 +254,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     let changes: Vec<ConfigChange> = set.chain(delete).collect();
     if changes.is_empty() && options.partitions.is_none() {
         let message = "nothing to alter: give --partitions, --config or --delete-config";
-        return Err(Failure::Refused(message.to_owned()));
+        return Err(Failure::Usage(message.to_owned()));
     }
     let (admin, name) = (Admin::new(options.named.bootstrap.cluster().await?), options.named.topic);
     if !changes.is_empty() {

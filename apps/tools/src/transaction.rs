@@ -160,7 +160,7 @@ async fn abort(Shown { options, json }: Shown<Abort>) -> Result<(), Failure> {
             )
         }
         _ => {
-            return Err(Failure::Refused(
+            return Err(Failure::Usage(
                 "give either a transactional id, or --topic, --partition and --start-offset".to_owned(),
             ));
         }

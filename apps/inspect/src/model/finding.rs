@@ -23,7 +23,8 @@ pub struct Finding {
     /// Its kind, for scripts and metric labels.
     pub reason: &'static str,
     /// What is wrong.
-    pub sentence: String,
+    #[serde(rename = "sentence")]
+    pub message: String,
     /// What to do.
     pub remedy: String,
     /// The group that it is about.
@@ -73,8 +74,8 @@ pub enum Fix {
 
 impl Finding {
     /// A finding without a button.
-    pub fn new(severity: Severity, reason: &'static str, sentence: String, remedy: &str) -> Self {
-        Self { severity, reason, sentence, remedy: remedy.to_owned(), group: None, fixes: Vec::new() }
+    pub fn new(severity: Severity, reason: &'static str, message: String, remedy: &str) -> Self {
+        Self { severity, reason, message, remedy: remedy.to_owned(), group: None, fixes: Vec::new() }
     }
 
     /// Adds buttons.

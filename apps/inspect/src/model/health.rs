@@ -139,23 +139,23 @@ fn unhealthy_disk(broker: &BrokerSummary) -> Finding {
         DiskState::Hung => ("disk_hung", "hangs", "Check the disk and the kernel's log"),
         _ => ("log_dir_offline", "has failed", "Check the disk and the kernel's log"),
     };
-    let sentence = format!("The disk of broker {} {what}: {cause}.", broker.broker);
-    Finding::new(Critical, reason, sentence, &format!("{remedy}. A Loggos broker comes back by itself."))
+    let message = format!("The disk of broker {} {what}: {cause}.", broker.broker);
+    Finding::new(Critical, reason, message, &format!("{remedy}. A Loggos broker comes back by itself."))
 }
 
 /// A broker's worst problem.
 pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding> {
     let id = broker.broker;
     let finding = if broker.address.is_none() {
-        let sentence = format!("Broker {id} is down; it holds {}.", count(broker.keeps, "replica"));
+        let message = format!("Broker {id} is down; it holds {}.", count(broker.keeps, "replica"));
         let remedy = format!("Start it again, or replace its replicas: loggos broker drain {id} --replicas");
-        Finding::new(Warning, "broker_down", sentence, &remedy)
+        Finding::new(Warning, "broker_down", message, &remedy)
     } else if !broker.responds {
-        let sentence = format!("Broker {id} is registered, but doesn't respond.");
+        let message = format!("Broker {id} is registered, but doesn't respond.");
         Finding::new(
             Warning,
             "broker_unresponsive",
-            sentence,
+            message,
             "Check its process, and that its address can be reached.",
         )
     } else if broker.disk_health.state.is_sick() {
@@ -171,12 +171,12 @@ pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding>
         let forecast =
             soon.map(|at| format!(", and will be full in {}", elapsed(now, at))).unwrap_or_default();
         let free = humanize::bytes(disk.free as f64);
-        let sentence =
+        let message =
             format!("The disk of broker {id} is {} % full with {free} free{forecast}.", disk.percent());
         Finding::new(
             severity,
             "disk_full",
-            sentence,
+            message,
             "Lower the retention of the largest topics, or add space.",
         )
     };

@@ -43,7 +43,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
         alike.sort_by_key(|(index, finding)| (finding.severity, Reverse(group.partitions[*index].lag)));
         let shown = if alike.len() > FINDINGS_PER_REASON { 1 } else { alike.len() };
         if let more @ 1.. = alike.len() - shown {
-            alike[0].1.sentence += &format!(" The same goes for {}.", count(more, "more partition"));
+            alike[0].1.message += &format!(" The same goes for {}.", count(more, "more partition"));
         }
         findings.extend(alike.into_iter().take(shown).map(|(_, finding)| finding));
     }
@@ -124,7 +124,7 @@ fn explain(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Finding>
 fn records_deleted(row: &PartitionLag) -> Option<Finding> {
     let (committed, first) = row.committed.zip(row.first).filter(|(committed, first)| committed < first)?;
     let (id, last) = (&row.id, first.plus(-1));
-    let (severity, sentence) = if committed == last {
+    let (severity, message) = if committed == last {
         (
             Info,
             format!(
@@ -135,7 +135,7 @@ fn records_deleted(row: &PartitionLag) -> Option<Finding> {
         (Warning, format!("Records {committed}–{last} of {id} were deleted before the group committed them."))
     };
     let remedy = "Nothing brings them back. Raise the retention so that it doesn't happen again.";
-    Some(Finding::new(severity, "records_deleted", sentence, remedy).with([
+    Some(Finding::new(severity, "records_deleted", message, remedy).with([
         Fix::ChangeConfig { topic: id.topic.clone(), name: "retention" },
         Fix::SetOffset { partition: id.clone(), offset: first },
     ]))
@@ -143,21 +143,21 @@ fn records_deleted(row: &PartitionLag) -> Option<Finding> {
 
 fn beyond_the_end(row: &PartitionLag) -> Option<Finding> {
     let (committed, end) = row.committed.zip(row.end).filter(|(committed, end)| committed > end)?;
-    let sentence =
+    let message =
         format!("The committed offset {committed} of {} is beyond the partition's end, {end}.", row.id);
     let remedy =
         "The log was truncated, or the offset is from another cluster. Reset it, or records will be skipped.";
     let fix = Fix::SetOffset { partition: row.id.clone(), offset: end };
-    Some(Finding::new(Warning, "offset_out_of_range", sentence, remedy).with([fix]))
+    Some(Finding::new(Warning, "offset_out_of_range", message, remedy).with([fix]))
 }
 
 fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
     let lag = row.lag.filter(|_| group.summary.state == "Stable")?;
-    let sentence = format!("No member is assigned {}, which has {} waiting.", row.id, count(lag, "record"));
+    let message = format!("No member is assigned {}, which has {} waiting.", row.id, count(lag, "record"));
     Some(Finding::new(
         Info,
         "unassigned",
-        sentence,
+        message,
         "If the group should read this topic, check its subscription.",
     ))
 }
@@ -175,7 +175,7 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
     let age = elapsed_ms(open.since, now);
     let end =
         open.timeout_ms.map(|timeout| format!("; it times out in {}", duration(timeout.saturating_sub(age))));
-    let sentence = format!(
+    let message = format!(
         "Transaction {name} has been open for {} and holds read_committed consumers at offset {} of {}{}.",
         duration(age),
         open.first_offset,
@@ -183,7 +183,7 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
         end.unwrap_or_default()
     );
     let fix = open.id.clone().map(|transactional_id| Fix::AbortTransaction { transactional_id });
-    Some(Finding::new(Critical, "open_transaction", sentence, "Check its producer, or abort it.").with(fix))
+    Some(Finding::new(Critical, "open_transaction", message, "Check its producer, or abort it.").with(fix))
 }
 
 fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
@@ -193,7 +193,7 @@ fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
         .map(|fetcher| fetcher.idle_ms)
         .min()
         .filter(|idle| *idle >= stall_ms(group) / 2)?;
-    let sentence = format!(
+    let message = format!(
         "{} holds {} and is still a member, but has fetched nothing for {}: its poll loop is blocked or paused.",
         row.client.as_ref()?,
         row.id,
@@ -202,7 +202,7 @@ fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
     let remedy =
         "Restart it, or remove it so that another member takes over. If that blocks too, suspect the record.";
     let remove = Fix::RemoveMember { member: row.member.clone()? };
-    Some(Finding::new(Critical, "not_fetching", sentence, remedy).with([remove]).with(skip(row)))
+    Some(Finding::new(Critical, "not_fetching", message, remedy).with([remove]).with(skip(row)))
 }
 
 fn not_committing(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
@@ -219,14 +219,14 @@ fn not_committing(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
             remedy,
         ));
     };
-    let sentence = format!(
+    let message = format!(
         "{client} {reads}, but the committed offset has stayed at {committed} for {}. Record {} is the suspect.",
         duration(waited_ms),
         row.next_offset()?
     );
     let remedy = "See the consumer's log: one that commits in batches may fail on a later record. \
                   To skip the record, stop the group's members first.";
-    Some(Finding::new(Critical, "not_committing", sentence, remedy).with(skip(row)))
+    Some(Finding::new(Critical, "not_committing", message, remedy).with(skip(row)))
 }
 
 fn no_members(group: &Group, now: Timestamp) -> Option<Finding> {
@@ -238,25 +238,25 @@ fn no_members(group: &Group, now: Timestamp) -> Option<Finding> {
         (None, Some(since)) => format!(" It has had none for {}.", elapsed(since, now)),
         (None, None) => String::new(),
     };
-    let sentence = format!("The group has no members, and {} waiting.{last}", count(waiting, "record"));
+    let message = format!("The group has no members, and {} waiting.{last}", count(waiting, "record"));
     let remedy = "Start the consumer, or delete the group if it is no longer used.";
-    Some(Finding::new(Warning, "no_members", sentence, remedy).with(skip(oldest)).with([Fix::DeleteGroup]))
+    Some(Finding::new(Warning, "no_members", message, remedy).with(skip(oldest)).with([Fix::DeleteGroup]))
 }
 
 fn rebalance_blocked(group: &Group, now: Timestamp) -> Option<Finding> {
     let Some(facts) = &group.facts else {
         let state = &group.summary.state;
         stalled(group, now).next().filter(|_| !group.members.is_empty() && state != "Stable")?;
-        let sentence = format!("The group is rebalancing ({state}), and commits nothing.");
+        let message = format!("The group is rebalancing ({state}), and commits nothing.");
         return Some(Finding::new(
             Critical,
             "rebalance_blocked",
-            sentence,
+            message,
             "Look for a member that has stopped polling.",
         ));
     };
     let awaited = facts.awaited.as_ref().filter(|one| elapsed_ms(one.since, now) >= facts.stall_ms / 2)?;
-    let sentence = format!(
+    let message = format!(
         "A rebalance has waited {} for {} to {}. If that member stays silent, it is dropped in {}.",
         elapsed(awaited.since, now),
         awaited.client,
@@ -265,7 +265,7 @@ fn rebalance_blocked(group: &Group, now: Timestamp) -> Option<Finding> {
     );
     let remedy = "It has died, or is busy between two polls. Remove it, and the others go on.";
     let remove = Fix::RemoveMember { member: awaited.member.clone() };
-    Some(Finding::new(Critical, "rebalance_blocked", sentence, remedy).with([remove]))
+    Some(Finding::new(Critical, "rebalance_blocked", message, remedy).with([remove]))
 }
 
 fn members_leaving(group: &Group, now: Timestamp) -> Option<Finding> {
@@ -280,14 +280,14 @@ fn members_leaving(group: &Group, now: Timestamp) -> Option<Finding> {
     } else {
         format!("\"{}\"", example.reason)
     };
-    let sentence = format!(
+    let message = format!(
         "Members keep leaving: {} in the last {}, among them {} ({reason}).",
         recent.len(),
         elapsed(first.at, now),
         example.client
     );
     let remedy = "If they are slow, raise max.poll.interval.ms or lower max.poll.records. If they crash, see their logs.";
-    Some(Finding::new(if is_harmful { Warning } else { Info }, "members_leaving", sentence, remedy))
+    Some(Finding::new(if is_harmful { Warning } else { Info }, "members_leaving", message, remedy))
 }
 
 fn idle_members(group: &Group, _now: Timestamp) -> Option<Finding> {
@@ -297,14 +297,14 @@ fn idle_members(group: &Group, _now: Timestamp) -> Option<Finding> {
         return None;
     }
     let (members, have) = (group.members.len(), if idle == 1 { "has" } else { "have" });
-    let sentence = format!(
+    let message = format!(
         "{idle} of {members} members {have} nothing to do: the group reads {}.",
         count(assigned, "partition")
     );
     let widest = group.by_topic().max_by_key(|(_, rows)| rows.len()).filter(|(_, rows)| rows.len() < members);
     let fix = widest.map(|(topic, _)| Fix::AddPartitions { topic: topic.clone(), count: members });
     Some(
-        Finding::new(Info, "idle_members", sentence, "Unless they are spares, run fewer or add partitions.")
+        Finding::new(Info, "idle_members", message, "Unless they are spares, run fewer or add partitions.")
             .with(fix),
     )
 }
@@ -330,12 +330,12 @@ fn lag_trend(group: &Group, now: Timestamp) -> Option<Finding> {
         if is_hot { "Choose a key that spreads records evenly." } else { "More members may speed it up." };
     let (behind, rate) = (duration(behind_ms), number(growth.abs().round() as i64));
     Some(if growth > 0.0 {
-        let sentence = format!("The group is {behind} behind, and its lag grows by {rate} records/s.{hot}");
-        Finding::new(Warning, "falling_behind", sentence, remedy)
+        let message = format!("The group is {behind} behind, and its lag grows by {rate} records/s.{hot}");
+        Finding::new(Warning, "falling_behind", message, remedy)
     } else {
         let left = duration((1000.0 * lag as f64 / -growth) as i64);
-        let sentence =
+        let message =
             format!("The group is {behind} behind, and catches up by {rate} records/s: done in {left}.{hot}");
-        Finding::new(Info, "catching_up", sentence, remedy)
+        Finding::new(Info, "catching_up", message, remedy)
     })
 }

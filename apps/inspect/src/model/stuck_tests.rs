@@ -67,7 +67,7 @@ fn departures(reason: &str) -> Vec<Departure> {
 fn check(group: Group, stuck: &[&str], words: &str) {
     assert_eq!(Vec::from_iter(reasons(&group)), stuck);
     let findings = group.summary.findings;
-    assert!(findings.iter().any(|finding| finding.sentence.contains(words)), "{findings:#?}");
+    assert!(findings.iter().any(|finding| finding.message.contains(words)), "{findings:#?}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub async fn write(
         "log": journal().await,
     });
     std::fs::write(file, format!("{bundle:#}\n"))
-        .map_err(|error| Failure::Refused(format!("--bundle: {}: {error}", file.display())))
+        .map_err(|error| Failure::Usage(format!("--bundle: {}: {error}", file.display())))
 }
 
 async fn journal() -> Option<Vec<String>> {

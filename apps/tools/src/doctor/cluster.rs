@@ -80,14 +80,14 @@ impl Survey {
                 unsecured,
             })
         };
-        Ok(Inspector::settled(&bootstrap.cluster().await?, collect).await?)
+        Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
     }
 
     /// Evaluates the responses.
     pub fn checks(&self) -> Vec<Check> {
         let findings = self.overview.findings.iter().map(|finding| {
             let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
-            Check::ok(finding.reason, group + &finding.sentence)
+            Check::ok(finding.reason, group + &finding.message)
                 .warn_if(finding.severity == Severity::Warning, &finding.remedy)
                 .fail_if(finding.severity == Severity::Critical, &finding.remedy)
         });
@@ -201,7 +201,7 @@ async fn clock_skew_ms(inspector: &Inspector, broker: BrokerId) -> Option<i64> {
 async fn is_unsecured(inspector: &Inspector, broker: BrokerId) -> bool {
     let request =
         DescribeClusterRequest::default().with_unknown_tagged_field(UNSECURED_TAG, bytes::Bytes::new());
-    let response = inspector.ask(broker, &request).await;
+    let response = inspector.send(broker, &request).await;
     response.is_some_and(|response| response.unknown_tagged_fields.contains_key(&UNSECURED_TAG))
 }
 
@@ -209,7 +209,7 @@ async fn missing_offsets(inspector: &Inspector, broker: BrokerId) -> Option<Vec<
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(MISSING_TAG, bytes::Bytes::new());
-    let response = inspector.ask(broker, &request).await?;
+    let response = inspector.send(broker, &request).await?;
     MissingOffsets::decode(response.results.first()?.unknown_tagged_fields.get(&MISSING_TAG)?)
 }
 
@@ -235,7 +235,7 @@ async fn voters(inspector: &Inspector) -> Option<usize> {
         .with_topic_name(wire_text("__cluster_metadata"))
         .with_partitions(vec![PartitionData::default()]);
     let response = inspector
-        .ask(inspector.any_broker(), &DescribeQuorumRequest::default().with_topics(vec![log]))
+        .send(inspector.any_broker(), &DescribeQuorumRequest::default().with_topics(vec![log]))
         .await?;
     Some(response.topics.first()?.partitions.first()?.current_voters.len()).filter(|voters| *voters > 0)
 }

@@ -51,7 +51,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let credentials = options.bootstrap.credentials();
     let mut checks = match credentials.data_dir() {
         Some(directory) => Machine::measure(&directory)
-            .map_err(|error| Failure::Refused(format!("--data-dir: {}: {error}", directory.display())))?
+            .map_err(|error| Failure::Usage(format!("--data-dir: {}: {error}", directory.display())))?
             .checks(),
         None => {
             vec![Check::ok("machine", "this machine is not checked: it has no known --data-dir".to_owned())]

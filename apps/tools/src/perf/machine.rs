@@ -50,7 +50,7 @@ impl Drop for ScratchDir {
 
 pub async fn run(options: Machine) -> Result<(), Failure> {
     let invalid =
-        |why: &dyn std::fmt::Display| Failure::Refused(format!("--dir {}: {why}", options.dir.display()));
+        |why: &dyn std::fmt::Display| Failure::Usage(format!("--dir {}: {why}", options.dir.display()));
     let space = rustix::fs::statvfs(&options.dir).map_err(|error| invalid(&error))?;
     let free_mib = (space.f_bavail * space.f_frsize) >> 20;
     if free_mib < 2 * JOURNALS_MIB {

@@ -75,7 +75,7 @@ impl Target {
     pub fn read(&self) -> Result<(Credentials, Access), Failure> {
         let mut access = credentials::Credentials::of_data_dir(self.data_dir.clone()).resolve()?;
         let own = access.server.take().filter(|own| !own.secret().is_witness()).ok_or_else(|| {
-            Failure::Refused(
+            Failure::Usage(
                 "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. An ensemble makes \
                  its secret when all its servers run this version; servers on loopback need --secure, and a witness has none"
                     .to_owned(),
@@ -92,14 +92,14 @@ impl Target {
             None => (access.local_address("coordinator"), access.local_address("peer")),
         };
         let address = address.ok_or_else(|| {
-            Failure::Refused("give the --data-dir of a coordination server, or for an external ZooKeeper --coordinator and --coordinator-config".to_owned())
+            Failure::Usage("give the --data-dir of a coordination server, or for an external ZooKeeper --coordinator and --coordinator-config".to_owned())
         })?;
         let mut policy = Policy { epoch: 0, mode: Mode::Open, secret: credentials.secret().clone() };
         let options =
             TrustOptions { coordinator_config: self.coordinator_config.clone(), ..TrustOptions::default() };
         let trust =
             Trust::open(options).and_then(|trust| trust.apply(&policy).map(|()| trust)).map_err(failed)?;
-        let security = RegistrySecurity::of_server(&trust, false).map_err(Failure::Refused)?;
+        let security = RegistrySecurity::of_server(&trust, false).map_err(Failure::Usage)?;
         let registry = Registry::connect_with(&address, SessionOptions::new(SESSION_TIMEOUT, security))
             .await
             .map_err(failed)?;

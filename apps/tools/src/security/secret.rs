@@ -81,7 +81,7 @@ fn print(secret: &ClusterSecret) -> Result<(), Failure> {
 
 fn write_new(path: &Path) -> Result<(), Failure> {
     if path.symlink_metadata().is_ok() {
-        return Err(Failure::Refused(format!("{} exists, and is not replaced", path.display())));
+        return Err(Failure::Usage(format!("{} exists, and is not replaced", path.display())));
     }
     write_private(path, ClusterSecret::generate().to_text().as_bytes())
         .map_err(|error| failed(format!("{}: {error}", path.display())))

@@ -36,7 +36,7 @@ impl Destination {
         let to_stdout = self.output.as_deref() == Some(Path::new("-"));
         let output = std::path::absolute(self.output.as_deref().unwrap_or(Path::new(".")))?;
         if !output.is_dir() && (formats.len() > 1 || output.exists() && !output.is_file()) {
-            return Err(Failure::Refused(
+            return Err(Failure::Usage(
                 "--output must be a directory, or for one format a regular file or -".to_owned(),
             ));
         }
@@ -53,7 +53,7 @@ impl Destination {
         files.sort_by(|one, other| other.path.cmp(&one.path));
         files.dedup_by(|one, other| one.path == other.path);
         if to_stdout && files.len() > 1 {
-            return Err(Failure::Refused(
+            return Err(Failure::Usage(
                 "--output: these clients need several files; name a directory".to_owned(),
             ));
         }
@@ -78,7 +78,7 @@ impl Delivery {
             |file: &File| std::fs::read(&file.path).is_ok_and(|old| old == file.text.expose().as_bytes());
         match self.on_disk().iter().find(|file| file.path.exists() && !is_same(file)) {
             Some(file) => {
-                Err(Failure::Refused(format!("{} exists: remove it, or use --output", file.path.display())))
+                Err(Failure::Usage(format!("{} exists: remove it, or use --output", file.path.display())))
             }
             None => Ok(()),
         }

@@ -103,7 +103,7 @@ impl Grants {
     pub fn check(&self) -> Result<(), Failure> {
         if self.connect.is_some() && !self.consume.is_empty() && self.group.is_empty() {
             let why = "a sink connector consumes in the group connect-CONNECTOR: add that with --group";
-            return Err(Failure::Refused(why.to_owned()));
+            return Err(Failure::Usage(why.to_owned()));
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub struct Options {
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let authority = issue::authority(options.ca.as_deref(), &options.credentials.resolve()?)?;
     let authority = authority.ok_or_else(|| {
-        Failure::Refused(
+        Failure::Usage(
             "give the cluster's ca.pem with --ca FILE, or use --data-dir DIR on a server".to_owned(),
         )
     })?;
