@@ -132,7 +132,6 @@ impl WriteProbe {
 /// says nothing about earlier writes.
 ///
 /// # Errors
-///
 /// The disk's.
 pub fn check_recovered(disk: &dyn Disk, dir: &Path, failed: Option<&Path>) -> io::Result<()> {
     WriteProbe::create(disk, dir)?.write()?;

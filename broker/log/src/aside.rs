@@ -27,7 +27,6 @@ impl Log {
     /// Like [`Log::truncate_to`], but keeps a copy, whose directory it returns. Waits for the disk.
     ///
     /// # Errors
-    ///
     /// `Full` if there is no space for a copy, and then the rest is still in the log; errors that take the
     /// directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {

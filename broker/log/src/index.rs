@@ -108,7 +108,6 @@ impl Index {
     /// length, which a seal must match.
     ///
     /// # Errors
-    ///
     /// The disk's, and `InvalidData` if the seal doesn't match: the index must be rebuilt.
     pub(super) fn last_where(
         &mut self,

@@ -151,7 +151,6 @@ impl LogSlice {
     /// Reads the bytes, for callers that can't use `sendfile`.
     ///
     /// # Errors
-    ///
     /// The disk's.
     pub fn read(&self) -> io::Result<Bytes> {
         let mut bytes = vec![0; self.len];
@@ -278,7 +277,6 @@ impl Log {
     /// The bytes from the batch with the record at `from` on; `None` if there are none within the limit.
     ///
     /// # Errors
-    ///
     /// `OutOfRange` before the log start and after the log end; `Missing` in a hole; `Corrupt`; the disk's.
     pub fn read(
         &self,

@@ -397,7 +397,6 @@ impl Recovery {
     /// Examines what follows the flushed ends, and returns the logs.
     ///
     /// # Errors
-    ///
     /// The disk's, including `Full` if it couldn't take the journal's entries, which must not be released
     /// then.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {

@@ -98,7 +98,6 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>
 /// moved aside.
 ///
 /// # Errors
-///
 /// `AlreadyExists` if a replica that is `in_use` is there, as on file systems that take `Orders` for
 /// `orders`.
 pub(super) fn clear(

@@ -14,7 +14,6 @@ impl Log {
     /// Moves the log start to `offset`. Waits for the disk.
     ///
     /// # Errors
-    ///
     /// `OutOfRange` after the log end, and errors that take the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         let mut writer = self.writer.lock();

@@ -15,7 +15,6 @@ impl Log {
     /// original.
     ///
     /// # Errors
-    ///
     /// As [`Log::append_as_leader`].
     pub fn append_marker(
         &self,

@@ -15,7 +15,6 @@ impl Log {
     /// Removes everything from `offset` on, including all of a batch that contains it. Waits for the disk.
     ///
     /// # Errors
-    ///
     /// `Full`, and errors that take the directory offline.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
@@ -108,7 +107,6 @@ impl Log {
     /// disk.
     ///
     /// # Errors
-    ///
     /// An error that takes the directory offline.
     pub fn restart_at(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate_to(self.log_start())?;

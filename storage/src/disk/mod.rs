@@ -65,7 +65,6 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 /// those in `buffer`.
 ///
 /// # Errors
-///
 /// Any other of the disk's.
 pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::Result<Vec<Range<usize>>> {
     match file.read_exact_at(buffer, position) {

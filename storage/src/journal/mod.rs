@@ -245,7 +245,6 @@ impl Journal {
     /// `None` it replays all that there is.
     ///
     /// # Errors
-    ///
     /// `Io` and `Id`. Corruption is no error here: it is passed to `visit`.
     pub fn open(
         disk: Arc<dyn Disk>,
@@ -300,7 +299,6 @@ impl Journal {
     /// the journal is inline, so check [`Journal::has_capacity`].
     ///
     /// # Errors
-    ///
     /// `TooLarge`, and then `done` is not called. Every other error goes to `done`.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
         let bytes = entries.iter().map(block::entry_len).sum::<usize>();

@@ -49,7 +49,6 @@ impl Journal {
     /// disk.
     ///
     /// # Errors
-    ///
     /// If the file can't be read, which makes all of it corrupt.
     pub fn scrub(&self, from: Option<Lsn>) -> Result<Scrubbed, JournalError> {
         self.read_file(from, true, &mut |_| {})
@@ -59,7 +58,6 @@ impl Journal {
     /// dropped.
     ///
     /// # Errors
-    ///
     /// As [`Journal::scrub`].
     pub fn reread(
         &self,

@@ -121,7 +121,6 @@ impl LogDir {
     /// rules.
     ///
     /// # Errors
-    ///
     /// `Io`, with `WouldBlock` inside if another process holds the directory.
     pub fn open(
         disk: Arc<dyn Disk>,
@@ -265,7 +264,6 @@ impl LogDir {
     /// its error is returned. Waits for the disk.
     ///
     /// # Errors
-    ///
     /// `Full`, `Io` for a replica's directory, and errors that take the log directory offline.
     pub fn create(
         &self,
@@ -279,7 +277,6 @@ impl LogDir {
     /// disk.
     ///
     /// # Errors
-    ///
     /// An error that takes the directory offline.
     pub fn delete(&self, log: &Log) -> Result<(), LogError> {
         self.inner.delete(log)
@@ -288,7 +285,6 @@ impl LogDir {
     /// Syncs what has changed, and releases the journal before it. Waits for the disk.
     ///
     /// # Errors
-    ///
     /// An error that takes the directory offline.
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.inner.checkpoint()
@@ -303,7 +299,6 @@ impl LogDir {
     /// per checkpoint interval.
     ///
     /// # Errors
-    ///
     /// As [`LogDir::checkpoint`].
     pub fn erase_journal(&self) -> Result<(), LogError> {
         let commit = &self.inner.commit;

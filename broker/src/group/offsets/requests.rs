@@ -59,7 +59,6 @@ impl Groups {
     /// backwards.
     ///
     /// # Errors
-    ///
     /// The group's or the registry's; `INVALID_COMMIT_OFFSET_SIZE` at the cluster's limit of offsets;
     /// `REQUEST_TIMED_OUT`, which no client receives, for an abandoned commit.
     pub async fn commit(
@@ -151,7 +150,6 @@ impl Groups {
     /// A group's committed offsets, of existing topics. A caller with a member id must be current (KIP-848).
     ///
     /// # Errors
-    ///
     /// As [`Groups::request`].
     pub async fn committed(
         &self,
@@ -233,7 +231,6 @@ impl Groups {
     /// Deletes the offsets of partitions whose topics no member subscribes to.
     ///
     /// # Errors
-    ///
     /// For each partition; `GROUP_ID_NOT_FOUND` and `NON_EMPTY_GROUP` for all.
     pub async fn delete_offsets(
         &self,

@@ -62,7 +62,6 @@ impl<S: Clone> Commits<S> {
     /// Queues a commit of at least one offset.
     ///
     /// # Errors
-    ///
     /// If the queue is full. Nothing is queued then.
     pub fn submit(
         &mut self,

@@ -286,7 +286,6 @@ impl Groups {
     /// Passes a request to its group, and waits for the response.
     ///
     /// # Errors
-    ///
     /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL`
     /// for a member-run group.
     pub async fn request(
@@ -373,7 +372,6 @@ impl Groups {
     /// A snapshot of a group.
     ///
     /// # Errors
-    ///
     /// As [`Groups::request`].
     pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
         let group = match self.lock_group(id).await {
@@ -396,7 +394,6 @@ impl Groups {
     /// The groups that this broker coordinates.
     ///
     /// # Errors
-    ///
     /// The registry's.
     pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
