@@ -16,6 +16,8 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos_broker::joining", "loggos_broker::lifecycle::join"),
     ("loggos_broker::last_life", "loggos_broker::lifecycle::previous_session"),
     ("loggos_broker::log", "loggos_log"),
+    ("loggos_broker::log::dir::upkeep", "loggos_log::dir::maintenance"),
+    ("loggos_broker::log::folders", "loggos_log::replica_dir"),
     ("loggos_broker::refusal_log", "loggos_broker::rejection_log"),
     ("loggos_broker::registration", "loggos_broker::lifecycle::registration"),
     ("loggos_broker::replaced_directory", "loggos_broker::lifecycle::replaced_directory"),

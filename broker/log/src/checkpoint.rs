@@ -20,7 +20,6 @@ use crate::producers::{FileId, InlineProducer};
 pub(super) const FILE: &str = "checkpoint";
 const VERSION: u32 = 1;
 
-/// A checkpoint's content.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     version: u32,

@@ -96,7 +96,6 @@ impl Commit {
         })
     }
 
-    /// Requests a checkpoint.
     pub(super) fn want_checkpoint(&self) {
         self.wants_checkpoint.store(true, Ordering::Release);
     }

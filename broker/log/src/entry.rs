@@ -32,18 +32,14 @@ const FRAGMENT: u8 = 7;
 pub(super) enum Change {
     /// A batch was written at this position.
     Append {
-        /// The segment.
         segment: Offset,
-        /// The position in its file.
         position: u64,
         /// The batch as it is stored.
         batch: Bytes,
     },
     /// A batch is at this position: its segment was synced, or its fragments came before.
     Reference {
-        /// The segment.
         segment: Offset,
-        /// The position in its file.
         position: u64,
         /// The batch's header, with its length and checksum.
         header: BatchHeader,
@@ -52,11 +48,8 @@ pub(super) enum Change {
     },
     /// A part of a batch that is too large for one entry was written at this position.
     Fragment {
-        /// The segment.
         segment: Offset,
-        /// The position in its file.
         position: u64,
-        /// The part.
         bytes: Bytes,
     },
     /// The log was truncated at this position.
@@ -72,7 +65,6 @@ pub(super) enum Change {
     LogStart(Offset),
     /// It was created; the topic's name follows.
     Create(String),
-    /// It was deleted.
     Delete,
 }
 
@@ -121,7 +113,6 @@ impl Written {
     }
 }
 
-/// A change's entry.
 pub(super) fn change(id: &LogId, change: &Change) -> journal::Entry {
     let (kind, offset, body) = match change {
         Change::Append { segment, position, batch } => {
@@ -167,9 +158,7 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
 /// The replica that a change applies to, by ids only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Replica {
-    /// The topic.
     pub topic_id: TopicId,
-    /// The partition.
     pub partition: PartitionId,
     /// Distinguishes replicas of the same partition over time.
     pub incarnation: u64,

@@ -52,7 +52,6 @@ impl IndexEntry {
     }
 }
 
-/// One segment's index.
 #[derive(Debug)]
 pub(super) struct Index {
     path: PathBuf,

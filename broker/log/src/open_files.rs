@@ -31,7 +31,6 @@ pub(super) struct OpenFiles {
     run_blocking: OnceLock<RunBlocking>,
 }
 
-/// One segment's file.
 pub(super) struct SegmentFile {
     files: Arc<OpenFiles>,
     path: PathBuf,
@@ -236,7 +235,6 @@ impl SegmentFile {
         self.rewritten.store(true, Ordering::Release);
     }
 
-    /// Truncates it to `len`.
     pub(super) fn truncate(self: &Arc<Self>, len: u64) -> io::Result<()> {
         let file = self.open()?;
         let _syncing = self.syncing.lock();

@@ -31,11 +31,9 @@ pub(super) enum Found {
     Nothing,
     /// It is corrupt, outdated or lost.
     Corrupt,
-    /// The checkpoint.
     Intact(Checkpoint),
 }
 
-/// A recovery in progress.
 pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
@@ -60,7 +58,6 @@ pub(super) struct Recovery {
     now: Timestamp,
 }
 
-/// The result of recovery.
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
     /// Those whose directories need no sync.

@@ -131,23 +131,15 @@ pub(super) enum Found {
     Nothing,
     /// A whole group.
     Group {
-        /// Its number.
         number: u64,
         /// Its bytes on disk.
         disk_len: usize,
-        /// Its entries.
         entries: Vec<Bytes>,
     },
     /// A group with stale sectors in it: its write didn't return.
-    Torn {
-        /// Its number.
-        number: u64,
-    },
+    Torn { number: u64 },
     /// A group whose sectors are all its own, or that doesn't follow the last, and whose contents are wrong.
-    Corrupt {
-        /// Its number.
-        number: u64,
-    },
+    Corrupt { number: u64 },
 }
 
 /// Decodes the start of `bytes`, the rest of a journal file from a position where a group may begin. `last`

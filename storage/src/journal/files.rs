@@ -35,11 +35,9 @@ const RING_FILES_MIN: u64 = 3;
 pub(super) struct JournalFile {
     /// Its sequence number.
     pub number: u64,
-    /// The open file.
     pub file: Arc<dyn DiskFile>,
     /// Whether a write is durable when it returns; otherwise it needs a sync.
     pub durable_writes: bool,
-    /// Whether it was prepared.
     pub prepared: bool,
     /// Its path, for messages.
     pub path: PathBuf,

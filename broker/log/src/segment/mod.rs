@@ -38,7 +38,6 @@ const RESERVE_MAX: u64 = 4 << 20;
 /// The index interval if the index has to be rebuilt when its segment is closed.
 const INDEX_EVERY: u64 = 4096;
 
-/// A segment.
 pub(super) struct Segment {
     pub base: Offset,
     file: Arc<SegmentFile>,

@@ -17,7 +17,6 @@ use crate::group::TopicNamePartition;
 /// Committed offsets by partition.
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
 
-/// A group's offsets.
 #[derive(Debug)]
 pub(crate) struct Committed {
     /// The version of the group's node that commits are conditional on.

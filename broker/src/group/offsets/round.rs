@@ -27,9 +27,7 @@ pub struct Ticket(pub u64);
 /// One offset of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part<S> {
-    /// The group.
     pub group: GroupId,
-    /// The partition.
     pub partition: TopicNamePartition,
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
