@@ -14,8 +14,7 @@ fmt:
 	$(CARGO) fmt --all --check
 
 lint:
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy -p loggos-load --all-targets --features cloud -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --features loggos/cloud -- -D warnings
 
 # The test programs in other languages.
 .PHONY: lint-programs
