@@ -75,7 +75,7 @@ async fn a_silent_session_expires_and_takes_its_ephemerals_along() {
     let watching = server.client().await;
     let connector = Client::connector().with_detached().with_session_timeout(Duration::from_millis(701));
     let silent = within(connector.connect(server.address())).await.expect("connects");
-    let path = format!("{}/e", server.folder());
+    let path = format!("{}/e", server.subtree());
     silent.create(&path, b"", &EPHEMERAL).await.expect("created");
     let (_, gone) = watching.check_and_watch_stat("/e").await.expect("there");
     let session = silent.into_session();
@@ -91,7 +91,7 @@ async fn a_session_is_taken_up_again_by_another_connection() {
     let watching = server.client().await;
     let first =
         within(Client::connector().with_detached().connect(server.address())).await.expect("connects");
-    let path = format!("{}/e", server.folder());
+    let path = format!("{}/e", server.subtree());
     first.create(&path, b"", &EPHEMERAL).await.expect("created");
     let id = first.session_id();
     let session = first.into_session();

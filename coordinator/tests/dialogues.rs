@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use hand::{Cell, id};
+use hand::{Ensemble, id};
 use loggos_coordinator::paxos::ballot::{ServerId, SlotRange};
 use loggos_coordinator::paxos::event::{Event, ReadId};
 use loggos_coordinator::paxos::message::{Message, Report};
@@ -53,7 +53,7 @@ fn catch_up() {
 fn play(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/dialogues/{name}.txt"));
     let text = fs::read_to_string(&path).unwrap();
-    let mut stage = Stage { ensemble: Cell::of(1), reads: 0, shown: Vec::new() };
+    let mut stage = Stage { ensemble: Ensemble::of(1), reads: 0, shown: Vec::new() };
     let mut transcript = String::new();
     for line in text.lines() {
         if line.starts_with('#') {
@@ -70,7 +70,7 @@ fn play(name: &str) {
 }
 
 struct Stage {
-    ensemble: Cell,
+    ensemble: Ensemble,
     reads: u64,
     /// The kinds of routine messages that are shown nevertheless.
     shown: Vec<String>,
@@ -83,7 +83,7 @@ impl Stage {
         let span = |at: usize| Duration::from_millis(words[at].strip_suffix("ms").unwrap().parse().unwrap());
         self.ensemble.trace.clear();
         match words[0] {
-            "cell" => self.ensemble = Cell::of(words[1].parse().unwrap()),
+            "cell" => self.ensemble = Ensemble::of(words[1].parse().unwrap()),
             "delay" => self.ensemble.delay = span(1),
             "run" => self.ensemble.run(span(1)),
             // Only `election` shows these messages.
@@ -92,9 +92,9 @@ impl Stage {
                 self.ensemble.trace.clear();
             }
             "propose" => self.ensemble.propose(server(1), words[2]),
-            "cut" => drop(self.ensemble.cut.insert((server(1), server(2)))),
-            "mend" => drop(self.ensemble.cut.remove(&(server(1), server(2)))),
-            "isolate" => self.ensemble.cut_off(server(1)),
+            "cut" => drop(self.ensemble.blocked.insert((server(1), server(2)))),
+            "mend" => drop(self.ensemble.blocked.remove(&(server(1), server(2)))),
+            "isolate" => self.ensemble.isolate(server(1)),
             "heal" => self.ensemble.heal(),
             "stall" => self.ensemble.nodes.get_mut(&server(1)).unwrap().stalled = true,
             "crash" => self.ensemble.crash(server(1)),

@@ -8,7 +8,7 @@ mod hand;
 
 use std::time::Duration;
 
-use hand::{Cell, entry, id};
+use hand::{Ensemble, entry, id};
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_coordinator::paxos::event::{Event, Options, ReadId};
 use loggos_coordinator::paxos::membership::Role;
@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(2);
 
 #[test]
 fn an_ensemble_of_one_chooses_without_any_network() {
-    let mut ensemble = Cell::of(1);
+    let mut ensemble = Ensemble::of(1);
     ensemble.elect();
     ensemble.propose(id(1), "a");
     ensemble.run(Duration::from_millis(10));
@@ -35,7 +35,7 @@ fn an_ensemble_of_one_chooses_without_any_network() {
 
 #[test]
 fn three_elect_a_leader_and_apply_the_same_in_the_same_order() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     for n in 0..200 {
         let server = id(n % 3 + 1);
@@ -67,7 +67,7 @@ fn a_distant_ensemble_keeps_its_leader_and_replaces_a_lost_one() {
         ..Options::default()
     };
     let members = (1..=3).map(|n| hand::member(n, Role::Voter)).collect();
-    let mut ensemble = Cell::with(members, options, Mutations::NONE);
+    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
     ensemble.delay = Duration::from_millis(150);
     let first = ensemble.elect();
     ensemble.run(LONG);
@@ -90,7 +90,7 @@ fn a_distant_ensemble_keeps_its_leader_and_replaces_a_lost_one() {
 
 #[test]
 fn a_dead_leader_is_followed_by_one_that_keeps_what_was_chosen() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let first = ensemble.elect();
     ensemble.propose(first, "kept");
     ensemble.run(Duration::from_millis(20));
@@ -108,10 +108,10 @@ fn a_dead_leader_is_followed_by_one_that_keeps_what_was_chosen() {
 
 #[test]
 fn an_isolated_leader_steps_down_and_loses_what_was_never_chosen() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
-    ensemble.cut_off(old);
+    ensemble.isolate(old);
     ensemble.propose(old, "lost");
     ensemble.until("another leader", |ensemble| ensemble.leader().is_some_and(|leader| leader != old));
     let new = ensemble.leader().unwrap();
@@ -128,15 +128,15 @@ fn an_isolated_leader_steps_down_and_loses_what_was_never_chosen() {
 
 #[test]
 fn a_gap_is_filled_with_a_noop_and_a_vote_beyond_it_survives() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.elect_this(id(1));
     ensemble.run(Duration::from_millis(200));
     // "gone" reaches no other server; "seen" reaches server 2's disk, but no vote comes back.
-    ensemble.cut_off(id(1));
+    ensemble.isolate(id(1));
     ensemble.propose(id(1), "gone");
     ensemble.run(Duration::from_millis(5));
     ensemble.heal();
-    ensemble.cut.extend([(id(2), id(1)), (id(3), id(1)), (id(1), id(3))]);
+    ensemble.blocked.extend([(id(2), id(1)), (id(3), id(1)), (id(1), id(3))]);
     ensemble.propose(id(1), "seen");
     ensemble.run(Duration::from_millis(5));
     ensemble.crash(id(1));
@@ -155,7 +155,7 @@ fn a_gap_is_filled_with_a_noop_and_a_vote_beyond_it_survives() {
 
 #[test]
 fn nothing_is_chosen_while_the_disks_are_stalled() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     for node in ensemble.nodes.values_mut() {
         node.stalled = true;
@@ -176,7 +176,7 @@ fn nothing_is_chosen_while_the_disks_are_stalled() {
 
 #[test]
 fn a_server_that_slept_fetches_what_it_missed() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     let sleeper = id(leader.raw() % 3 + 1);
     ensemble.crash(sleeper);
@@ -193,7 +193,7 @@ fn a_server_that_slept_fetches_what_it_missed() {
 #[test]
 fn reads_anywhere_see_all_that_was_chosen_before() {
     for lease_reads in [true, false] {
-        let mut ensemble = Cell::of(3);
+        let mut ensemble = Ensemble::of(3);
         ensemble.options.lease_reads = lease_reads;
         for server in 1..=3 {
             ensemble.crash(id(server));
@@ -215,10 +215,10 @@ fn reads_anywhere_see_all_that_was_chosen_before() {
 
 #[test]
 fn an_isolated_leader_serves_no_read_once_another_may_lead() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
-    ensemble.cut_off(old);
+    ensemble.isolate(old);
     let mut read = 0;
     while ensemble.leader().is_none_or(|leader| leader == old) {
         ensemble.run(Duration::from_millis(5));
@@ -238,7 +238,7 @@ fn an_isolated_leader_serves_no_read_once_another_may_lead() {
 
 #[test]
 fn followers_forward_entries_and_learn_their_outcome_at_once() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(220));
     let follower = id(leader.raw() % 3 + 1);
@@ -250,7 +250,7 @@ fn followers_forward_entries_and_learn_their_outcome_at_once() {
 
 #[test]
 fn many_entries_share_a_slot_and_slots_share_the_window() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
     let before = ensemble.status(leader).chosen_upto;
@@ -266,7 +266,7 @@ fn many_entries_share_a_slot_and_slots_share_the_window() {
 #[test]
 fn touches_reach_the_leader_and_are_confirmed() {
     use loggos_coordinator::paxos::event::Action;
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
     let follower = id(leader.raw() % 3 + 1);
@@ -274,16 +274,16 @@ fn touches_reach_the_leader_and_are_confirmed() {
         ensemble.feed(server, Event::Touches { batch: 1, payload: entry("alive") });
         ensemble.run(Duration::from_millis(200));
         let touched = Action::Touched { from: server, payload: entry("alive") };
-        let heard = ensemble.nodes[&leader].told.iter().filter(|action| **action == touched).count();
+        let heard = ensemble.nodes[&leader].other_actions.iter().filter(|action| **action == touched).count();
         assert_eq!(heard, 1);
-        assert!(ensemble.nodes[&server].told.contains(&Action::TouchesRegistered { batch: 1 }));
+        assert!(ensemble.nodes[&server].other_actions.contains(&Action::TouchesRegistered { batch: 1 }));
     }
     // At once, at any point of a round, because clients wait for it.
     for batch in 2..8 {
         ensemble.feed(follower, Event::Touches { batch, payload: entry("alive") });
         ensemble.run(Duration::from_millis(6));
         assert!(
-            ensemble.nodes[&follower].told.contains(&Action::TouchesRegistered { batch }),
+            ensemble.nodes[&follower].other_actions.contains(&Action::TouchesRegistered { batch }),
             "batch {batch}"
         );
         ensemble.run(Duration::from_millis(3));
@@ -294,7 +294,7 @@ fn touches_reach_the_leader_and_are_confirmed() {
 #[test]
 fn a_leader_confirms_no_touches_before_its_leader_start_is_chosen() {
     use loggos_coordinator::paxos::event::Action;
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.lost.insert("Accepted");
     ensemble.until("a server follows a leader", |ensemble| {
         (1..=3).any(|n| ![id(0), id(n)].contains(&ensemble.status(id(n)).leader.leader))
@@ -304,10 +304,10 @@ fn a_leader_confirms_no_touches_before_its_leader_start_is_chosen() {
     ensemble.feed(follower, Event::Touches { batch: 1, payload: entry("alive") });
     ensemble.run(Duration::from_millis(200));
     let registered = Action::TouchesRegistered { batch: 1 };
-    assert!(!ensemble.nodes[&follower].told.contains(&registered));
+    assert!(!ensemble.nodes[&follower].other_actions.contains(&registered));
     ensemble.lost.clear();
     ensemble.run(LONG);
-    assert!(ensemble.nodes[&follower].told.contains(&registered));
+    assert!(ensemble.nodes[&follower].other_actions.contains(&registered));
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn a_lost_message_of_any_kind_only_delays() {
     let kinds =
         ["CanvassOk", "Prepare", "Promise", "Accept", "Accepted", "Heartbeat", "HeartbeatAck", "Chosen"];
     for kind in kinds {
-        let mut ensemble = Cell::of(3);
+        let mut ensemble = Ensemble::of(3);
         ensemble.lost.insert(kind);
         ensemble.run(Duration::from_millis(1500));
         ensemble.heal();
@@ -340,7 +340,7 @@ fn a_lost_message_of_any_kind_only_delays() {
 
 #[test]
 fn a_leader_trusts_no_lease_of_servers_whose_clocks_were_set() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     for node in ensemble.nodes.values_mut() {
         node.clock_ahead = Duration::from_secs(10);
     }
@@ -363,7 +363,7 @@ fn a_leader_trusts_no_lease_of_servers_whose_clocks_were_set() {
 
 #[test]
 fn a_leader_that_restarts_is_replaced_without_waiting_for_its_lease() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.run(LONG);
     ensemble.crash(old);
@@ -375,7 +375,7 @@ fn a_leader_that_restarts_is_replaced_without_waiting_for_its_lease() {
 
 #[test]
 fn the_chosen_prefix_survives_the_loss_of_all_power() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     for n in 0..50 {
         ensemble.propose(leader, &n.to_string());

@@ -7,7 +7,7 @@ mod hand;
 
 use std::time::Duration;
 
-use hand::{Cell, id, member};
+use hand::{Ensemble, id, member};
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
 use loggos_coordinator::paxos::digests::Digest;
 use loggos_coordinator::paxos::event::{Action, Event, Options, Record, Violation};
@@ -16,11 +16,11 @@ use loggos_coordinator::paxos::mutation::Mutations;
 
 const LONG: Duration = Duration::from_secs(2);
 
-fn has_emitted(ensemble: &Cell, server: ServerId, matches: impl Fn(&Action) -> bool) -> bool {
-    ensemble.nodes[&server].told.iter().any(matches)
+fn has_emitted(ensemble: &Ensemble, server: ServerId, matches: impl Fn(&Action) -> bool) -> bool {
+    ensemble.nodes[&server].other_actions.iter().any(matches)
 }
 
-fn differs(ensemble: &Cell, server: ServerId) -> bool {
+fn differs(ensemble: &Ensemble, server: ServerId) -> bool {
     has_emitted(
         ensemble,
         server,
@@ -28,14 +28,14 @@ fn differs(ensemble: &Cell, server: ServerId) -> bool {
     )
 }
 
-fn digest(ensemble: &mut Cell, server: u16, value: u64) {
+fn digest(ensemble: &mut Ensemble, server: u16, value: u64) {
     ensemble.feed(id(server), Event::Digest(Digest { slot: Slot::new(8), value }));
 }
 
 #[test]
 fn a_server_that_differs_from_the_majority_stops_and_the_others_go_on() {
     for wrong in 1..=3 {
-        let mut ensemble = Cell::of(3);
+        let mut ensemble = Ensemble::of(3);
         ensemble.may_stop = true;
         ensemble.elect_this(id(1));
         for n in 0..10 {
@@ -64,19 +64,23 @@ fn a_server_that_differs_from_the_majority_stops_and_the_others_go_on() {
 #[test]
 fn of_two_that_differ_neither_stops_and_it_is_reported() {
     let members = vec![member(1, Role::Voter), member(2, Role::Voter), member(3, Role::Witness)];
-    let mut ensemble = Cell::with(members, Options::default(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(members, Options::default(), Mutations::NONE);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
     digest(&mut ensemble, 1, 5);
     digest(&mut ensemble, 2, 6);
     ensemble.run(LONG);
     let is_dispute = |action: &Action| *action == Action::StatesDiffer { slot: Slot::new(8) };
-    assert_eq!(ensemble.nodes[&id(1)].told.iter().filter(|action| is_dispute(action)).count(), 1, "once");
+    assert_eq!(
+        ensemble.nodes[&id(1)].other_actions.iter().filter(|action| is_dispute(action)).count(),
+        1,
+        "once"
+    );
 }
 
 #[test]
 fn corrupt_records_are_rewritten_from_memory() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.elect_this(id(1));
     for n in 0..20 {
         ensemble.propose(id(1), &n.to_string());
@@ -84,7 +88,7 @@ fn corrupt_records_are_rewritten_from_memory() {
     }
     ensemble.run(LONG);
     // An open vote: proposed but not chosen, because the leader is isolated.
-    ensemble.cut_off(id(1));
+    ensemble.isolate(id(1));
     ensemble.propose(id(1), "open");
     ensemble.run(Duration::from_millis(20));
     let open = ensemble.status(id(1)).chosen_upto.next();
@@ -113,7 +117,7 @@ fn corrupt_records_are_rewritten_from_memory() {
 fn a_witness_writes_again_what_it_keeps() {
     let members = vec![member(1, Role::Voter), member(2, Role::Voter), member(3, Role::Witness)];
     let options = Options { auto_promote: false, ..Options::default() };
-    let mut ensemble = Cell::with(members, options, Mutations::NONE);
+    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
     ensemble.crash(id(2));
@@ -139,7 +143,7 @@ fn a_witness_writes_again_what_it_keeps() {
 
 #[test]
 fn a_machine_that_stalls_all_the_time_still_runs_for_election() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
     ensemble.crash(id(1));
@@ -156,7 +160,7 @@ fn a_machine_that_stalls_all_the_time_still_runs_for_election() {
 #[test]
 fn a_machine_that_stalls_again_and_again_is_given_more_time() {
     let longest_silence = |stalls: u32| {
-        let mut ensemble = Cell::of(3);
+        let mut ensemble = Ensemble::of(3);
         ensemble.elect_this(id(1));
         ensemble.run(LONG);
         for server in 2..=3 {
@@ -178,7 +182,7 @@ fn a_machine_that_stalls_again_and_again_is_given_more_time() {
 
 #[test]
 fn the_chosen_value_replaces_a_lost_vote_before_a_server_is_certain_again() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.elect_this(id(3));
     ensemble.propose(id(3), "a");
     ensemble.run(LONG);

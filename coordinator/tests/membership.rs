@@ -7,7 +7,7 @@ mod hand;
 
 use std::time::Duration;
 
-use hand::{Cell, Node, entry, id, member};
+use hand::{Ensemble, Node, entry, id, member};
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use loggos_coordinator::paxos::event::{Action, ChangeError, Event, Options, ReadId, RequestId};
 use loggos_coordinator::paxos::membership::{Change, Config, ConfigHistory, Role};
@@ -15,19 +15,19 @@ use loggos_coordinator::paxos::mutation::Mutations;
 
 const LONG: Duration = Duration::from_secs(2);
 
-fn voters(ensemble: &Cell, server: ServerId) -> Vec<u16> {
+fn voters(ensemble: &Ensemble, server: ServerId) -> Vec<u16> {
     ensemble.status(server).config.voters().iter().map(|voter| voter.raw()).collect()
 }
 
 fn outcome(node: &Node, request: u64) -> Option<Result<(), ChangeError>> {
-    node.told.iter().find_map(|action| match action {
+    node.other_actions.iter().find_map(|action| match action {
         Action::Reconfigured { id, outcome } if *id == RequestId(request) => Some(outcome.clone()),
         _ => None,
     })
 }
 
 /// Requests a change from the leader, and waits for the outcome.
-fn change(ensemble: &mut Cell, request: u64, change: Change) -> Result<(), ChangeError> {
+fn change(ensemble: &mut Ensemble, request: u64, change: Change) -> Result<(), ChangeError> {
     let leader = ensemble.elect();
     ensemble.feed(leader, Event::Reconfigure { id: RequestId(request), change });
     ensemble.until("an outcome", |ensemble| outcome(&ensemble.nodes[&leader], request).is_some());
@@ -35,7 +35,7 @@ fn change(ensemble: &mut Cell, request: u64, change: Change) -> Result<(), Chang
 }
 
 /// A new server joins as a learner, and is started under its assigned id.
-fn join(ensemble: &mut Cell, request: u64, host: u16) -> ServerId {
+fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> ServerId {
     let mut new = member(host, Role::Learner);
     new.token = request + 1000;
     change(ensemble, request, Change::Join { member: new.clone() }).unwrap();
@@ -57,7 +57,7 @@ fn full(n: u16) -> Vec<loggos_coordinator::paxos::membership::Member> {
 
 #[test]
 fn one_grows_to_three_and_to_five_by_itself_and_shrinks_on_request() {
-    let mut ensemble = Cell::of(1);
+    let mut ensemble = Ensemble::of(1);
     ensemble.elect();
     ensemble.propose(id(1), "a");
     let mut all = vec![id(1)];
@@ -94,7 +94,7 @@ fn one_grows_to_three_and_to_five_by_itself_and_shrinks_on_request() {
 
 #[test]
 fn one_change_at_a_time_and_only_to_a_live_majority() {
-    let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), manual(), Mutations::NONE);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
     let follower = id(leader.raw() % 3 + 1);
@@ -126,7 +126,7 @@ fn one_change_at_a_time_and_only_to_a_live_majority() {
 
 #[test]
 fn a_server_that_lost_its_disk_comes_back_under_a_new_id_and_replaces_itself() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.elect_this(id(1));
     ensemble.propose(id(1), "a");
     ensemble.run(LONG);
@@ -149,7 +149,7 @@ fn a_server_that_lost_its_disk_comes_back_under_a_new_id_and_replaces_itself() {
 
 #[test]
 fn a_new_server_catches_up_though_all_servers_of_the_beginning_are_gone() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.peers_only = true;
     ensemble.elect();
     // Each fetch response holds only a part of the log, which ends among the old memberships.
@@ -173,7 +173,7 @@ fn a_new_server_catches_up_though_all_servers_of_the_beginning_are_gone() {
 #[test]
 fn a_spare_replaces_a_voter_that_is_dead_for_good() {
     let options = Options { replace_after: Duration::from_secs(3), ..Options::default() };
-    let mut ensemble = Cell::with(full(3), options, Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), options, Mutations::NONE);
     ensemble.elect_this(id(1));
     let spare = join(&mut ensemble, 1, 4);
     ensemble.run(LONG);
@@ -196,7 +196,7 @@ fn a_spare_replaces_a_voter_that_is_dead_for_good() {
 
 #[test]
 fn a_change_begun_by_a_leader_that_dies_is_carried_through_by_the_next() {
-    let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), manual(), Mutations::NONE);
     ensemble.elect_this(id(1));
     let new = [join(&mut ensemble, 1, 4), join(&mut ensemble, 2, 5)];
     ensemble.run(LONG);
@@ -220,7 +220,7 @@ fn a_change_begun_by_a_leader_that_dies_is_carried_through_by_the_next() {
 
 #[test]
 fn leadership_is_transferred_without_waiting_for_the_lease() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.propose(old, "a");
     ensemble.run(LONG);
@@ -240,7 +240,7 @@ fn leadership_is_transferred_without_waiting_for_the_lease() {
 
 #[test]
 fn a_transfer_to_an_unreachable_server_is_aborted() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.run(LONG);
     let deaf = id(old.raw() % 3 + 1);
@@ -256,7 +256,7 @@ fn a_transfer_to_an_unreachable_server_is_aborted() {
 
 #[test]
 fn a_leader_with_a_stalled_disk_transfers_its_leadership() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.run(LONG);
     ensemble.nodes.get_mut(&old).unwrap().stalled = true;
@@ -275,7 +275,7 @@ fn a_leader_with_a_stalled_disk_transfers_its_leadership() {
 #[test]
 fn with_all_disks_slow_the_leader_stays_and_a_lost_one_is_replaced() {
     for write_ms in [300, 800, 2_000] {
-        let mut ensemble = Cell::of(3);
+        let mut ensemble = Ensemble::of(3);
         let old = ensemble.elect();
         ensemble.run(LONG);
         let ballot = ensemble.nodes[&old].view.ballot;
@@ -295,7 +295,7 @@ fn with_all_disks_slow_the_leader_stays_and_a_lost_one_is_replaced() {
 #[test]
 fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
     let options = Options { snapshot_entries: 100, keep_slots: 20, ..Options::default() };
-    let mut ensemble = Cell::with(full(3), options, Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), options, Mutations::NONE);
     let leader = ensemble.elect();
     let sleeper = id(leader.raw() % 3 + 1);
     ensemble.crash(sleeper);
@@ -307,7 +307,9 @@ fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
     ensemble.start(sleeper);
     ensemble.run(LONG);
     assert_eq!(ensemble.entries(sleeper).len(), 400);
-    assert!(ensemble.nodes[&sleeper].told.iter().any(|action| matches!(action, Action::Restore { .. })));
+    assert!(
+        ensemble.nodes[&sleeper].other_actions.iter().any(|action| matches!(action, Action::Restore { .. }))
+    );
     // All of them start from their snapshots.
     for server in 1..=3 {
         ensemble.crash(id(server));
@@ -322,10 +324,10 @@ fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
     ensemble.check();
 }
 
-fn two_and_a_witness() -> Cell {
+fn two_and_a_witness() -> Ensemble {
     let mut members = full(2);
     members.push(member(3, Role::Witness));
-    Cell::with(members, manual(), Mutations::NONE)
+    Ensemble::with(members, manual(), Mutations::NONE)
 }
 
 #[test]
@@ -427,7 +429,7 @@ fn a_witness_does_not_help_a_removed_server_to_lead() {
     ensemble.elect_this(id(1));
     let new = join(&mut ensemble, 1, 4);
     ensemble.run(LONG);
-    ensemble.cut_off(id(2));
+    ensemble.isolate(id(2));
     for n in 0..10 {
         ensemble.propose(id(1), &n.to_string());
         ensemble.run(Duration::from_millis(100));
@@ -452,11 +454,11 @@ fn a_witness_does_not_help_a_removed_server_to_lead() {
 
 #[test]
 fn an_uncertain_server_is_not_trusted_when_it_reports_no_vote() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
     // Chosen by 1 and 2; 3 hears nothing of it.
-    ensemble.cut_off(id(3));
+    ensemble.isolate(id(3));
     ensemble.propose(id(1), "precious");
     ensemble.run(Duration::from_millis(20));
     let slot = ensemble.status(id(1)).chosen_upto;
@@ -484,7 +486,7 @@ fn an_uncertain_server_is_not_trusted_when_it_reports_no_vote() {
 }
 
 /// Crashes a server, and corrupts its votes above a slot.
-fn corrupt_votes(ensemble: &mut Cell, server: ServerId, above: Slot) {
+fn corrupt_votes(ensemble: &mut Ensemble, server: ServerId, above: Slot) {
     ensemble.crash(server);
     let disk = &mut ensemble.nodes.get_mut(&server).unwrap().disk;
     disk.records.retain(|record| record.slot() <= above);
@@ -493,7 +495,7 @@ fn corrupt_votes(ensemble: &mut Cell, server: ServerId, above: Slot) {
 
 #[test]
 fn a_server_that_promised_while_uncertain_is_prepared_again() {
-    let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), manual(), Mutations::NONE);
     ensemble.elect();
     ensemble.run(LONG);
     for server in 1..=3 {
@@ -515,7 +517,7 @@ fn a_server_that_promised_while_uncertain_is_prepared_again() {
 /// loses its vote, and the old voters elect a leader, which proposes below that slot.
 #[test]
 fn a_leader_of_the_old_membership_ends_no_uncertainty_about_the_new_one() {
-    let mut ensemble = Cell::with(full(3), Options { alpha: 4, window: 4, ..manual() }, Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), Options { alpha: 4, window: 4, ..manual() }, Mutations::NONE);
     ensemble.elect_this(id(1));
     let new = [4, 5].map(|host| join(&mut ensemble, host.into(), host));
     assert_eq!((ensemble.elect(), new), (id(1), [id(4), id(5)]));
@@ -526,14 +528,15 @@ fn a_leader_of_the_old_membership_ends_no_uncertainty_about_the_new_one() {
     while ensemble.status(id(1)).chosen_upto == before {
         ensemble.run(Duration::from_micros(100));
     }
-    [2, 3, 5].into_iter().for_each(|server| ensemble.cut_off(id(server)));
+    [2, 3, 5].into_iter().for_each(|server| ensemble.isolate(id(server)));
     // As many entries as are in flight, so that the batch doesn't wait.
     let precious = ["a", "b", "c", "d"];
     ensemble.feed(id(1), Event::Propose(precious.map(entry).to_vec()));
     ensemble.run(Duration::from_millis(200));
     let slot = before.next().plus(4);
-    let votes =
-        |ensemble: &Cell, server| ensemble.nodes[&id(server)].disk.records.iter().any(|r| r.slot() == slot);
+    let votes = |ensemble: &Ensemble, server| {
+        ensemble.nodes[&id(server)].disk.records.iter().any(|r| r.slot() == slot)
+    };
     assert!(votes(&ensemble, 1) && votes(&ensemble, 4), "both voters of that slot that were there");
     corrupt_votes(&mut ensemble, id(1), slot.minus(1));
     ensemble.crash(id(4));
@@ -558,7 +561,7 @@ fn a_leader_of_the_old_membership_ends_no_uncertainty_about_the_new_one() {
 #[test]
 fn duelling_candidates_part() {
     // Pre-votes decide nothing here: every server runs when its timeout passes.
-    let mut ensemble = Cell::of(5);
+    let mut ensemble = Ensemble::of(5);
     for _ in 0..5 {
         let leader = ensemble.elect();
         ensemble.crash(leader);
@@ -576,11 +579,11 @@ fn duelling_candidates_part() {
 
 #[test]
 fn a_lonely_server_does_not_disturb_the_leader_when_it_comes_back() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     ensemble.run(LONG);
     let ballot = ensemble.nodes[&leader].view.ballot;
-    ensemble.cut_off(id(leader.raw() % 3 + 1));
+    ensemble.isolate(id(leader.raw() % 3 + 1));
     ensemble.run(Duration::from_secs(20));
     ensemble.heal();
     ensemble.run(LONG);
@@ -590,12 +593,12 @@ fn a_lonely_server_does_not_disturb_the_leader_when_it_comes_back() {
 
 #[test]
 fn a_restarted_acceptor_keeps_to_a_lease_that_it_did_not_store() {
-    let mut ensemble = Cell::of(3);
+    let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     ensemble.run(LONG);
     let (one, two) = (id(leader.raw() % 3 + 1), id((leader.raw() + 1) % 3 + 1));
     // The isolated leader's lease still runs while both followers restart.
-    ensemble.cut_off(leader);
+    ensemble.isolate(leader);
     ensemble.crash(one);
     ensemble.crash(two);
     ensemble.start(one);

@@ -19,7 +19,7 @@ fn create(path: String, data: Option<Bytes>) -> Request {
 async fn null_data_stays_null_and_a_multi_sets_what_it_made() {
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let path = server.folder().to_owned();
+    let path = server.subtree().to_owned();
     // As Kafka's brokers register: both in one, and the epoch is the czxid.
     let multi = Request::Multi(vec![
         create(path.clone(), None),
@@ -45,7 +45,7 @@ async fn requests_that_come_before_the_session_exists_are_kept_and_auth_replies_
     let server = Server::start().await;
     let mut raw = Raw::connect(server.address()).await;
     raw.send_connect(&ConnectRequest { password: Bytes::new(), ..connect_request() }).await;
-    let path = server.folder().to_owned();
+    let path = server.subtree().to_owned();
     let auth = |scheme: &str| Request::Auth {
         kind: 0,
         scheme: scheme.to_owned(),
@@ -93,7 +93,7 @@ async fn a_session_needs_its_password_and_moves_with_it() {
     let moved = ConnectResponse::decode(second.frame().await.expect("a frame")).expect("a response");
     assert_eq!((moved.session, moved.password, moved.read_only), (own.session, own.password, None));
     assert_eq!(first.frame().await, None, "the old connection is closed");
-    second.send(&[(1, create(server.folder().to_owned(), None))]).await;
+    second.send(&[(1, create(server.subtree().to_owned(), None))]).await;
     assert_eq!(second.outcome().await, (1, ErrorCode::OK));
 }
 
@@ -127,7 +127,7 @@ async fn a_malformed_body_is_rejected_and_an_unknown_operation_ends_the_connecti
 async fn watches_that_are_set_again_fire_for_what_was_missed() {
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let root = server.folder().to_owned();
+    let root = server.subtree().to_owned();
     let path = |name: &str| format!("{root}/{name}");
     raw.send(&[(1, create(root.clone(), None)), (2, create(path("same"), None))]).await;
     raw.reply().await;
@@ -167,7 +167,7 @@ async fn a_client_that_sends_far_ahead_gets_every_reply_in_order() {
     const REQUESTS: i32 = 3000;
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let path = server.folder().to_owned();
+    let path = server.subtree().to_owned();
     raw.send(&[(1, create(path.clone(), None))]).await;
     raw.reply().await;
     let requests: Vec<(i32, Request)> = (0..REQUESTS)
@@ -189,7 +189,7 @@ async fn large_requests_far_ahead_all_complete_and_block_no_other_client() {
     const REQUESTS: i32 = 24;
     let server = Server::start().await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let path = server.folder().to_owned();
+    let path = server.subtree().to_owned();
     raw.send(&[(1, create(path.clone(), None))]).await;
     raw.reply().await;
     let data = Some(Bytes::from(vec![b'x'; 1_000_000]));
@@ -310,7 +310,7 @@ async fn a_session_says_how_long_its_nodes_shall_linger_and_sees_its_own_setting
 async fn a_write_that_the_ledger_can_t_hold_is_rejected_and_the_next_one_is_not() {
     let server = Server::start_of_our_own(|options| options.frame_limit = 32 << 20).await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let path = server.folder().to_owned();
+    let path = server.subtree().to_owned();
     let long = Bytes::from(vec![0; 17 << 20]);
     raw.send(&[(1, create(path.clone(), Some(long))), (2, create(path, None))]).await;
     assert_eq!(raw.outcome().await, (1, ErrorCode::MARSHALLING_ERROR));
@@ -337,7 +337,7 @@ async fn a_client_with_too_many_identities_is_disconnected() {
 async fn a_multi_read_reply_is_limited_to_what_a_client_accepts() {
     let server = Server::start_of_our_own(|_| {}).await;
     let (mut raw, _) = Raw::open(server.address()).await;
-    let path = server.folder().to_owned();
+    let path = server.subtree().to_owned();
     raw.send(&[(1, create(path.clone(), Some(Bytes::from(vec![0; 1_000_000]))))]).await;
     assert_eq!(raw.outcome().await, (1, ErrorCode::OK));
     for (parts, expected) in [(5, ErrorCode::MARSHALLING_ERROR), (4, ErrorCode::OK)] {

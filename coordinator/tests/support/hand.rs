@@ -1,7 +1,6 @@
-//! Engines joined by hand: a handful of servers, a network that is a queue, disks that are maps, and a clock that
-//! jumps from event to event. No faults of its own accord: a test cuts links, stops servers and stalls disks itself.
-//!
-//! Used by `engine.rs`, `membership.rs` and `dialogues.rs`; whole cells under random faults are the simulator's.
+//! Paxos engines driven by hand: a few servers, a queue as the network, maps as disks, and a clock that jumps
+//! from event to event. It injects no faults by itself: a test blocks links, stops servers and stalls disks.
+//! Random faults are the simulation's job.
 
 #![allow(dead_code, reason = "each test binary uses some of it")]
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
@@ -61,12 +60,12 @@ pub struct Node {
     pub engine: Option<Engine>,
     pub disk: Disk,
     pub incarnation: u64,
-    /// Applied in this life, above the snapshot it began with.
+    /// Applied in this incarnation, after the snapshot that it started from.
     pub applied: Vec<(Slot, Value)>,
     pub view: LeaderView,
     pub reads: BTreeMap<ReadId, bool>,
-    /// Everything else it was told to do.
-    pub told: Vec<Action>,
+    /// The engine's other actions.
+    pub other_actions: Vec<Action>,
     /// With whom it is connected.
     pub peers: BTreeSet<ServerId>,
     /// Its writes don't finish.
@@ -86,7 +85,7 @@ enum Due {
 }
 
 /// The servers and all between them.
-pub struct Cell {
+pub struct Ensemble {
     pub options: Options,
     pub mutations: Mutations,
     pub at: Moment,
@@ -102,7 +101,7 @@ pub struct Cell {
     /// Messages reach only those with whom their sender says that it wants to be connected.
     pub peers_only: bool,
     /// Directed links that lose everything.
-    pub cut: BTreeSet<(ServerId, ServerId)>,
+    pub blocked: BTreeSet<(ServerId, ServerId)>,
     /// Kinds of messages that are lost.
     pub lost: BTreeSet<&'static str>,
     /// Every message delivered, in order.
@@ -129,7 +128,7 @@ pub fn entry(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-impl Cell {
+impl Ensemble {
     /// Servers 1 to `voters`, started.
     pub fn of(voters: u16) -> Self {
         Self::with(
@@ -141,7 +140,7 @@ impl Cell {
 
     /// These members, started.
     pub fn with(members: Vec<Member>, options: Options, mutations: Mutations) -> Self {
-        let mut cell = Self {
+        let mut ensemble = Self {
             options,
             mutations,
             at: Moment::from_millis(1000),
@@ -152,16 +151,16 @@ impl Cell {
             write_time: WRITE,
             may_stop: false,
             peers_only: false,
-            cut: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             lost: BTreeSet::new(),
             trace: Vec::new(),
         };
-        let founding = ConfigHistory::founding(Config::founding(members.clone()), cell.options.alpha);
+        let founding = ConfigHistory::founding(Config::founding(members.clone()), ensemble.options.alpha);
         for member in members {
-            cell.add(member.id, founding.clone());
-            cell.start(member.id);
+            ensemble.add(member.id, founding.clone());
+            ensemble.start(member.id);
         }
-        cell
+        ensemble
     }
 
     /// A server with an empty disk that knows this membership; not started.
@@ -173,7 +172,7 @@ impl Cell {
             applied: Vec::new(),
             view: LeaderView::default(),
             reads: BTreeMap::new(),
-            told: Vec::new(),
+            other_actions: Vec::new(),
             peers: BTreeSet::new(),
             stalled: false,
             writes: Vec::new(),
@@ -226,16 +225,16 @@ impl Cell {
         node.stalled = false;
     }
 
-    pub fn cut_off(&mut self, server: ServerId) {
+    pub fn isolate(&mut self, server: ServerId) {
         let others: Vec<_> = self.nodes.keys().copied().filter(|other| *other != server).collect();
         for other in others {
-            self.cut.insert((server, other));
-            self.cut.insert((other, server));
+            self.blocked.insert((server, other));
+            self.blocked.insert((other, server));
         }
     }
 
     pub fn heal(&mut self) {
-        self.cut.clear();
+        self.blocked.clear();
         self.lost.clear();
     }
 
@@ -258,17 +257,17 @@ impl Cell {
 
     fn perform(&mut self, server: ServerId, action: Action) {
         let node = self.nodes.get_mut(&server).unwrap();
-        let life = node.incarnation;
+        let incarnation = node.incarnation;
         match action {
             Action::Persist(write) => {
                 node.writes.push(write);
-                self.later(self.write_time, Due::Written(server, life));
+                self.later(self.write_time, Due::Written(server, incarnation));
             }
             Action::Send(envelope) if self.peers_only && !node.peers.contains(&envelope.to) => {}
             Action::Send(envelope) => self.later(self.delay, Due::Deliver(envelope)),
             Action::Peers(config) => {
                 node.peers = config.members.iter().map(|member| member.id).collect();
-                node.told.push(Action::Peers(config));
+                node.other_actions.push(Action::Peers(config));
             }
             Action::Apply { slot, value } => node.applied.push((slot, value)),
             Action::Leader(view) => node.view = view,
@@ -278,7 +277,7 @@ impl Cell {
                 assert_eq!(node.applied.last().unwrap().0, slot);
                 let bytes = size(&node.applied);
                 node.disk.snapshot = Some((slot, node.applied.clone(), head));
-                self.later(WRITE, Due::Feed(server, life, Event::SnapshotStored { slot, bytes }));
+                self.later(WRITE, Due::Feed(server, incarnation, Event::SnapshotStored { slot, bytes }));
             }
             Action::Release { upto } => node.disk.records.retain(|record| record.slot() > upto),
             Action::SendSnapshotChunk { mut envelope } => {
@@ -301,20 +300,20 @@ impl Cell {
                     self.nodes.get_mut(&server).unwrap().disk.snapshot = Some((slot, state, head.clone()));
                     Event::SnapshotReceived { slot, bytes, head }
                 };
-                self.later(WRITE, Due::Feed(server, life, event));
+                self.later(WRITE, Due::Feed(server, incarnation, event));
             }
             Action::Restore { slot } => {
                 let (stored, state, _) = node.disk.snapshot.clone().unwrap();
                 assert_eq!(stored, slot);
                 node.applied = state;
-                node.told.push(Action::Restore { slot });
+                node.other_actions.push(Action::Restore { slot });
             }
             Action::Stop(violation) if self.may_stop => {
                 node.engine = None;
-                node.told.push(Action::Stop(violation));
+                node.other_actions.push(Action::Stop(violation));
             }
             Action::Stop(violation) => panic!("server {server} stopped: {violation}"),
-            other => node.told.push(other),
+            other => node.other_actions.push(other),
         }
     }
 
@@ -352,16 +351,16 @@ impl Cell {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Deliver(envelope) => {
-                let lost = self.cut.contains(&(envelope.from, envelope.to))
+                let lost = self.blocked.contains(&(envelope.from, envelope.to))
                     || self.lost.contains(envelope.message.name());
                 if !lost && self.nodes.get(&envelope.to).is_some_and(|node| node.engine.is_some()) {
                     self.trace.push((self.at, envelope.clone()));
                     self.feed(envelope.to, Event::Received(envelope));
                 }
             }
-            Due::Written(server, life) => {
+            Due::Written(server, incarnation) => {
                 let node = self.nodes.get_mut(&server).unwrap();
-                if node.incarnation == life
+                if node.incarnation == incarnation
                     && node.engine.is_some()
                     && !node.stalled
                     && !node.writes.is_empty()
@@ -372,8 +371,8 @@ impl Cell {
                     self.feed(server, Event::Persisted(ticket));
                 }
             }
-            Due::Feed(server, life, event) => {
-                if self.nodes[&server].incarnation == life {
+            Due::Feed(server, incarnation, event) => {
+                if self.nodes[&server].incarnation == incarnation {
                     self.feed(server, event);
                 }
             }
@@ -384,9 +383,9 @@ impl Cell {
     pub fn unstall(&mut self, server: ServerId) {
         let node = self.nodes.get_mut(&server).unwrap();
         node.stalled = false;
-        let (waiting, life) = (node.writes.len(), node.incarnation);
+        let (waiting, incarnation) = (node.writes.len(), node.incarnation);
         for _ in 0..waiting {
-            self.later(WRITE, Due::Written(server, life));
+            self.later(WRITE, Due::Written(server, incarnation));
         }
     }
 
@@ -401,14 +400,14 @@ impl Cell {
         panic!("never: {what}");
     }
 
-    /// The server that leads and may answer reads, if there is one.
+    /// The leader that may serve reads, if there is one.
     pub fn leader(&self) -> Option<ServerId> {
         let leads = |(_, node): &(&ServerId, &Node)| node.engine.is_some() && node.view.leading;
         self.nodes.iter().filter(leads).max_by_key(|(_, node)| node.view.ballot).map(|(server, _)| *server)
     }
 
     pub fn elect(&mut self) -> ServerId {
-        self.until("a leader", |cell| cell.leader().is_some());
+        self.until("a leader", |ensemble| ensemble.leader().is_some());
         self.leader().unwrap()
     }
 
@@ -418,7 +417,7 @@ impl Cell {
         if leader != server {
             self.run(Duration::from_millis(200));
             self.feed(leader, Event::Transfer(Some(server)));
-            self.until("the wanted leader", |cell| cell.leader() == Some(server));
+            self.until("the expected leader", |ensemble| ensemble.leader() == Some(server));
         }
     }
 

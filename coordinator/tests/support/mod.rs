@@ -59,7 +59,7 @@ impl Server {
     }
 
     /// The test's own subtree; created by [`Server::client`].
-    pub fn folder(&self) -> &str {
+    pub fn subtree(&self) -> &str {
         &self.subtree
     }
 
