@@ -1,5 +1,5 @@
-//! House rules as a test: imports, pure modules, file names and lengths, comments, error types, and the links and
-//! paths in the docs. docs/ARCHITECTURE.md has the rules and their reasons.
+//! House rules as a test: imports, pure modules, file names and lengths, comments, error types, and the links
+//! and paths in the docs. docs/ARCHITECTURE.md has the rules and their reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,6 +8,8 @@ use std::sync::LazyLock;
 
 /// A file longer than this has outgrown its name (tests and generated tables aside).
 const LINES_LIMIT: usize = 600;
+/// `max_width` of rustfmt.toml, which rustfmt doesn't apply to comments.
+const COLUMNS_LIMIT: usize = 110;
 /// File names that say nothing about what is inside.
 const EMPTY_NAMES: [&str; 7] = ["utils", "util", "common", "helpers", "helper", "manager", "misc"];
 
@@ -60,7 +62,8 @@ const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("client/src/consumer/group", "consumer::streams", "the two kinds of groups are independent"),
 ];
 
-/// What a pure module may not name. The addresses of `std::net` are plain values, so only its sockets are listed.
+/// What a pure module may not name. The addresses of `std::net` are plain values, so only its sockets are
+/// listed.
 const IMPURE: [&str; 12] = [
     "std::fs",
     "TcpListener",
@@ -74,6 +77,25 @@ const IMPURE: [&str; 12] = [
     "HashMap",
     "HashSet",
     "rand::rng()",
+];
+
+/// The only production code whose error may be a `String`, by file and item.
+const STRING_ERRORS: &[(&str, &[&str])] = &[
+    // Released signatures.
+    ("client/registry/src/session/security.rs", &["from_file", "of_server"]),
+    ("protocol/src/acl.rs", &["Err", "Error", "from_code", "from_str", "from_wire", "try_from"]),
+    ("protocol/src/quota.rs", &["from_components"]),
+    ("trust/src/client/login.rs", &["begin", "http_authorization", "step"]),
+    ("trust/src/client/settings.rs", &["wrap"]),
+    // Value parsers, whose errors clap only prints.
+    ("apps/runtime/src/instant.rs", &["duration", "position"]),
+    ("apps/runtime/src/share.rs", &["parse"]),
+    ("apps/tools/src/group.rs", &["group_name", "time"]),
+    ("apps/tools/src/options.rs", &["address", "compression", "pair", "topic_name"]),
+    ("apps/tools/src/registry.rs", &["path"]),
+    ("apps/tools/src/user/grants.rs", &["application_id", "topic_pattern"]),
+    ("src/access_tools/acl.rs", &["principal"]),
+    ("src/access_tools/quota.rs", &["byte_rate", "number"]),
 ];
 
 fn root() -> PathBuf {
@@ -233,8 +255,7 @@ fn only_one_file_names_each_foreign_wire() {
 #[test]
 fn tools_print_through_the_escaping_writer() {
     // These print payloads, files, JSON, text that is escaped already, or nothing that a client chose.
-    let direct =
-        "output json registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
+    let direct = "output json registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
     let mut broken = lines_naming("apps/tools/src", "io::stdout");
     broken.retain(|line| !direct.split(' ').any(|file| line.starts_with(&format!("apps/tools/src/{file}"))));
     broken.extend(lines_naming("src/access_tools", "io::stdout"));
@@ -296,7 +317,8 @@ fn links_lead_somewhere() {
     assert!(broken.is_empty(), "links that lead nowhere: {broken:#?}");
 }
 
-/// Paths in backticks that start with a top-level directory and don't exist. Patterns and commands aren't paths.
+/// Paths in backticks that start with a top-level directory and don't exist. Patterns and commands aren't
+/// paths.
 fn missing_paths(text: &str) -> Vec<&str> {
     // `target` is build output, which may or may not be there.
     let is_top_level = |name: &str| !["", "..", ".", "target"].contains(&name) && root().join(name).is_dir();
@@ -434,4 +456,76 @@ fn comments_cite_only_decisions_that_exist() {
         broken.extend(lines.map(|line| format!("{}: {line}", file.display())));
     }
     assert!(broken.is_empty(), "references without a target:\n{}", broken.join("\n"));
+}
+
+/// The numbers of the lines that a comment makes too wide. Table rows and code blocks can't be wrapped.
+fn wide_comments(text: &str) -> Vec<usize> {
+    let mut in_code_block = false;
+    let is_wide = |(_, line): &(usize, &str)| {
+        let trailing = || ["; // ", ", // "].iter().find_map(|start| Some(line.split_once(start)?.1));
+        let Some(comment) = line.trim_start().strip_prefix("//").or_else(trailing) else { return false };
+        let comment = comment.trim_start_matches(['/', '!', ' ']);
+        in_code_block ^= comment.starts_with("```");
+        line.chars().count() > COLUMNS_LIMIT && !in_code_block && !comment.starts_with('|')
+    };
+    (1..).zip(text.lines()).filter(is_wide).map(|(number, _)| number).collect()
+}
+
+#[test]
+fn comments_fit_the_line_width() {
+    let long = "x".repeat(COLUMNS_LIMIT);
+    assert_eq!(wide_comments(&format!("/// {long}\n//! | {long} |\n{long}();\nf(); // {long}")), [1, 4]);
+    let wide = SOURCES.iter().map(|(file, text)| (file, wide_comments(text)));
+    let broken: Vec<_> = wide.filter(|(_, lines)| !lines.is_empty()).collect();
+    assert!(broken.is_empty(), "comments beyond column {COLUMNS_LIMIT}: {broken:?}");
+}
+
+/// The names of the functions and type aliases that use `String` as an error type.
+fn string_errors(text: &str) -> Vec<String> {
+    let code = code_lines(text).map(|(_, line)| line.trim()).collect::<Vec<_>>().join(" ").replace("->", "");
+    let has_string_error = |arguments: &str| {
+        let mut depth = 1;
+        let end = arguments.find(|character| {
+            depth += i32::from(character == '<') - i32::from(character == '>');
+            depth == 0
+        });
+        arguments[..end.unwrap_or(0)].trim_end_matches([',', ' ']).ends_with(", String")
+    };
+    let item_before = |at: usize| {
+        let start = ["fn ", "type "]
+            .iter()
+            .filter_map(|keyword| Some(code[..at].rfind(keyword)? + keyword.len()))
+            .max();
+        code[start.unwrap_or(at)..].split(['(', '<', ' ']).next().unwrap_or_default().to_owned()
+    };
+    let results =
+        code.match_indices("Result<").filter(|(at, name)| has_string_error(&code[at + name.len()..]));
+    let associated = code
+        .match_indices(" = String;")
+        .filter(|(at, _)| ["Err", "Error"].contains(&item_before(*at).as_str()));
+    results.chain(associated).map(|(at, _)| item_before(at)).collect()
+}
+
+#[test]
+fn errors_are_types_and_not_strings() {
+    let sample =
+        "fn a() -> Result<\n(),\nString,\n> {}\nfn b() -> Result<Map<u8, String>, E> {}\ntype Err = String;";
+    assert_eq!(string_errors(sample), ["a", "Err"]);
+    let is_test = |file: &Path| {
+        let name = file.to_string_lossy();
+        name.contains("/tests/")
+            || ["tests.rs", "_sim.rs", "simulation.rs"].iter().any(|end| name.ends_with(end))
+    };
+    let found: BTreeSet<_> = production()
+        .filter(|(file, _)| !is_test(file))
+        .flat_map(|(file, text)| {
+            string_errors(text).into_iter().map(|item| (file.display().to_string(), item))
+        })
+        .collect();
+    let allowed: BTreeSet<_> = STRING_ERRORS
+        .iter()
+        .flat_map(|&(file, items)| items.iter().map(move |&item| (file.to_owned(), item.to_owned())))
+        .collect();
+    let broken: Vec<_> = found.symmetric_difference(&allowed).collect();
+    assert!(broken.is_empty(), "use an error enum, or remove a stale entry of STRING_ERRORS: {broken:?}");
 }

@@ -1,4 +1,5 @@
-//! Any client certificate is checked without harm, and none passes whose signed part the authority has not signed.
+//! Any client certificate is checked without harm, and none passes whose signed part the authority has not
+//! signed.
 #![no_main]
 
 use std::sync::LazyLock;

@@ -1,4 +1,5 @@
-//! Any text is read as a JAAS config or as mapping rules without harm, and nothing in a comment becomes an option.
+//! Any text is read as a JAAS config or as mapping rules without harm, and nothing in a comment becomes an
+//! option.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

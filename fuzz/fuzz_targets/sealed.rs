@@ -1,4 +1,5 @@
-//! Nothing passes as a sealed secret or record without the key: peers send the first, and an open tree holds the others.
+//! Nothing passes as a sealed secret or record without the key: peers send the first, and an open tree holds
+//! the others.
 #![no_main]
 
 use std::sync::LazyLock;

@@ -1,4 +1,5 @@
-//! No token passes without the issuer's signature. Any header and claims that it has signed are judged without harm.
+//! No token passes without the issuer's signature. Any header and claims that it has signed are judged
+//! without harm.
 #![no_main]
 
 use std::sync::LazyLock;

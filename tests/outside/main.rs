@@ -1,7 +1,8 @@
-//! Builds two programs outside the workspace and runs them against a server: `released_api.rs`, which takes the client
-//! by path, and the first program of the client's README, which takes it by a git URL.
+//! Builds two programs outside the workspace and runs them against a server: `released_api.rs`, which takes
+//! the client by path, and the first program of the client's README, which takes it by a git URL.
 //!
-//! The build is offline and uses the workspace's lock file and target directory, so only our own crates are compiled.
+//! The build is offline and uses the workspace's lock file and target directory, so only our own crates are
+//! compiled.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -65,15 +66,16 @@ async fn publish() -> String {
     git(&repository, &repository, "add empty").await;
     git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs protocol trust client").await;
     git(&repository, &repository, "commit -m sources").await;
-    // Offline, Cargo refuses even a local clone. Fetching a package without dependencies clones it and needs no network.
+    // Offline, Cargo refuses even a local clone. Fetching a package without dependencies clones it and needs
+    // no network.
     let url = format!("file://{}", repository.display());
     package(&fetcher, json!({ "workspace": {}, "dependencies": { "empty": { "git": url } } }), "lib.rs", "");
     cargo(&fetcher, "fetch --config net.offline=false").await;
     url
 }
 
-/// The workspace's third-party dependencies. A package that lists them makes Cargo select the features that are built
-/// already; it is never compiled itself.
+/// The workspace's third-party dependencies. A package that lists them makes Cargo select the features that
+/// are built already; it is never compiled itself.
 async fn workspace_dependencies() -> BTreeMap<String, Value> {
     let metadata = cargo(Path::new(ROOT), "metadata --offline --no-deps --format-version 1").await;
     let metadata: Value = serde_json::from_str(&metadata).expect("JSON");

@@ -1,4 +1,5 @@
-//! A program written against loggos-client 0.1.0. If it fails to build or run, repair the library and not this file.
+//! A program written against loggos-client 0.1.0. If it fails to build or run, repair the library and not
+//! this file.
 //!
 //! Arguments: the broker's address and the coordinator's.
 

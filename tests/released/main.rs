@@ -1,5 +1,5 @@
-//! Every release's data directories open whole and are written on, and its commands, flags, keys, routes and metrics are
-//! still served. Each directory here is one release; README.md says how to add one.
+//! Every release's data directories open whole and are written on, and its commands, flags, keys, routes and
+//! metrics are still served. Each directory here is one release; README.md says how to add one.
 
 use std::path::PathBuf;
 use std::process::Command;

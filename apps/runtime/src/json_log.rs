@@ -1,4 +1,5 @@
-//! The log as one JSON object per line: `time`, `level`, `target`, `message`, and the event's own fields beside them.
+//! The log as one JSON object per line: `time`, `level`, `target`, `message`, and the event's own fields
+//! beside them.
 
 use std::fmt::{self, Debug};
 

@@ -1,4 +1,5 @@
-//! Keeps log filters working when modules move. A log target is a module path, and filters match its prefix. Pure.
+//! Keeps log filters working when modules move. A log target is a module path, and filters match its prefix.
+//! Pure.
 
 /// The former and the present path of each moved module that logs.
 const MOVED: &[(&str, &str)] = &[
@@ -23,7 +24,8 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos_broker::replaced_directory", "loggos_broker::lifecycle::replaced_directory"),
 ];
 
-/// Joins `directives` into a filter, with a copy of each for the present paths of the modules that it selected.
+/// Joins `directives` into a filter, with a copy of each for the present paths of the modules that it
+/// selected.
 pub fn filter(directives: &[&str]) -> String {
     let mut given: Vec<(&str, &str)> =
         directives.iter().map(|text| text.split_at(text.find(['[', '=']).unwrap_or(text.len()))).collect();

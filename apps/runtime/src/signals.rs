@@ -59,8 +59,8 @@ pub fn on_hangup(reload: impl Fn() + Send + 'static) -> std::io::Result<tokio::t
     }))
 }
 
-/// A container's first process receives no signal that it has no handler for. This handler exits, until a role
-/// installs its own.
+/// A container's first process receives no signal that it has no handler for. This handler exits, until a
+/// role installs its own.
 pub fn handle_as_pid_1() {
     if std::process::id() != 1 {
         return;

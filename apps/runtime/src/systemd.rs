@@ -28,7 +28,8 @@ pub struct Stderr {
 }
 
 impl Stderr {
-    /// Finds out where standard error leads. The variable alone is not enough, since child processes inherit it.
+    /// Finds out where standard error leads. The variable alone is not enough, since child processes inherit
+    /// it.
     pub fn detect() -> Self {
         let stream = rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
         Self { is_journal: std::env::var("JOURNAL_STREAM").is_ok_and(|journal| Ok(journal) == stream) }

@@ -13,8 +13,8 @@ use crate::log_targets;
 
 /// The default log filter of long-running roles.
 pub const DEFAULT_FILTER: &str = "info";
-/// A tool's default log filter, which keeps its output free of log lines. A group consumer warns when there are
-/// more consumers than partitions, or when others don't release theirs.
+/// A tool's default log filter, which keeps its output free of log lines. A group consumer warns when there
+/// are more consumers than partitions, or when others don't release theirs.
 const TOOL_FILTER: &str = "error,loggos_client::consumer=warn";
 /// The directives without a target. A target of ours may also stand without a level.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -80,7 +80,8 @@ pub fn start_for_server(text: &str) -> Result<(), LogFilterError> {
     Ok(())
 }
 
-/// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another program.
+/// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another
+/// program.
 pub fn start_for_tool() {
     let text = std::env::var("LOGGOS_LOG").ok().filter(|text| !text.is_empty());
     let given = text.as_deref().and_then(|text| LogOptions::parse(text).ok());

@@ -1,4 +1,4 @@
-//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure: the driver decides
+//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure. The driver decides
 //! when.
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`.

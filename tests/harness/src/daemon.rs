@@ -1,4 +1,5 @@
-//! A server of any kind for benchmarks: restartable, with its output in a file, and with errors instead of panics.
+//! A server of any kind for benchmarks: restartable, with its output in a file, and with errors instead of
+//! panics.
 
 use std::fs;
 use std::io;

@@ -1,7 +1,7 @@
 //! Ports for servers that are restarted or named before they start.
 //!
-//! They lie below the kernel's ephemeral range, where any `connect` or `bind` to port 0 could take one while its
-//! server is down.
+//! They lie below the kernel's ephemeral range, where any `connect` or `bind` to port 0 could take one while
+//! its server is down.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
@@ -38,7 +38,8 @@ pub fn free_address() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()))
 }
 
-/// The probe never listens, because a child that another thread is spawning would keep the port until its `exec`.
+/// The probe never listens, because a child that another thread is spawning would keep the port until its
+/// `exec`.
 fn is_free(port: u16) -> bool {
     let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
     probe.set_reuse_address(true).expect("a socket option");

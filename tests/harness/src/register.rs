@@ -1,8 +1,9 @@
-//! Checks a register's history for linearizability: is there an order of its calls that fits both real time and the
-//! register's rules?
+//! Checks a register's history for linearizability: is there an order of its calls that fits both real time
+//! and the register's rules?
 //!
-//! Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with Lowe's cache of configurations
-//! (2017). A call with an unknown outcome may take effect at any time after it was made, or never.
+//! Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with Lowe's cache of
+//! configurations (2017). A call with an unknown outcome may take effect at any time after it was made, or
+//! never.
 
 use std::collections::HashSet;
 

@@ -259,8 +259,8 @@ fn joined(tail: &LogTail) -> String {
     Vec::from(tail.lock().expect("no panic under the lock").clone()).join("\n")
 }
 
-/// Drains the child's stderr into `tail`, and into the file `path`. Without one, `LOGGOS_E2E_LOG` names a directory
-/// for a file per server, or with any other value sends the log to our stderr.
+/// Drains the child's stderr into `tail`, and into the file `path`. Without one, `LOGGOS_E2E_LOG` names a
+/// directory for a file per server, or with any other value sends the log to our stderr.
 fn forward_log(pipe: ChildStderr, name: &str, path: Option<PathBuf>, tail: LogTail) -> JoinHandle<String> {
     let requested = std::env::var_os("LOGGOS_E2E_LOG").map(PathBuf::from);
     let path = path.or_else(|| requested.as_ref().filter(|path| path.is_dir()).map(|dir| dir.join(name)));

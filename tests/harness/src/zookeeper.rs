@@ -22,8 +22,8 @@ pub const PEER: &str = "zookeeper";
 pub const SUPER_DIGEST: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
 const DEBIAN_JARS: &str = "/usr/share/java";
 
-/// Writes a `zoo.cfg` that ends with `settings` into `dir`, and returns the command that starts the server. Its data
-/// directory is `dir/data`.
+/// Writes a `zoo.cfg` that ends with `settings` into `dir`, and returns the command that starts the server.
+/// Its data directory is `dir/data`.
 pub fn command(java: &Java, dir: &Path, client_port: u16, settings: &str) -> io::Result<Command> {
     let text = format!(
         "dataDir={}\nclientPort={client_port}\nclientPortAddress=127.0.0.1\nmaxClientCnxns=0\n\

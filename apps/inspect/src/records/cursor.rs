@@ -1,8 +1,8 @@
 //! A search's position in one partition. Pure.
 //!
-//! Kafka reads only forwards. To go backwards, a cursor reads a window at the end of what is left, and then the window
-//! before it. Windows grow while they are cheap, which also crosses the gaps of a compacted log. Matches beyond the
-//! cursor's share of memory are dropped and read again later.
+//! Kafka reads only forwards. To go backwards, a cursor reads a window at the end of what is left, and then
+//! the window before it. Windows grow while they are cheap, which also crosses the gaps of a compacted log.
+//! Matches beyond the cursor's share of memory are dropped and read again later.
 
 use std::collections::VecDeque;
 use std::ops::Range;

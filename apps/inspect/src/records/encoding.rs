@@ -1,5 +1,5 @@
-//! Records as JSON, CSV and form fields. Bytes are text where they read as text, and base64 otherwise, so that
-//! nothing is lost: null differs from empty, and headers keep their order and their duplicates. Pure.
+//! Records as JSON, CSV and form fields. Bytes are text where they read as text, and base64 otherwise, so
+//! that nothing is lost: null differs from empty, and headers keep their order and their duplicates. Pure.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -1,4 +1,5 @@
-//! The conditions of a record search. They are data, not scripts, and take time linear in a record's size. Pure.
+//! The conditions of a record search. They are data, not scripts, and take time linear in a record's size.
+//! Pure.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 

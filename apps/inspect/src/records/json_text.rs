@@ -1,4 +1,5 @@
-//! Indents JSON and finds values in it, without parsing numbers: 12345678901234567890 and 1.10 stay as they are. Pure.
+//! Indents JSON and finds values in it, without parsing numbers: 12345678901234567890 and 1.10 stay as they
+//! are. Pure.
 
 use serde::de::IgnoredAny;
 

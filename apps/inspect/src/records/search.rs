@@ -1,4 +1,5 @@
-//! Searches a topic by merging its partitions in the order of their records' times. Within a partition, offsets decide.
+//! Searches a topic by merging its partitions in the order of their records' times. Within a partition,
+//! offsets decide.
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! A serde deserializer over the parsed file. It converts a value to the type that the option has wherever that
-//! is unambiguous, and gives each error the location of the value. Pure.
+//! A serde deserializer over the parsed file. It converts a value to the type that the option has wherever
+//! that is unambiguous, and gives each error the location of the value. Pure.
 
 use std::fmt::Display;
 
@@ -184,7 +184,8 @@ impl IntoDeserializer<'_, Error> for &Node {
     }
 }
 
-/// The fields of a struct. Unlike serde's own map access, it locates the errors of `deserialize_with` functions.
+/// The fields of a struct. Unlike serde's own map access, it locates the errors of `deserialize_with`
+/// functions.
 struct Fields<'a> {
     rest: std::vec::IntoIter<(&'static str, &'a Node)>,
     current: &'a Node,

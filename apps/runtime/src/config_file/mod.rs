@@ -1,5 +1,5 @@
-//! Reads every TOML file of the binary, as editors save it and as people type it. Each error names the file, the line,
-//! the key and what is expected.
+//! Reads every TOML file of the binary, as editors save it and as people type it. Each error names the file,
+//! the line, the key and what is expected.
 //!
 //! | file | what it does |
 //! |---|---|

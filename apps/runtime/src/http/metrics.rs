@@ -42,7 +42,8 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
     Ok(recorder)
 }
 
-/// The name and HELP text of each metric, for `loggos metrics`. Those of `/metrics/kafka` are kafka_exporter's.
+/// The name and HELP text of each metric, for `loggos metrics`. Those of `/metrics/kafka` are
+/// kafka_exporter's.
 pub fn list() -> String {
     let mut all = loggos_metrics::declared();
     all.retain(|metric| !metric.name.starts_with("kafka_"));

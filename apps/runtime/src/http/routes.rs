@@ -1,4 +1,5 @@
-//! The HTTP server and its routes: `/`, `/metrics`, `/healthz`, `/readyz`, and `/status` of agents and mirrors.
+//! The HTTP server and its routes: `/`, `/metrics`, `/healthz`, `/readyz`, and `/status` of agents and
+//! mirrors.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

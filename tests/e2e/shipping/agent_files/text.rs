@@ -1,4 +1,5 @@
-//! Text as systems write it, across restarts and rotations. `apps/agent/src/text/tests.rs` has the finer points.
+//! Text as systems write it, across restarts and rotations. `apps/agent/src/text/tests.rs` has the finer
+//! points.
 
 use super::{Site, header};
 
