@@ -1,5 +1,7 @@
 //! Clients for Loggos and for Apache Kafka.
 //!
+
+#![warn(missing_docs)]
 #![doc = include_str!("../README.md")]
 //!
 //! ## Modules

@@ -14,6 +14,8 @@
 //!
 //! Bytes from the wire or the disk never panic here: every reader returns an [`error`].
 
+#![warn(missing_docs)]
+
 pub mod acl;
 pub mod batch;
 pub mod error;

@@ -1,5 +1,7 @@
 //! TLS, SASL and the cluster secret, for servers and clients alike.
 
+#![warn(missing_docs)]
+
 pub mod client;
 pub mod https;
 pub mod issuer;

@@ -18,6 +18,8 @@
 //!
 //! The ensemble may be Loggos' coordinator or a ZooKeeper. Brokers, message streams and locks use this crate.
 
+#![warn(missing_docs)]
+
 mod access;
 mod brokers;
 pub mod clock;
