@@ -42,9 +42,7 @@ pub struct Addresses {
     /// The listener for other coordination servers, which `--join` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<SocketAddr>,
-    /// The HTTP port.
     pub http: SocketAddr,
-    /// The process id.
     pub pid: u32,
 }
 

@@ -98,23 +98,15 @@ struct Role<O: Args> {
 
 /// The requested command, with every option resolved.
 pub enum Command {
-    /// Run broker and coordinator.
     Serve(Box<ServeOptions>),
-    /// Run a coordinator alone.
     Coordinator(Box<CoordinatorRoleOptions>),
-    /// Serve the console alone.
     Console(Box<loggos_console::standalone::Options>),
-    /// Ship this machine's logs and metrics.
     Agent(Box<loggos_agent::Options>),
-    /// Copy another cluster's topics.
     Mirror(Box<loggos_mirror::Options>),
-    /// Drain a topic into files.
     Load(Box<loggos_load::Options>),
-    /// Write a file for another program.
     Generate(crate::generate::Artifact),
     /// Print this text and exit.
     Print(String),
-    /// Run a short-lived command.
     Tool(Tool),
 }
 

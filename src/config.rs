@@ -336,12 +336,10 @@ pub struct EnsembleOptions {
 }
 
 impl EnsembleOptions {
-    /// `--servers`, each with its port.
     pub fn server_addresses(&self) -> Vec<String> {
         self.servers.iter().map(|server| with_peer_port(server)).collect()
     }
 
-    /// `--join`, with its port.
     pub fn join_address(&self) -> Option<String> {
         (!self.join.is_empty()).then(|| with_peer_port(&self.join))
     }
@@ -356,7 +354,6 @@ fn with_peer_port(server: &str) -> String {
 
 /// The options of a role, which can be read from and written to TOML.
 pub trait RoleOptions: Serialize + for<'de> Deserialize<'de> {
-    /// The options that every role has.
     fn common(&mut self) -> &mut CommonOptions;
 }
 

@@ -28,7 +28,6 @@ struct Local {
     security: Arc<security::Security>,
 }
 
-/// A running console.
 pub struct Embedded(JoinHandle<()>);
 
 impl Embedded {

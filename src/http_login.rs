@@ -25,7 +25,6 @@ use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 
-/// Who sent a request.
 #[derive(Clone, Debug)]
 pub struct Caller {
     identity: Identity,
@@ -34,12 +33,10 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The principal, and how it logged in.
     pub const fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The client's address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
@@ -77,7 +74,6 @@ impl Peer {
     }
 }
 
-/// The kinds of routes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
     /// Served without a login, also without TLS.

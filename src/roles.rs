@@ -30,7 +30,6 @@ use crate::{endpoints, host_address};
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
 /// How long an exiting process waits for disk I/O in progress.
 const ABORT_DEADLINE: Duration = Duration::from_millis(500);
-/// The pause between two checks for the ensemble's leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the HTTP server may take to finish its last responses.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);

@@ -15,7 +15,6 @@ use crate::host_address;
 /// How a server is reached.
 #[derive(Default)]
 pub struct Reach {
-    /// The addresses that it listens on.
     pub listeners: Vec<SocketAddr>,
     /// The hosts that its options name.
     pub hosts: Vec<String>,

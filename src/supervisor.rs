@@ -27,12 +27,10 @@ use crate::error::StartError;
 use crate::http_login::Guard;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a failed disk is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes less than this, and is no reason to be unready.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
 
-/// Starts the coordination server with these options.
 pub type StartCoordinator =
     Box<dyn Fn(EnsembleOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, StartError>>>;
 
@@ -76,7 +74,6 @@ impl Restart {
     }
 }
 
-/// A server's coordination server.
 pub struct CoordinatorPart {
     /// `None` from a failure of its disk until its next start.
     pub handle: Option<CoordinatorHandle>,
@@ -97,7 +94,6 @@ impl CoordinatorPart {
     }
 }
 
-/// A server's broker.
 pub struct BrokerPart {
     /// `None` while it restarts.
     pub handle: Option<BrokerHandle>,
@@ -143,7 +139,6 @@ impl BrokerPart {
     }
 }
 
-/// The parts of a server.
 pub struct Parts {
     pub data_dir: PathBuf,
     pub trust: Trust,

@@ -29,7 +29,6 @@ pub enum AccessTool {
 }
 
 impl AccessTool {
-    /// Runs the command to its end.
     pub fn run(self) -> ExitCode {
         loggos_tools::run(async {
             match self {

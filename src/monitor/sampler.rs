@@ -18,7 +18,6 @@ use super::families;
 /// How long a sample waits for a slow broker.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A broker's sampler.
 pub struct Sampler {
     broker: BrokerId,
     facts: Arc<Collector>,

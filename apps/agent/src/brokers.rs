@@ -16,7 +16,6 @@ use crate::status::Status;
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a lookup waits for a topic that is being created.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(3);
-/// The pause after a lookup that failed.
 const LOOKUP_BACKOFF: Duration = Duration::from_millis(500);
 /// The subject of the fault when no broker responds.
 const BROKERS: &str = "brokers";
@@ -49,7 +48,6 @@ impl Brokers {
         Self { cluster, status, lookup: JoinSet::new(), missing: None, _probe: task }
     }
 
-    /// Checks the connection now.
     pub async fn probe(&self) {
         probe(&self.cluster, &self.status).await;
     }

@@ -55,7 +55,6 @@ impl<C, A> State<C, A> {
     }
 }
 
-/// One encoded line.
 #[derive(Clone, Debug)]
 pub struct Checkpoint {
     key: Key,
@@ -64,7 +63,6 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Encodes the state of the log at `path`.
     pub fn new(version: u64, path: Arc<str>, state: &State) -> Self {
         let json =
             serde_json::to_string(&(version, &path, state)).expect("the state has no maps and no floats");
@@ -79,11 +77,9 @@ impl Checkpoint {
 /// The state saved by earlier runs.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// The logs by path.
     pub logs: BTreeMap<Arc<str>, Saved>,
     /// Whether a run has completed its first scan.
     pub has_scanned: bool,
-    /// The highest version.
     pub version: u64,
 }
 

@@ -42,7 +42,6 @@ pub enum ConfigError {
     Compression(String),
 }
 
-/// The agent's configuration.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
@@ -144,7 +143,6 @@ impl Default for Spool {
     }
 }
 
-/// The policy for a full spool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WhenFull {
@@ -166,7 +164,6 @@ pub enum Key {
     None,
 }
 
-/// Files to follow.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Files {
@@ -178,9 +175,7 @@ pub struct Files {
     /// Directories where rotation moves files to, if not beside them.
     #[serde(default)]
     pub rotated_to: Vec<PathBuf>,
-    /// Where records go.
     pub topic: Option<String>,
-    /// The partitioning key.
     #[serde(default = "by_path")]
     pub key: Key,
     /// A regular expression that matches the first line of each record.
@@ -194,7 +189,6 @@ pub struct Files {
     /// A new file that was last written longer ago is read from its end, in milliseconds; 0 is no limit.
     #[serde(default)]
     pub ignore_older_ms: u64,
-    /// How the files are encoded.
     #[serde(default)]
     pub encoding: Encoding,
     /// The container format around each line.
@@ -209,20 +203,16 @@ pub struct Files {
 }
 
 impl Files {
-    /// An input with every default.
     pub fn with_paths(paths: Vec<String>) -> Self {
         serde_json::from_value(serde_json::json!({ "paths": paths })).expect("all other keys have defaults")
     }
 }
 
-/// Where reading begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum From {
-    /// At the first line.
     #[default]
     Beginning,
-    /// After the last line.
     End,
 }
 
@@ -230,14 +220,11 @@ pub enum From {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Stdin {
-    /// Where records go.
     pub topic: Option<String>,
-    /// The partitioning key.
     #[serde(default = "by_path")]
     pub key: Key,
 }
 
-/// A socket.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Listener {
@@ -246,9 +233,7 @@ pub struct Listener {
     /// The permissions of a socket file.
     #[serde(default = "world_writable", deserialize_with = "octal_mode")]
     pub mode: u32,
-    /// Where records go.
     pub topic: Option<String>,
-    /// The partitioning key.
     #[serde(default = "by_path")]
     pub key: Key,
 }
@@ -262,7 +247,6 @@ pub struct Journal {
     pub files: Vec<PathBuf>,
     /// A directory of journal files.
     pub directory: Option<PathBuf>,
-    /// Where records go.
     pub topic: Option<String>,
     /// The partitioning key; `path` is the unit.
     #[serde(default = "by_path")]
@@ -276,9 +260,7 @@ pub struct Metrics {
     /// How often, in milliseconds.
     #[serde(default = "ten_seconds")]
     pub interval_ms: u64,
-    /// Where records go.
     pub topic: Option<String>,
-    /// The partitioning key.
     #[serde(default = "by_host")]
     pub key: Key,
 }
@@ -317,7 +299,6 @@ const fn ten_seconds() -> u64 {
 }
 
 impl Config {
-    /// Reads and checks a file.
     pub fn read(file: &Path) -> Result<Self, config_file::ReadError> {
         config_file::read(file, |root| {
             let config = Self::deserialize(root)?;
@@ -402,7 +383,6 @@ impl Config {
         Ok(())
     }
 
-    /// The topic of an input.
     pub fn topic_of(&self, own: Option<&String>) -> TopicName {
         TopicName::new(own.unwrap_or(&self.topic).as_str())
     }

@@ -74,7 +74,6 @@ impl Directories {
         outcome
     }
 
-    /// Whether a directory is listed.
     pub fn contains(&self, path: &str) -> bool {
         self.listings.contains_key(path)
     }
@@ -107,7 +106,6 @@ impl Directories {
         self.listings.iter().filter(move |(path, _)| filter(path)).flat_map(|(_, directory)| &directory.paths)
     }
 
-    /// Takes the paths that may have changed.
     pub fn take_changed(&mut self) -> BTreeSet<Arc<str>> {
         self.polled = Instant::now();
         self.read_events();

@@ -15,7 +15,6 @@ use crate::error::AgentError;
 /// A fault that comes and goes is logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The current faults, by subject.
 #[derive(Debug, Default)]
 pub struct Faults(Mutex<BTreeMap<String, Fault>>);
 
@@ -40,7 +39,6 @@ impl Faults {
         }
     }
 
-    /// Ends the subject's fault, if it has one.
     pub fn clear(&self, subject: &str) {
         if let Some(fault) = self.0.lock().get_mut(subject) {
             fault.reason = None;
@@ -50,7 +48,6 @@ impl Faults {
         }
     }
 
-    /// The reason of each current fault, by subject.
     pub fn current(&self) -> BTreeMap<String, String> {
         let faults = self.0.lock();
         faults.iter().filter_map(|(subject, fault)| Some((subject.clone(), fault.reason.clone()?))).collect()

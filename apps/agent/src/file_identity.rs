@@ -20,7 +20,6 @@ const UNSUPPORTED: [&str; 4] = [".Z", ".zip", ".lz4", ".7z"];
 /// A file as the kernel identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileId {
-    /// The device.
     pub dev: u64,
     /// The inode number, which is reused after a deletion.
     pub ino: u64,
@@ -43,7 +42,6 @@ impl FileId {
 pub struct FileStat {
     /// Where to look for it.
     pub path: Arc<str>,
-    /// Which file it is.
     pub id: FileId,
     /// Its length on disk.
     pub len: u64,
@@ -52,7 +50,6 @@ pub struct FileStat {
 }
 
 impl FileStat {
-    /// Whether its contents are read through a decompressor.
     pub fn is_compressed(&self) -> bool {
         uncompressed_name(&self.path).is_some()
     }
@@ -74,9 +71,7 @@ pub fn has_compressed_name(name: &str) -> bool {
 pub trait Disk {
     /// The regular file at a path, following links.
     fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat>;
-    /// Where a symbolic link leads.
     fn link_target(&mut self, path: &str) -> Option<String>;
-    /// The device of a directory.
     fn device(&mut self, directory: &str) -> Option<u64>;
     /// The names in a directory that begin with one of `prefixes`.
     fn names(&mut self, directory: &str, prefixes: &[String]) -> Vec<String>;
@@ -90,7 +85,6 @@ pub trait Disk {
     fn length(&mut self, file: &FileStat) -> io::Result<u64>;
     /// The offset of the first byte from `offset` on that isn't zero.
     fn next_data(&mut self, file: &FileStat, offset: u64) -> io::Result<Option<u64>>;
-    /// Closes the file if it is open.
     fn close(&mut self, id: FileId);
 }
 
@@ -99,7 +93,6 @@ pub trait Disk {
 pub struct Span(u64, u16, u32);
 
 impl Span {
-    /// The span of the bytes at `start`.
     pub fn new(start: u64, bytes: &[u8]) -> Self {
         Self(start, bytes.len() as u16, crc32fast::hash(bytes))
     }
@@ -110,17 +103,14 @@ impl Span {
         Self::new(end.saturating_sub(last.len() as u64), last)
     }
 
-    /// Where it begins.
     pub const fn start(self) -> u64 {
         self.0
     }
 
-    /// How many bytes it covers.
     pub const fn len(self) -> usize {
         self.1 as usize
     }
 
-    /// Where it ends.
     pub const fn end(self) -> u64 {
         self.0.saturating_add(self.1 as u64)
     }
@@ -173,7 +163,6 @@ impl Fingerprint {
         (self.first, self.head) = (Span::new(start, &bytes[..line]), Span::new(start, bytes));
     }
 
-    /// The read position.
     pub const fn position(&self) -> u64 {
         self.mark.end()
     }

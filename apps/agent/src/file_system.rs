@@ -21,9 +21,7 @@ const SUBDIRECTORY_LIMIT: usize = 16;
 /// Bytes read at a time in search of the end of a hole.
 const SCAN_BLOCK: usize = 4_096;
 
-/// The file system.
 pub struct FileSystem {
-    /// The listings of its directories.
     pub directories: Directories,
     open: BTreeMap<FileId, Open>,
     limit: usize,
@@ -50,7 +48,6 @@ pub fn descriptor_budget() -> usize {
 }
 
 impl FileSystem {
-    /// Keeps at most `limit` files open.
     pub fn new(limit: usize) -> Self {
         Self {
             directories: Directories::new(),
@@ -61,7 +58,6 @@ impl FileSystem {
         }
     }
 
-    /// How many files are open.
     pub fn open_count(&self) -> usize {
         self.open.len()
     }

@@ -50,7 +50,6 @@ pub struct Run {
 /// The receiver of batches is gone, or the agent is stopping.
 struct Stopped;
 
-/// Follows files.
 pub struct Follower {
     tail: Tail<FileSystem>,
     discovery: Discovery,
@@ -59,7 +58,6 @@ pub struct Follower {
     batch: ItemBatch,
     batch_bytes: u64,
     batches: mpsc::Sender<ItemBatch>,
-    /// The version of the last checkpoint.
     version: u64,
     host: String,
     status: Arc<Status>,

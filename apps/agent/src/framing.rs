@@ -45,7 +45,6 @@ impl Framer {
         Self { buffer: BytesMut::new(), limit, remaining: None, searched: 0, continued: false }
     }
 
-    /// Takes the next bytes of the stream.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }

@@ -37,7 +37,6 @@ pub struct InFlight {
     held: Vec<Origin>,
     delivered: Vec<Origin>,
     last_progress: Instant,
-    /// The error of the records in `failed`.
     last_error: Option<ClientError>,
     fallbacks: Fallbacks,
     started: Instant,
@@ -65,7 +64,6 @@ impl InFlight {
         self.sent.is_empty() && !self.has_failed()
     }
 
-    /// Whether an outcome is pending.
     pub fn is_waiting(&self) -> bool {
         !self.sent.is_empty()
     }
@@ -106,7 +104,6 @@ impl InFlight {
         self.fallbacks.choice(topic)
     }
 
-    /// Counts and reports a record that is dropped.
     pub fn drop_record(&mut self, topic: &TopicName, error: &ClientError) {
         self.reset_stall();
         add(&self.status.records_refused, 1);

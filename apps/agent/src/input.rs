@@ -15,22 +15,17 @@ use crate::text::{Encoding, Rules};
 /// One `[[files]]` section.
 #[derive(Debug)]
 pub struct Input {
-    /// Which files it follows.
     pub patterns: Vec<Pattern>,
     exclude: Vec<Pattern>,
     /// Other directories that hold rotated files.
     pub rotated_to: Vec<String>,
-    /// Where its records go.
     pub topic: TopicName,
-    /// Their partitioning key.
     pub key: Key,
     /// Whether files that exist at the very first start are read from their end.
     pub from_end: bool,
     /// A new file that was last written longer ago is read from its end.
     pub ignore_older: Option<Duration>,
-    /// How its files are encoded.
     pub encoding: Encoding,
-    /// How lines become records.
     pub rules: Rules,
 }
 
@@ -41,16 +36,13 @@ pub enum Selection {
     By(Arc<Input>),
     /// Every input that matches it excludes it.
     Excluded,
-    /// No input matches it.
     Unmatched,
 }
 
-/// Compiles all sections.
 pub fn compile(config: &Config) -> Result<Vec<Arc<Input>>, AgentError> {
     config.files.iter().map(|files| Input::new(config, files).map(Arc::new)).collect()
 }
 
-/// Finds the input for a path.
 pub fn select(inputs: &[Arc<Input>], path: &str) -> Selection {
     let any = |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.matches(path));
     let mut selection = Selection::Unmatched;

@@ -22,7 +22,6 @@ pub struct Item {
     pub in_spool: bool,
 }
 
-/// A batch of an input's items, in order.
 pub type ItemBatch = Vec<Item>;
 
 /// The position that a delivery advances.
@@ -31,9 +30,7 @@ pub enum Origin {
     /// None: the input can't be read twice, or a later item of the batch advances the position.
     #[default]
     None,
-    /// A file's position.
     File(Box<Checkpoint>),
-    /// A journal's cursor.
     Journal {
         /// Which journal.
         input: Arc<str>,
@@ -54,7 +51,6 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// For records from `path` (a file, a socket, a unit) on `host`.
     pub fn new(topic: TopicName, host: &str, path: &str, key: Key) -> Self {
         let (host, path) = (Bytes::copy_from_slice(host.as_bytes()), Bytes::copy_from_slice(path.as_bytes()));
         Self { topic, host, path, key }
@@ -97,7 +93,6 @@ pub fn weight(message: &Message) -> usize {
 /// A record's memory overhead.
 const ITEM_OVERHEAD: usize = 256;
 
-/// The time of day.
 pub fn wall_clock() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))

@@ -35,17 +35,13 @@ const STDERR_QUIET: Duration = Duration::from_millis(500);
 /// One `[[journal]]`.
 #[derive(Debug)]
 pub struct Follower {
-    /// Its options.
     pub options: Journal,
     /// The key of its saved position.
     pub input: Arc<str>,
-    /// The topic.
     pub topic: TopicName,
-    /// This machine.
     pub host: String,
     /// Where records go: a journal can be read again, as files can.
     pub batches: mpsc::Sender<ItemBatch>,
-    /// Where they are counted.
     pub status: Arc<Status>,
     /// The longest text of a record.
     pub limit: usize,

@@ -163,7 +163,6 @@ struct Addresses {
     pid: u32,
 }
 
-/// Runs the agent to its end.
 pub fn run(options: &Options) -> ExitCode {
     start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
 }
@@ -235,7 +234,6 @@ async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(),
     outcome.and_then(|()| if once { status.unread.check() } else { Ok(()) })
 }
 
-/// The context for starting inputs.
 struct InputStarter<'a> {
     config: &'a Arc<Config>,
     host: &'a str,

@@ -21,16 +21,13 @@ pub enum ListenError {
     Bind(String, #[source] io::Error),
 }
 
-/// The format of a listener's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// One line each.
     Lines,
-    /// Syslog messages.
     Syslog,
 }
 
-/// The kind of a socket.
 #[derive(Clone, Copy, Debug)]
 pub enum Transport {
     Tcp,
@@ -68,7 +65,6 @@ pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), ListenEr
     }
 }
 
-/// Binds a listener's socket.
 pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, ListenError> {
     let (transport, address) = parse(listen, format)?;
     let bound = match transport {
@@ -108,7 +104,6 @@ fn remove_stale(path: &str) -> io::Result<()> {
 }
 
 impl Socket {
-    /// The bound address.
     pub fn address(&self) -> String {
         match self {
             Self::Tcp(listener) => {

@@ -1,7 +1,6 @@
 //! Shell patterns and paths as text. One matcher decides which directories are searched, which files are
 //! followed and which are excluded, so `*` never matches a `/`. Pure.
 
-/// An invalid shell pattern.
 #[derive(Debug, thiserror::Error)]
 #[error("'{text}' is not a pattern: {}", .source.msg)]
 pub struct PatternError {
@@ -25,7 +24,6 @@ enum Part {
 }
 
 impl Pattern {
-    /// Compiles a pattern.
     pub fn new(text: &str) -> Result<Self, PatternError> {
         let part = |name: &str| match name {
             "**" => Ok(Part::AnyDepth),
@@ -65,7 +63,6 @@ impl Pattern {
         self.parts.iter().all(|part| matches!(part, Part::Literal(_)))
     }
 
-    /// Whether it matches a path.
     pub fn matches(&self, path: &str) -> bool {
         matches(&self.parts, components(path), false)
     }

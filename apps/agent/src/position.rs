@@ -18,7 +18,6 @@ use crate::tail;
 
 const FILE: &str = "positions.json";
 
-/// The file's content.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Saved {
@@ -76,7 +75,6 @@ impl Positions {
         std::mem::take(&mut self.restored)
     }
 
-    /// The cursor of a journal.
     pub fn journal(&self, input: &str) -> Option<&str> {
         self.journals.get(input).map(String::as_str)
     }
@@ -86,7 +84,6 @@ impl Positions {
         self.spool
     }
 
-    /// Whether something has changed since it was saved.
     pub fn is_dirty(&self) -> bool {
         self.dirty || self.files.is_dirty()
     }

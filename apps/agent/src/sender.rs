@@ -29,7 +29,6 @@ use crate::status::{Status, add, set};
 
 /// Records that are handed to the producer in one turn of the loop.
 const RECORDS_PER_TURN: usize = 512;
-/// The pause after a failed attempt.
 const BACKOFF: Duration = Duration::from_millis(500);
 /// How long a shutdown waits for records in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +41,6 @@ const TICK: Duration = Duration::from_secs(1);
 /// The subject of the fault when the state directory can't be written.
 const STATE_DIR: &str = "state-dir";
 
-/// The channels from the inputs.
 #[derive(Debug)]
 pub struct Inputs {
     /// Inputs that can be read again: files, the journal.
@@ -51,7 +49,6 @@ pub struct Inputs {
     pub live: mpsc::Receiver<ItemBatch>,
 }
 
-/// The state of the send loop.
 #[derive(Debug)]
 pub struct Sender {
     config: Arc<Config>,
@@ -174,7 +171,6 @@ impl Sender {
         self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
     }
 
-    /// Advances the positions of delivered records.
     fn advance_positions(&mut self) {
         self.in_flight.take_delivered().into_iter().for_each(|origin| self.positions.delivered(origin));
     }

@@ -40,14 +40,11 @@ const DATAGRAMS_PER_BATCH: usize = 128;
 /// The pause after a failed accept, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The context that every listener needs.
 #[derive(Clone, Debug)]
 pub struct Outlet {
     /// The source of the records.
     pub stamp: Arc<Stamp>,
-    /// Where they go.
     pub batches: mpsc::Sender<ItemBatch>,
-    /// Where they are counted.
     pub status: Arc<Status>,
     /// The longest text.
     pub limit: usize,

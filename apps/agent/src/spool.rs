@@ -20,14 +20,12 @@ use crate::config::WhenFull;
 
 /// The largest valid frame length.
 const FRAME_LIMIT: usize = 128 * 1024 * 1024;
-/// The size of a frame's length prefix.
 const PREFIX: u64 = 4;
 /// The spool has about this many segments, so that dropping the oldest drops little.
 const FILES: u64 = 16;
 /// The bounds of the size at which a segment is rolled.
 const FILE_BYTES: (u64, u64) = (64 * 1024, 16 * 1024 * 1024);
 
-/// A position in the spool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
     file: u64,
@@ -41,7 +39,6 @@ struct Segment {
     file: File,
 }
 
-/// The queue.
 #[derive(Debug)]
 pub struct Spool {
     dir: PathBuf,
@@ -125,7 +122,6 @@ impl Spool {
         self.unread().is_some()
     }
 
-    /// Bytes on disk.
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.len).sum()
     }

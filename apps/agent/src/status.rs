@@ -17,14 +17,11 @@ macro_rules! numbers {
         #[derive(Debug, Default)]
         pub struct Status {
             $(#[doc = $help] pub $name: AtomicU64,)*
-            /// The faults that keep the agent from shipping.
             pub faults: Faults,
-            /// The files that aren't read.
             pub unread: Unread,
         }
 
         impl Status {
-            /// As JSON.
             pub fn to_json(&self) -> Value {
                 json!({
                     $(stringify!($name): self.$name.load(Ordering::Relaxed),)*
@@ -72,12 +69,10 @@ numbers! {
     unclean_start: Gauge(Number) = "1 when the run before this one was killed";
 }
 
-/// Adds to a counter.
 pub fn add(counter: &AtomicU64, count: u64) {
     counter.fetch_add(count, Ordering::Relaxed);
 }
 
-/// Sets a gauge.
 pub fn set(gauge: &AtomicU64, value: u64) {
     gauge.store(value, Ordering::Relaxed);
 }

@@ -66,7 +66,6 @@ enum Change {
 
 /// All logs.
 pub struct Tail<D> {
-    /// The file system.
     pub disk: D,
     /// Whether this is the first scan of the very first run, to which `from = "end"` applies.
     pub is_first_scan: bool,
@@ -193,12 +192,10 @@ impl<D: Disk> Tail<D> {
         true
     }
 
-    /// Whether a path has a log.
     pub fn follows(&self, path: &str) -> bool {
         self.logs.contains_key(path)
     }
 
-    /// How many logs there are.
     pub fn log_count(&self) -> usize {
         self.logs.len()
     }
@@ -229,7 +226,6 @@ impl<D: Disk> Tail<D> {
         }
     }
 
-    /// Takes the output of the calls so far.
     pub fn take_output(&mut self) -> Vec<Output> {
         for (path, change) in std::mem::take(&mut self.changes) {
             let log = self.logs.get(&path);

@@ -21,7 +21,6 @@ pub use self::assembler::Assembler;
 pub use self::container::Envelope;
 pub use self::framer::{Encoding, Framer};
 
-/// The container format around each line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Format {
@@ -36,7 +35,6 @@ pub enum Format {
     Docker,
 }
 
-/// The policy for a line that is longer than a record may be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LongLines {
@@ -49,10 +47,8 @@ pub enum LongLines {
     Skip,
 }
 
-/// How lines become records.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// The container format.
     pub format: Format,
     /// Matches the first line of a record; without it each line is a record.
     pub multiline: Option<Regex>,
@@ -62,7 +58,6 @@ pub struct Rules {
     pub newline_wait: Option<Duration>,
     /// The longest text of a record.
     pub limit: usize,
-    /// The policy for longer lines.
     pub long_lines: LongLines,
 }
 
@@ -102,10 +97,8 @@ pub struct Record {
     pub envelope: Option<Box<Envelope>>,
 }
 
-/// An assembler's output.
 #[derive(Debug, Default)]
 pub struct Records {
-    /// The records, in order.
     pub list: Vec<Record>,
     /// How many lines were longer than the limit.
     pub too_long: u64,

@@ -44,7 +44,6 @@ impl Choice {
 pub struct Fallbacks(BTreeMap<TopicName, (Choice, Duration)>);
 
 impl Fallbacks {
-    /// The choice for a topic's next record.
     pub fn choice(&self, topic: &TopicName) -> Choice {
         self.0.get(topic).map_or(Choice::Original, |(choice, _)| *choice)
     }

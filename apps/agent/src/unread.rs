@@ -18,7 +18,6 @@ const LIST_LIMIT: usize = 100;
 const LOG_LIMIT: usize = 10;
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
-/// Why something isn't read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
@@ -31,7 +30,6 @@ pub enum Reason {
     Unreadable,
     /// It is a pipe, socket or device.
     NotAFile,
-    /// `exclude` matches it.
     Excluded,
     /// `ignore-older-ms` applies.
     TooOld,
@@ -64,7 +62,6 @@ impl Reason {
     }
 }
 
-/// Everything that isn't read.
 #[derive(Debug, Default)]
 pub struct Unread(Mutex<BTreeMap<Reason, Group>>);
 
@@ -130,7 +127,6 @@ impl Unread {
         (count(true), count(false))
     }
 
-    /// The list for `/status`.
     pub fn to_json(&self) -> Value {
         let groups = self.0.lock();
         let entries = groups.iter().flat_map(|(reason, group)| {

@@ -51,7 +51,6 @@ struct Servers {
     servers: String,
 }
 
-/// The routes of a server.
 pub fn router(operator: Operator) -> Router {
     Router::new()
         .route("/commands/{name}", get(query))

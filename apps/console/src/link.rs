@@ -10,7 +10,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode
 /// The parameters of a query string or a form.
 pub type Params = BTreeMap<String, String>;
 
-/// The URL of a page or an action.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
     /// Percent-encoded.
@@ -44,7 +43,6 @@ impl Link {
         }
     }
 
-    /// With one more path segment.
     pub fn join(&self, segment: impl ToString) -> Self {
         Self { path: format!("{}/{}", self.path, encode(&segment.to_string())), params: self.params.clone() }
     }

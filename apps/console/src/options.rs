@@ -27,19 +27,15 @@ pub struct Policy {
     pub(super) records: Option<bool>,
 }
 
-/// An option whose value is not one of its modes.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidOption {
-    /// The value of `--console`.
     #[error("--console: '{0}' is none of auto, full, read and off")]
     Console(String),
-    /// The value of `--console-records`.
     #[error("--console-records: '{0}' is none of auto, on and off")]
     Records(String),
 }
 
 impl Options {
-    /// Checks the options.
     pub fn policy(&self) -> Result<Policy, InvalidOption> {
         let (is_on, writes) = match self.console.to_ascii_lowercase().as_str() {
             "auto" => (true, None),

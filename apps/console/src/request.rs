@@ -23,7 +23,6 @@ const BROKER_TIMEOUT: Duration = Duration::from_millis(600);
 /// How long it waits for the coordination servers.
 const TREE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a request failed.
 #[derive(Debug)]
 pub struct Error {
     pub status: StatusCode,
@@ -32,7 +31,6 @@ pub struct Error {
     pub code: Option<ErrorCode>,
 }
 
-/// The result of a handler.
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
@@ -40,7 +38,6 @@ impl Error {
         Self { status, message: message.to_string(), code: None }
     }
 
-    /// A parameter is wrong.
     pub fn invalid(name: &str, why: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, format_args!("{name}: {why}"))
     }
@@ -91,11 +88,9 @@ pub fn require(is_allowed: bool, message: &str) -> Result<()> {
     if is_allowed { Ok(()) } else { Err(Error::new(StatusCode::FORBIDDEN, message)) }
 }
 
-/// A request.
 pub struct Request {
     pub console: Arc<Console>,
     pub user: User,
-    /// Whether the response is JSON.
     pub is_api: bool,
     /// Its path, and the parameters of its query and its body.
     pub link: Link,
@@ -171,7 +166,6 @@ impl Request {
         Some(self.text(name)).filter(|text| !text.is_empty())
     }
 
-    /// A required parameter.
     pub fn required(&self, name: &str) -> Result<&str> {
         self.given(name).ok_or_else(|| Error::invalid(name, "it is missing"))
     }
@@ -204,7 +198,6 @@ impl Request {
         }
     }
 
-    /// A topic's name.
     pub fn topic(&self, name: &str) -> Result<TopicName> {
         loggos_tools::options::topic_name(self.required(name)?.trim())
             .map_err(|why| Error::invalid(name, why))

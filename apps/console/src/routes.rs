@@ -38,7 +38,6 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-/// The routes of a console.
 pub fn routes(console: Console) -> loggos_runtime::http::ConsoleRoutes {
     let console = Arc::new(console);
     let redirect = Router::new().route("/ui", get(async || Redirect::temporary("ui/")));

@@ -29,10 +29,8 @@ const USERS_MAX: usize = 64;
 /// How long a user's connections are reused. New ones follow a change of the cluster's security mode.
 const REUSE: Duration = Duration::from_secs(60);
 
-/// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct User {
-    /// The authenticated principal.
     pub principal: Principal,
     /// Where the request came from, which ACLs may depend on.
     pub host: IpAddr,
@@ -71,7 +69,6 @@ pub struct BrokerStopping;
 
 /// How a console reaches its cluster.
 pub trait Backend: Send + Sync {
-    /// Who has sent a request.
     fn user(&self, request: &Extensions) -> User;
 
     /// A new client that acts for a user.
@@ -98,7 +95,6 @@ pub struct Ensemble {
     pub trust: Trust,
 }
 
-/// A console.
 pub struct Console {
     pub(crate) backend: Box<dyn Backend>,
     pub(crate) policy: Policy,

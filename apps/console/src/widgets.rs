@@ -81,7 +81,6 @@ const fn class(severity: Severity) -> &'static str {
     }
 }
 
-/// A column's heading.
 #[derive(Clone, Copy)]
 pub enum Column {
     Text(&'static str),
@@ -199,7 +198,6 @@ pub fn folded_form(request: &Request, action: &Link, title: &str, fields: Markup
     }
 }
 
-/// A labelled input.
 pub fn field(label: &str, name: &str, value: &str, hint: &str) -> Markup {
     html! {
         label {
@@ -219,7 +217,6 @@ pub fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Markup {
     }
 }
 
-/// A labelled choice.
 pub fn select(label: &str, name: &str, value: &str, options: &[&str]) -> Markup {
     html! {
         label {

@@ -20,7 +20,6 @@ const SEEN_GROUPS_MAX: usize = 20_000;
 /// Which groups to collect.
 #[derive(Clone, Copy)]
 pub enum Scope<'a> {
-    /// All.
     All,
     /// Those that a broker coordinates.
     Coordinator(BrokerId),
@@ -53,7 +52,6 @@ impl Inspector {
         groups
     }
 
-    /// One group.
     pub async fn group(&self, id: &GroupId) -> Result<Group, ClientError> {
         let error_of = |code| ClientError::refused(format!("describing group '{id}'"), code);
         let found = self.try_call(self.any_broker(), |admin| admin.find_group_coordinator(id)).await;

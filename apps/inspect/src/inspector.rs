@@ -33,9 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The commits that earlier inspections saw. They show a group's progress where brokers have no facts.
 pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Commit>>>>;
 
-/// An inspection.
 pub struct Inspector {
-    /// The cluster.
     pub cluster: Cluster,
     pub(super) admin: Admin,
     /// Its brokers and topics.
@@ -122,7 +120,6 @@ impl Inspector {
         }
     }
 
-    /// What couldn't be learned so far.
     pub fn missing(&self) -> Vec<String> {
         self.missing.lock().iter().cloned().collect()
     }
@@ -150,7 +147,6 @@ impl Inspector {
         results.filter_map(|(key, result)| Some((key, self.accept(result, what)?))).collect()
     }
 
-    /// Whether any broker has facts.
     pub fn has_facts(&self) -> bool {
         self.responsive.values().any(Option::is_some)
     }
@@ -200,18 +196,15 @@ impl Inspector {
         join_all(each).await.into_iter().flatten().collect()
     }
 
-    /// A broker that responds.
     pub fn any_broker(&self) -> BrokerId {
         self.responsive.keys().next().copied().unwrap_or(BrokerId::NONE)
     }
 
-    /// A broker's facts, if it keeps any.
     pub async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
         self.responsive.get(&broker)?.as_ref()?;
         facts_of(&self.send(broker, &facts_request(query)).await?)
     }
 
-    /// The facts of all brokers.
     pub(super) async fn all_facts(&self, query: Query) -> BTreeMap<BrokerId, Facts> {
         let responses = self.send_to_all(&facts_request(&query)).await;
         responses.iter().filter_map(|(id, response)| Some((*id, facts_of(response)?))).collect()

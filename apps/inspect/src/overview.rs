@@ -15,7 +15,6 @@ use crate::model::health::{self, Overview};
 const LAGGING_MAX: usize = 8;
 
 impl Inspector {
-    /// The overview.
     pub async fn overview(&self) -> Overview {
         let (brokers, groups, min_isr) =
             tokio::join!(self.brokers(), self.groups(Scope::All), self.min_isr());

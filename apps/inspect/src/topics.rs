@@ -44,7 +44,6 @@ impl Inspector {
         }
     }
 
-    /// The partitions of a topic.
     pub fn partitions(&self, name: &TopicName) -> Result<Vec<TopicPartition>, ClientError> {
         let unknown =
             || ClientError::refused(format!("topic '{name}'"), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -52,7 +51,6 @@ impl Inspector {
         Ok(topic.partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect())
     }
 
-    /// One topic.
     pub async fn topic(&self, name: &TopicName) -> Result<Topic, ClientError> {
         let ids = self.partitions(name)?;
         let (firsts, nexts, oldest, usage, configs, groups) = tokio::join!(

@@ -28,7 +28,6 @@ const ROW_GROUP_BYTES: u64 = 16 * 1024 * 1024;
 const CREATED_BY: &str = concat!("loggos version ", env!("CARGO_PKG_VERSION"));
 
 type Group<'a> = SerializedRowGroupWriter<'a, File>;
-/// A header's name and value.
 type Pair = (Bytes, Option<Bytes>);
 
 /// The columns, in the order in which `put` writes them. The partition is not among them: it is in the path,
@@ -73,7 +72,6 @@ fn other(error: ParquetError) -> io::Error {
 }
 
 impl Columns {
-    /// Begins a file.
     pub fn begin(file: File, text: Option<TextColumns>) -> io::Result<Self> {
         let schema = Arc::new(parse_message_type(&schema(text)).map_err(other)?);
         let properties = WriterProperties::builder()
@@ -84,7 +82,6 @@ impl Columns {
         Ok(Self { file, rows: Vec::new(), bytes: 0, text })
     }
 
-    /// Appends a record.
     pub fn write(&mut self, record: Record) -> io::Result<()> {
         self.bytes += weight(&record);
         self.rows.push(record);

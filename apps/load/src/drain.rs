@@ -23,7 +23,6 @@ pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
 /// The first and the longest pause after an empty fetch.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
-/// The result of loading a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loaded {
     /// Records in new files.
@@ -34,18 +33,13 @@ pub struct Loaded {
     pub taken: bool,
 }
 
-/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// The records.
     pub consumer: SimpleConsumer,
-    /// The destination.
     pub root: Root,
-    /// The file format.
     pub format: Format,
     /// The subject of the manifests, apart from the partition's number.
     pub subject: Subject,
-    /// When files are full.
     pub limits: Limits,
     /// Where a partition without a manifest starts.
     pub since: OffsetSpec,
@@ -211,7 +205,6 @@ fn distance(from: Offset, to: Offset) -> u64 {
     u64::try_from(to.raw() - from.raw()).unwrap_or(0)
 }
 
-/// Reads a partition's manifest.
 pub fn parse(tp: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
     Manifest::parse(bytes)
         .map_err(|error| LoadError::Partition(tp.clone(), PartitionError::InvalidManifest(error)))

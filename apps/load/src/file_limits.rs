@@ -18,7 +18,6 @@ pub fn weight(record: &Record) -> u64 {
 pub struct Limits {
     /// Bytes of keys, values and headers.
     pub bytes: u64,
-    /// Records.
     pub records: u64,
     /// How long its first record waits.
     pub age: Option<Duration>,
@@ -27,25 +26,20 @@ pub struct Limits {
 /// A file's content so far.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// Its first offset.
     pub first: Offset,
     /// The offset after its last.
     pub next: Offset,
-    /// How many records.
     pub records: u64,
-    /// Their bytes.
     pub bytes: u64,
     /// When the first one came, on the clock that the caller passes in.
     begun: Duration,
 }
 
 impl Extent {
-    /// A file with one record of `bytes`.
     pub const fn begin(offset: Offset, bytes: u64, now: Duration) -> Self {
         Self { first: offset, next: offset.next(), records: 1, bytes, begun: now }
     }
 
-    /// Adds a record.
     pub fn add(&mut self, offset: Offset, bytes: u64) {
         assert!(offset >= self.next, "offsets ascend");
         self.next = offset.next();

@@ -25,7 +25,6 @@ pub enum Format {
 }
 
 impl Format {
-    /// The file name extension.
     pub const fn extension(self) -> &'static str {
         match self {
             Self::Parquet => "parquet",
@@ -37,14 +36,12 @@ impl Format {
 
 /// Writes one file.
 pub enum Encoder {
-    /// Parquet.
     Parquet(Box<Columns>),
     /// JSON lines or raw values, with the partition's number.
     Lines(Format, i32, BufWriter<File>),
 }
 
 impl Encoder {
-    /// Begins a file of a partition's records.
     pub fn begin(format: Format, text: Option<TextColumns>, file: File, partition: i32) -> io::Result<Self> {
         match format {
             Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file, text)?))),
@@ -52,7 +49,6 @@ impl Encoder {
         }
     }
 
-    /// Appends a record.
     pub fn write(&mut self, record: Record) -> io::Result<()> {
         match self {
             Self::Parquet(columns) => columns.write(record),

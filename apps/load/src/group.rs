@@ -16,7 +16,6 @@ use crate::error::LoadError;
 
 /// How often to check whether the others have finished, and whether another run's partitions are free.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout for leaving the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Ended = (TopicPartition, Result<Loaded, LoadError>);

@@ -83,16 +83,13 @@ impl ColumnType {
 /// Which columns are text; the others are bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TextColumns {
-    /// The keys.
     pub key: bool,
-    /// The values.
     pub value: bool,
     /// The values of headers.
     pub headers: bool,
 }
 
 impl TextColumns {
-    /// Every column.
     pub const ALL: Self = Self { key: true, value: true, headers: true };
 
     /// Keeps the columns in which `record` has text. A NUL is valid UTF-8, but indicates a number or Avro.

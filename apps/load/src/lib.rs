@@ -127,7 +127,6 @@ pub struct Options {
     client_config: Option<PathBuf>,
 }
 
-/// Runs a load to its end.
 pub fn run(options: &Options) -> ExitCode {
     start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
 }

@@ -22,7 +22,6 @@ pub struct Directory {
     _lock: File,
 }
 
-/// The manifest in a partition's directory, if there is one.
 pub fn read_manifest(directory: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let path = directory.join(MANIFEST);
     match fs::read(&path) {
@@ -65,7 +64,6 @@ impl Directory {
         names().map_err(self.failed(dir))
     }
 
-    /// The names of all visible files.
     pub fn names(&self) -> Result<Vec<String>, StoreError> {
         let (mut names, mut dirs) = (Vec::new(), vec![String::new()]);
         while let Some(dir) = dirs.pop() {
@@ -81,7 +79,6 @@ impl Directory {
         Ok(names)
     }
 
-    /// The manifest, if there is one.
     pub fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
         read_manifest(&self.path)
     }
@@ -93,7 +90,6 @@ impl Directory {
         self.publish(&hidden, MANIFEST)
     }
 
-    /// Creates a hidden file.
     pub fn begin(&self) -> Result<TempFile, StoreError> {
         let name = format!("{HIDDEN}{}", self.begun.fetch_add(1, Ordering::Relaxed));
         let path = self.path.join(&name);

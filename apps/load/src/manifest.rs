@@ -16,7 +16,6 @@ const PLAIN_VERSION: u32 = 1;
 /// The version with any other layout, so that a release without layouts adds no files.
 const VERSION: u32 = 2;
 
-/// Why a manifest is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     #[error(transparent)]
@@ -54,7 +53,6 @@ pub enum PartitionError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "(i64, i64, u64)", try_from = "(i64, i64, u64)")]
 pub struct Span {
-    /// The first offset.
     pub first: Offset,
     /// The offset after the last.
     pub next: Offset,
@@ -80,7 +78,6 @@ impl TryFrom<(i64, i64, u64)> for Span {
 }
 
 impl Span {
-    /// The name of the file.
     pub fn name(self, extension: &str) -> String {
         format!("{:020}-{:020}-{}.{extension}", self.first.raw(), self.next.raw(), self.turn)
     }
@@ -100,11 +97,9 @@ impl Span {
 /// The partition that a manifest describes, and the format of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subject {
-    /// The topic.
     pub topic: String,
     /// The topic id, which changes when it is recreated. Empty if brokers don't report it.
     pub topic_id: String,
-    /// The partition.
     pub partition: i32,
     /// The file name extension.
     pub format: String,
@@ -165,7 +160,6 @@ impl Manifest {
         }
     }
 
-    /// Parses and validates a manifest.
     pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
         let manifest: Self = serde_json::from_slice(bytes)?;
         if !(PLAIN_VERSION..=VERSION).contains(&manifest.version) {
@@ -178,7 +172,6 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The stored form.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("numbers and texts are JSON");
         bytes.push(b'\n');
@@ -207,7 +200,6 @@ impl Manifest {
         Ok(())
     }
 
-    /// The partition that it describes.
     pub const fn subject(&self) -> &Subject {
         &self.subject
     }

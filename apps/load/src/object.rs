@@ -38,7 +38,6 @@ impl Bucket {
         Ok(Self { store: Arc::from(store), prefix })
     }
 
-    /// The objects in a directory.
     pub fn objects_in(&self, dir: &str) -> Prefix {
         Prefix { store: Arc::clone(&self.store), prefix: below(&self.prefix, dir), seen: None }
     }
@@ -83,7 +82,6 @@ impl Prefix {
         Ok(Some((bytes.to_vec(), version)))
     }
 
-    /// The manifest, if there is one.
     pub async fn manifest(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
         let (bytes, seen) = self.read().await?.unzip();
         self.seen = seen;

@@ -21,9 +21,7 @@ pub fn dir_of(tp: &TopicPartition) -> String {
 /// The destination.
 #[derive(Clone, Debug)]
 pub enum Root {
-    /// A directory.
     Local(PathBuf),
-    /// A bucket, and a prefix in it.
     #[cfg(feature = "cloud")]
     Object(object::Bucket),
 }
@@ -65,7 +63,6 @@ impl Root {
 /// One partition's directory.
 #[derive(Debug)]
 pub enum Store {
-    /// A directory.
     Local(local::Directory),
     /// Objects with a common prefix.
     #[cfg(feature = "cloud")]
@@ -73,7 +70,6 @@ pub enum Store {
 }
 
 impl Store {
-    /// The manifest, if there is one.
     pub async fn manifest(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
         match self {
             Self::Local(directory) => directory.manifest(),
@@ -100,7 +96,6 @@ impl Store {
         }
     }
 
-    /// Creates a hidden file.
     pub fn begin(&self) -> Result<TempFile, StoreError> {
         match self {
             Self::Local(directory) => directory.begin(),
@@ -118,7 +113,6 @@ impl Store {
         }
     }
 
-    /// Removes a visible file.
     pub async fn remove(&self, name: &str) -> Result<(), StoreError> {
         match self {
             Self::Local(directory) => blocking(|| directory.remove(name)),

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-/// The manifest's name.
 pub const MANIFEST: &str = "_manifest.json";
 
 /// Whether a name in a partition's directory may be a file of a load. Other directories and hidden files are
@@ -19,42 +18,27 @@ pub fn is_time_dir(name: &str) -> bool {
     name.starts_with("date=") || name.starts_with("hour=")
 }
 
-/// An error of a store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// `--to` is a URL, which needs the feature `cloud`.
     #[cfg(not(feature = "cloud"))]
     #[error("--to {0}: this program was built without object stores (cargo build --features cloud)")]
     CloudUnsupported(String),
-    /// `--to` is not a URL.
     #[cfg(feature = "cloud")]
     #[error("--to {0}: {1}")]
     InvalidUrl(String, #[source] url::ParseError),
-    /// The URL and the environment don't describe a store.
     #[cfg(feature = "cloud")]
     #[error("--to {0}: {1}")]
     InvalidStore(String, #[source] ::object_store::Error),
-    /// A local file or directory.
     #[error("{what}: {source}")]
-    Disk {
-        /// The operation.
-        what: String,
-        /// The operating system's error.
-        source: io::Error,
-    },
+    Disk { what: String, source: io::Error },
     /// An object store, after its client's own retries.
     #[cfg(feature = "cloud")]
     #[error("{what}: {source}")]
-    Object {
-        /// The operation.
-        what: String,
-        /// The store's error.
-        source: ::object_store::Error,
-    },
+    Object { what: String, source: ::object_store::Error },
 }
 
 impl StoreError {
-    /// An error of a file.
     pub fn disk(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Disk { what, source }
@@ -66,12 +50,10 @@ impl StoreError {
 pub struct TempFile {
     /// Where it is; files of an object store have no name.
     pub path: Option<PathBuf>,
-    /// To write to.
     pub file: File,
 }
 
 impl TempFile {
-    /// Removes the file.
     pub fn discard(self) -> io::Result<()> {
         self.path.map_or(Ok(()), std::fs::remove_file)
     }

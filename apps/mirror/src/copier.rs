@@ -30,7 +30,6 @@ pub const POLL: Duration = Duration::from_millis(500);
 /// Without given offsets, a killed mirror's last request may still arrive, so end offsets must be stable for
 /// this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// How long the end of a session waits for records in flight.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fetch size when one record is compared.
 const ONE_RECORD: usize = 1024 * 1024;
@@ -53,12 +52,10 @@ impl TargetRules {
     }
 }
 
-/// One partition.
 #[derive(Debug)]
 pub struct PartitionCopy {
     /// Its name in the target.
     pub target: TopicPartition,
-    /// The ids of the source and target topics.
     pub ids: TopicIds,
     rules: TargetRules,
     /// The offset that the next record gets.
@@ -69,16 +66,11 @@ pub struct PartitionCopy {
     goal: Offset,
 }
 
-/// A partition to start copying.
 #[derive(Clone, Debug)]
 pub struct NewPartition {
-    /// The source partition.
     pub source_tp: TopicPartition,
-    /// The target partition.
     pub target: TopicPartition,
-    /// The ids of the source and target topics.
     pub ids: TopicIds,
-    /// The target's rules for records.
     pub rules: TargetRules,
 }
 
@@ -119,7 +111,6 @@ impl Copier {
         }
     }
 
-    /// Whether a partition is copied.
     pub fn has(&self, source_tp: &TopicPartition) -> bool {
         self.partitions.contains_key(source_tp)
     }
@@ -129,7 +120,6 @@ impl Copier {
         self.partitions.iter()
     }
 
-    /// The target partitions.
     pub fn targets(&self) -> BTreeSet<TopicPartition> {
         self.partitions.values().map(|copy| copy.target.clone()).collect()
     }

@@ -11,7 +11,6 @@ use tokio::task::JoinError;
 use crate::plan::{GAP_LIMIT, SelectionError};
 use crate::recreated::{Recreated, choices};
 
-/// Why the mirror ends.
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
     #[error(transparent)]
@@ -88,7 +87,6 @@ pub enum TopicDeleted {
     Replaced(TopicName),
 }
 
-/// Why a session ended.
 #[derive(Debug)]
 pub enum SessionError {
     Retriable(ClientError),

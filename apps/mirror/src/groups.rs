@@ -12,12 +12,10 @@ use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId};
 const HAS_MEMBERS: [ErrorCode; 3] =
     [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::ILLEGAL_GENERATION, ErrorCode::REBALANCE_IN_PROGRESS];
 
-/// The groups of a cluster.
 #[derive(Clone, Debug)]
 pub struct Groups(Admin);
 
 impl Groups {
-    /// The groups of `cluster`.
     pub const fn of(cluster: Cluster) -> Self {
         Self(Admin::new(cluster))
     }
@@ -33,7 +31,6 @@ impl Groups {
         Ok(names)
     }
 
-    /// A group's committed offsets.
     pub async fn committed(&self, group: &str) -> Result<CommittedOffsets, ClientError> {
         let group = GroupId::new(group);
         self.0.group_coordinator(&group).await?.group_offsets(&group).await

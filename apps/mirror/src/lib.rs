@@ -42,7 +42,6 @@ use self::recreated::OnRecreated;
 use self::source::{Source, reading};
 use self::status::Status;
 
-/// The name of the source given on the command line.
 const DEFAULT_SOURCE: &str = "source";
 /// The delivery timeout: a mirror never gives up on a record.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -214,7 +213,6 @@ impl Options {
     }
 }
 
-/// Runs the mirror to its end.
 pub fn run(options: &Options) -> ExitCode {
     start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
 }

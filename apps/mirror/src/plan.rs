@@ -114,7 +114,6 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Parses a commit's metadata.
     pub fn parse(metadata: &str) -> Option<Self> {
         serde_json::from_str(metadata).ok()
     }

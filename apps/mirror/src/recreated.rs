@@ -24,9 +24,7 @@ pub enum OnRecreated {
 /// The ids of a source topic and of its copy. An id is absent where brokers don't report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicIds {
-    /// In the source.
     pub source: Option<String>,
-    /// In the target.
     pub target: Option<String>,
 }
 

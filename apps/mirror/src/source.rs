@@ -27,9 +27,7 @@ use crate::status::Status;
 
 /// How often topics, groups and origins are refreshed.
 const REFRESH: Duration = Duration::from_secs(5);
-/// The pause after a failed attempt.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The timeout for leaving the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, attempts that copy nothing for so long end the run.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -39,7 +37,6 @@ const ONCE_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Source {
     /// Its name in the status.
     pub name: String,
-    /// The topics.
     pub selection: Selection,
     /// The groups whose offsets are mirrored.
     pub groups: Option<regex::Regex>,
@@ -51,13 +48,10 @@ pub struct Source {
     pub once: bool,
     /// The policy for a topic that was deleted and created again.
     pub on_recreated: OnRecreated,
-    /// The source.
     pub from: SimpleConsumer,
     /// How the target is written to.
     pub to: ProducerConfig,
-    /// TLS and login at the target.
     pub to_security: Security,
-    /// Where progress is shown.
     pub status: Arc<Status>,
 }
 

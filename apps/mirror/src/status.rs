@@ -18,7 +18,6 @@ loggos_metrics::declare! {
 /// How often the progress bar is updated.
 const DRAW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// One partition's progress.
 #[derive(Clone, Debug, Serialize)]
 struct Progress {
     mirrored_to: i64,
@@ -29,7 +28,6 @@ struct Progress {
     paused: Option<String>,
 }
 
-/// The progress of all sources.
 #[derive(Debug, Default)]
 pub struct Status {
     sources: Mutex<BTreeMap<String, BTreeMap<String, Progress>>>,
@@ -87,7 +85,6 @@ impl Status {
         }
     }
 
-    /// As JSON.
     pub fn to_json(&self) -> serde_json::Value {
         let sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         serde_json::to_value(&*sources).unwrap_or_default()

@@ -5,7 +5,6 @@ use std::path::Path;
 use loggos_client::{ClusterConfig, Security};
 use loggos_trust::client::{ClientConfigFile, ConfigError};
 
-/// The default bootstrap address.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
 /// A cluster, and how to connect to it.
@@ -13,7 +12,6 @@ pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 pub struct Target {
     /// Its addresses, and the client's id.
     pub cluster: ClusterConfig,
-    /// TLS and login.
     pub security: Security,
 }
 
@@ -29,7 +27,6 @@ impl Target {
     }
 }
 
-/// A client config file that can't be used.
 #[derive(Debug, thiserror::Error)]
 #[error("client config {0}")]
 pub struct ClientConfigError(#[from] ConfigError);

@@ -8,16 +8,13 @@ use loggos_storage::disk::{Disk, FsDisk};
 /// The file in which a running server records its addresses.
 pub const ADDRESSES_FILE: &str = "addresses.json";
 
-/// Why a data directory can't be claimed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
-    /// It can't be created.
     #[error("--data-dir: can't make {}: {}", .0.display(), .1)]
     Create(PathBuf, #[source] io::Error),
     /// Another process holds its lock.
     #[error("--data-dir: {} is in use by another process; stop it, or name another directory", .0.display())]
     InUse(PathBuf),
-    /// Its lock file can't be written.
     #[error("--data-dir: {} is not writable: {}", .0.display(), .1)]
     NotWritable(PathBuf, #[source] io::Error),
 }

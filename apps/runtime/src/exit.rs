@@ -10,7 +10,6 @@ use tokio::runtime::Builder;
 
 use crate::telemetry::{complain, complain_with_list};
 
-/// Why a command failed.
 #[derive(Debug)]
 pub enum Failure {
     /// Invalid usage: exit code 2.
@@ -95,7 +94,6 @@ fn run_boxed(runtime: &mut Builder, command: LocalBoxFuture<'_, Result<(), Failu
     code(outcome)
 }
 
-/// Reports a failure, and returns the exit code.
 pub fn code(outcome: Result<(), Failure>) -> ExitCode {
     outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
 }

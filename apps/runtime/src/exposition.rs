@@ -41,7 +41,6 @@ impl Exposition {
         lines
     }
 
-    /// The text of all families.
     pub fn finish(self) -> String {
         let mut text = String::new();
         for (Descriptor { name, kind, help, .. }, lines) in self.0.into_values() {

@@ -12,10 +12,8 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// The reserved field names.
 const RESERVED: [&str; 3] = ["time", "level", "target"];
 
-/// Formats events as JSON.
 pub struct JsonLines;
 
 impl<S, N> FormatEvent<S, N> for JsonLines

@@ -2,12 +2,10 @@
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressState, ProgressStyle};
 
-/// A bar over `total` bytes.
 pub fn bytes(total: u64) -> ProgressBar {
     bar(total, "{bar:30} {bytes}/{total_bytes} {bytes_per_sec}, {eta} left {msg}")
 }
 
-/// A bar over `total` records.
 pub fn records(total: u64) -> ProgressBar {
     bar(total, "{bar:30} {human_pos}/{human_len} records, {rate}/s, {eta} left")
 }

@@ -7,7 +7,6 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 pub struct Share {
     /// Its number, from 1.
     pub index: u32,
-    /// The number of processes.
     pub count: u32,
 }
 
@@ -22,7 +21,6 @@ impl Share {
         }
     }
 
-    /// Whether a partition is in this share.
     pub fn has(self, topic: &TopicName, partition: PartitionId) -> bool {
         let sum =
             topic.as_str().bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));

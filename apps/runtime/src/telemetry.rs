@@ -11,7 +11,6 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use crate::json_log::JsonLines;
 use crate::log_targets;
 
-/// The default log filter of long-running roles.
 pub const DEFAULT_FILTER: &str = "info";
 /// A tool's default log filter, which keeps its output free of log lines. A group consumer warns when there
 /// are more consumers than partitions, or when others don't release theirs.
@@ -23,16 +22,13 @@ pub const JSON: &str = "json";
 /// The word in `--log` that selects plain text.
 pub const TEXT: &str = "text";
 
-/// An invalid `--log`.
 #[derive(Debug, thiserror::Error)]
 pub enum LogFilterError {
-    /// A word is neither a level, a format nor a directive.
     #[error(
         "--log: '{0}' is no level (error, warn, info, debug, trace) and no filter, as in \
          warn,loggos_broker=debug; 'json' has a JSON object per line"
     )]
     UnknownWord(String),
-    /// The directives don't parse.
     #[error("--log: '{0}' is not a log filter ({1}); try info, or warn,loggos_broker=debug")]
     Syntax(String, #[source] ParseError),
 }

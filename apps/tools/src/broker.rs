@@ -64,7 +64,6 @@ pub struct Drain {
     dry_run: bool,
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(options) => list(options).await,
@@ -143,7 +142,6 @@ async fn drain(options: Drain) -> Result<(), Failure> {
 
 /// The reassignments and elections that drain a broker.
 pub struct DrainPlan {
-    /// The new replica lists.
     pub moves: Moves,
     /// The partitions that get another leader.
     pub led: Vec<TopicPartition>,

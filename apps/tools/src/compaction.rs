@@ -12,7 +12,6 @@ use crate::table;
 /// The status of each replica.
 pub type Statuses = BTreeMap<(PartitionId, BrokerId), CompactionStatus>;
 
-/// Prints the table, unless it is empty.
 pub fn print(out: &mut impl Write, statuses: &Statuses) -> io::Result<()> {
     if statuses.is_empty() {
         return Ok(());

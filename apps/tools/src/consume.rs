@@ -16,7 +16,6 @@ use crate::ends::{self, Ends};
 use crate::options::{Bootstrap, topic_name};
 use crate::output::{Format, Output};
 
-/// How long one poll waits.
 const POLL: Duration = Duration::from_secs(1);
 
 /// Options of `loggos consume`.
@@ -70,7 +69,6 @@ fn isolation(text: &str) -> Result<Isolation, &'static str> {
     }
 }
 
-/// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let isolation = options.isolation_level;
     if let Some(group) = options.member.group.clone() {

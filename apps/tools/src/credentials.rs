@@ -49,7 +49,6 @@ fn default_data_dirs() -> impl Iterator<Item = PathBuf> {
 }
 
 impl Credentials {
-    /// The given data directory, or the first usual one that exists.
     pub fn data_dir(&self) -> Option<PathBuf> {
         self.data_dir.clone().or_else(|| default_data_dirs().find(|directory| directory.is_dir()))
     }

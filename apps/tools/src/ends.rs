@@ -10,13 +10,10 @@ use tokio::time::{Instant, sleep};
 
 /// How long a partition without a leader is waited for; an election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between two checks for a leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The results, by partition.
 #[derive(Debug, Default)]
 pub struct Ends {
-    /// The offsets that were found.
     pub known: BTreeMap<TopicPartition, Offset>,
     /// The errors of the other partitions.
     pub unknown: BTreeMap<TopicPartition, ClientError>,
@@ -47,7 +44,6 @@ impl Ends {
     }
 }
 
-/// The partitions of a topic.
 pub async fn partitions(
     consumer: &SimpleConsumer,
     topic: &TopicName,

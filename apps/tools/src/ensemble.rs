@@ -64,7 +64,6 @@ pub struct Transfer {
     number: Option<u16>,
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(Shown { options: server, json }) => {

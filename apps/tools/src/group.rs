@@ -104,7 +104,6 @@ fn time(text: &str) -> Result<Timestamp, String> {
     }
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(options) => list(options).await,

@@ -34,11 +34,8 @@ pub struct Server {
     credentials: Credentials,
 }
 
-/// A server's response.
 pub struct Response {
-    /// The status code.
     pub status: u16,
-    /// The body.
     pub body: String,
 }
 
@@ -93,7 +90,6 @@ impl Server {
     }
 }
 
-/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

@@ -11,7 +11,6 @@ const UTF_32_MARKS: [&[u8]; 2] = [b"\xff\xfe\0\0", b"\0\0\xfe\xff"];
 /// The length of the longest byte-order mark.
 const MARK_BYTES: usize = 4;
 
-/// One line of the input.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Line {
     /// Its bytes, without the line end.
@@ -20,12 +19,10 @@ pub enum Line {
     TooLong,
 }
 
-/// The input begins with a byte-order mark of UTF-32.
 #[derive(Debug, thiserror::Error)]
 #[error("it is UTF-32; convert it to UTF-8, or send its bytes with --raw")]
 pub struct Utf32Input;
 
-/// The state of one input.
 pub struct Splitter {
     limit: usize,
     /// Split at LF only, and convert nothing.

@@ -20,7 +20,6 @@ pub struct Shown<T: Args> {
     pub json: bool,
 }
 
-/// Prints the value.
 pub fn print(value: &Value) -> Result<(), Failure> {
     Ok(writeln!(io::stdout().lock(), "{value:#}")?)
 }

@@ -110,7 +110,6 @@ pub enum OperatorTool {
 }
 
 impl ClientTool {
-    /// Runs the command to its end.
     pub fn run(self) -> ExitCode {
         run(async {
             match self {
@@ -127,7 +126,6 @@ impl ClientTool {
 }
 
 impl OperatorTool {
-    /// Runs the command to its end.
     pub fn run(self) -> ExitCode {
         run(async {
             match self {

@@ -48,7 +48,6 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 impl Bootstrap {
-    /// The tool's identity.
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials
     }
@@ -124,7 +123,6 @@ fn compression(name: &str) -> Result<Compression, String> {
 }
 
 impl ProducerOptions {
-    /// The producer's settings.
     pub fn config(&self, cluster: &Cluster) -> ProducerConfig {
         let defaults = ProducerConfig::default().with_cluster(cluster.config().clone());
         let batch_bytes = self.batch_bytes as usize;

@@ -12,7 +12,6 @@ use serde::ser::SerializeTuple;
 
 use crate::Failure;
 
-/// The size of the output buffer.
 const OUTPUT_BUFFER: usize = 256 * 1024;
 
 /// The output format of a record.
@@ -32,7 +31,6 @@ fn has_reader() -> bool {
     poll(&mut polled, Some(&now)).is_err() || !polled[0].revents().contains(PollFlags::ERR)
 }
 
-/// Where records go.
 pub struct Output {
     out: BufWriter<io::Stdout>,
     format: Format,

@@ -17,10 +17,8 @@ pub type Assignment = BTreeMap<PartitionId, Vec<BrokerId>>;
 /// a rack is a rack of its own.
 pub type Racks = BTreeMap<BrokerId, BrokerId>;
 
-/// The number of replicas on each broker.
 type ReplicaCounts = BTreeMap<BrokerId, usize>;
 
-/// The racks of `nodes`.
 pub fn racks<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Racks {
     let mut firsts: BTreeMap<&str, BrokerId> = BTreeMap::new();
     let mut first = |node: &'a Node| match &node.rack {

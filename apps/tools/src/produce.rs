@@ -125,7 +125,6 @@ fn name(files: &[PathBuf], index: usize) -> String {
     files.get(index).map_or_else(|| "stdin".to_owned(), |file| file.display().to_string())
 }
 
-/// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let started = Instant::now();
     let bar = progress(&options.files)?;
@@ -230,7 +229,6 @@ fn split_key(line: &Bytes, separator: Option<&str>) -> (Option<Bytes>, Bytes) {
     }
 }
 
-/// A file or stdin could not be read.
 #[derive(Debug, thiserror::Error)]
 #[error("{input}: {error}")]
 struct ReadError {

@@ -16,7 +16,6 @@ use crate::Failure;
 use crate::options::{Bootstrap, topic_name};
 use crate::placement::{self, Assignment};
 
-/// The pause between two progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The configs that a throttled reassignment sets, and removes at its end.
 const REPLICAS: [&str; 2] =

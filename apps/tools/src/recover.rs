@@ -31,7 +31,6 @@ pub struct Options {
     yes: bool,
 }
 
-/// Runs the command.
 pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     let invalid = |why: &dyn std::fmt::Display| Failure::Usage(format!("--data-dir: {why}"));
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(FsDisk), data_dir.join("coordinator"));
@@ -73,10 +72,10 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     if let Some(obstacle) = obstacle {
         return Err(Failure::Failed(format!("nothing is changed; {obstacle}")));
     }
-    let cell =
+    let ensemble =
         survivor.recover().map_err(|error| Failure::Failed(format!("{error}; run the recovery again")))?;
     let next = "Start it as before, and then its replacements on empty directories.";
-    Ok(writeln!(io::stdout(), "\nThis server is now the only member of ensemble {cell}.\n{next}")?)
+    Ok(writeln!(io::stdout(), "\nThis server is now the only member of ensemble {ensemble}.\n{next}")?)
 }
 
 /// The server's own user could not open files that root creates.

@@ -50,7 +50,6 @@ pub struct Named {
     data_dir: Option<PathBuf>,
 }
 
-/// The default address of a local coordinator.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2181";
 
 impl Named {
@@ -113,7 +112,6 @@ fn path(text: &str) -> Result<String, String> {
     }
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::User(command) => registry_user::run(command).await,

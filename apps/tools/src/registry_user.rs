@@ -71,7 +71,6 @@ fn subtree(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(&connect(&options.target).await?, &options).await,
@@ -144,7 +143,6 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
     )?)
 }
 
-/// How a new user logs in.
 enum Login {
     Password(Password),
     Certificate(IssuedCertificate),

@@ -20,7 +20,6 @@ use crate::{Failure, compaction, ends, reassign, table};
 
 /// How long a command waits for its change to show in the metadata; the timeout is not an error.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two metadata checks.
 const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The subcommands of `loggos topic`.
@@ -104,7 +103,6 @@ pub struct Alter {
     delete_config: Vec<String>,
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(options).await,
@@ -143,7 +141,6 @@ async fn create(options: Create) -> Result<(), Failure> {
     }
 }
 
-/// Prints a confirmation.
 fn confirm(message: &str) -> Result<(), Failure> {
     Ok(writeln!(terminal::stdout(), "{message}")?)
 }

@@ -86,7 +86,6 @@ fn transactional_id(text: &str) -> Result<TransactionalId, &'static str> {
     if text.is_empty() { Err("it must not be empty") } else { Ok(TransactionalId::new(text)) }
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(options) => list(options).await,

@@ -58,7 +58,6 @@ pub struct Cursor {
     pub(super) too_old: bool,
 }
 
-/// Where a file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FileState {
@@ -117,7 +116,6 @@ pub enum Role {
 /// A log as an earlier run saved it.
 #[derive(Clone, Debug, Default)]
 pub struct Saved {
-    /// How far it was read.
     pub cursor: Cursor,
     /// The files that need no reading.
     pub archive: Vec<Archived>,
@@ -182,7 +180,6 @@ impl Generation {
         self.at.id.ino == NO_INODE
     }
 
-    /// Records where the file is now.
     pub fn move_to(&mut self, at: &FileStat, state: FileState, now: Duration) {
         self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
         self.at.clone_from(at);

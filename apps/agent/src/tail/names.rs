@@ -51,7 +51,6 @@ pub struct RotatedName {
 }
 
 impl RotatedName {
-    /// How `name` was derived from the name `log`, if it was.
     pub fn parse(log: &str, name: &str) -> Option<Self> {
         let name = uncompressed_name(name).unwrap_or(name);
         // The kubelet compresses into a `.tmp` file and renames it when it is complete.

@@ -15,10 +15,8 @@ const REWRITE_WAIT: Duration = Duration::from_secs(60);
 /// This many zero bytes in a row are a hole or preallocated space, and no text.
 const ZERO_RUN: usize = 8;
 
-/// How a turn of reading ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// There may be more to read.
     More,
     /// Everything has been read.
     CaughtUp,
@@ -35,7 +33,6 @@ pub struct Turn<'a> {
     pub disk: &'a mut dyn Disk,
     pub now: Duration,
     pub records: Records,
-    /// Bytes that were read.
     pub bytes: u64,
 }
 

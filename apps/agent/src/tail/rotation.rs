@@ -26,14 +26,11 @@ struct Candidate {
     copy_of: Option<u32>,
 }
 
-/// The results that a search reports.
 #[derive(Default)]
 pub struct Findings {
-    /// The live file was truncated.
     pub truncated: bool,
     /// The path holds the same file as before, truncated or not.
     is_same_file: bool,
-    /// Siblings that couldn't be read.
     pub unreadable: Vec<(Arc<str>, io::Error)>,
 }
 

@@ -65,7 +65,6 @@ impl From<Draft> for Record {
 }
 
 impl Assembler {
-    /// Takes the next fragment.
     pub fn push(&mut self, rules: &Rules, now: Duration, fragment: Fragment, out: &mut Records) {
         let Fragment { mut text, offset, ends_line } = fragment;
         let is_undecided = self.detected == Format::Auto || (offset == 0 && self.detected == Format::Plain);
@@ -136,12 +135,10 @@ impl Assembler {
         self.streams.iter_mut().for_each(|buffer| buffer.flush_record(out));
     }
 
-    /// Whether a line waits for its end.
     pub fn holds_line(&self) -> bool {
         self.streams.iter().any(|buffer| buffer.line.is_some())
     }
 
-    /// Whether a record waits for another line.
     pub fn holds_record(&self) -> bool {
         self.streams.iter().any(|buffer| buffer.record.is_some())
     }

@@ -39,7 +39,6 @@ pub struct Entry {
     pub is_final: bool,
 }
 
-/// The format of a file that begins with this line.
 pub fn detect(line: &Bytes) -> Format {
     [Format::Cri, Format::Docker]
         .into_iter()

@@ -12,7 +12,6 @@ const FRAGMENT_LIMIT: usize = 128 * 1024;
 const SAMPLE: usize = 8;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// The encoding of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encoding {
     /// The first bytes decide.
@@ -22,19 +21,14 @@ pub enum Encoding {
     /// Bytes are passed on unchanged, valid or not.
     #[serde(rename = "utf-8")]
     Utf8,
-    /// UTF-16, little-endian.
     #[serde(rename = "utf-16le")]
     Utf16Le,
-    /// UTF-16, big-endian.
     #[serde(rename = "utf-16be")]
     Utf16Be,
-    /// UTF-32, little-endian.
     #[serde(rename = "utf-32le")]
     Utf32Le,
-    /// UTF-32, big-endian.
     #[serde(rename = "utf-32be")]
     Utf32Be,
-    /// ISO 8859-1.
     #[serde(rename = "latin1")]
     Latin1,
 }
@@ -121,7 +115,6 @@ impl Framer {
         self.encoding.width() as u64
     }
 
-    /// Whether it holds the beginning of a line.
     pub fn is_pending(&self) -> bool {
         self.complete_length(&self.pending) > 0
     }

@@ -18,7 +18,6 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The steps that a page lists.
 const STEPS_MAX: usize = 200;
 
-/// A change.
 pub struct Plan {
     /// In the imperative. It names everything that must not change between preview and run.
     title: String,
@@ -68,7 +67,6 @@ impl Plan {
         format!("{:08x}", crc32fast::hash(self.title.as_bytes()))
     }
 
-    /// Shows the plan or runs it.
     pub async fn respond(self, request: &Request) -> Result<Response> {
         let is_dry = request.flag("dry_run")? || (!request.is_api && request.given("plan").is_none());
         let rejection = if is_dry { None } else { self.rejection(request) };

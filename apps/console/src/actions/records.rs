@@ -15,7 +15,6 @@ use crate::link::Link;
 use crate::record_query::{self, Resolved};
 use crate::request::{Error, Request, Result};
 
-/// The parameters of [`send`].
 pub const SEND_PARAMS: &[&str] =
     &["to", "partition", "key", "key_encoding", "value", "value_encoding", "headers"];
 /// The records that are sent again at once. They are held in memory.

@@ -19,7 +19,6 @@ use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicPartition};
 
 use crate::request::{Error, Request, Result, number};
 
-/// The handler of a path.
 pub fn show<'a>(request: &'a Request, path: &[&str]) -> Result<BoxFuture<'a, Result<Response>>> {
     let broker = |id| number("broker", id).map(BrokerId::new);
     let no_page = || Error::not_found("there is no such page");

@@ -29,7 +29,6 @@ use crate::widgets::{self, field, folded_form, known, stat};
 const TEXT_MAX: usize = 256 << 10;
 /// The bytes of a hex dump.
 const DUMP_MAX: usize = 4 << 10;
-/// How long the fetch may take.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The headers in which Spring, Connect and SmallRye name the topic that a dead letter came from.
 const ORIGIN_HEADERS: [&str; 4] =

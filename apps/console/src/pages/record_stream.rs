@@ -43,7 +43,6 @@ const TAIL_PAUSE: Duration = Duration::from_millis(50);
 /// The headers that a row shows.
 const ROW_HEADERS: usize = 4;
 
-/// What a stream consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     Page,

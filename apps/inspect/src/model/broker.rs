@@ -16,7 +16,6 @@ const FORECAST_HISTORY_MIN_MS: i64 = 1_800_000;
 /// A forecast reaches a year ahead.
 const FORECAST_MAX_MS: f64 = 365.0 * 86_400_000.0;
 
-/// A broker in a list.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BrokerSummary {
     pub broker: BrokerId,
@@ -37,7 +36,6 @@ pub struct BrokerSummary {
     pub process: Option<BrokerFacts>,
 }
 
-/// A broker in detail.
 #[derive(Clone, Debug, Serialize)]
 pub struct Broker {
     #[serde(flatten)]
@@ -47,7 +45,6 @@ pub struct Broker {
     pub configs: BTreeMap<String, Option<String>>,
 }
 
-/// A replica on a [`Broker`].
 #[derive(Clone, Debug, Serialize)]
 pub struct Replica {
     #[serde(flatten)]
@@ -66,7 +63,6 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// The share that is used.
     pub fn percent(&self) -> i64 {
         (100.0 - 100.0 * self.free as f64 / self.total as f64) as i64
     }

@@ -48,7 +48,6 @@ impl Config {
         configs
     }
 
-    /// Whether it has its default value.
     pub fn is_default(&self) -> bool {
         self.source == "default"
     }

@@ -15,10 +15,8 @@ pub enum Severity {
     Info,
 }
 
-/// A problem.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// How urgent it is.
     pub severity: Severity,
     /// Its kind, for scripts and metric labels.
     pub reason: &'static str,
@@ -27,7 +25,6 @@ pub struct Finding {
     pub message: String,
     /// What to do.
     pub remedy: String,
-    /// The group that it is about.
     pub group: Option<GroupId>,
     /// What the console offers for it.
     pub fixes: Vec<Fix>,
@@ -73,12 +70,10 @@ pub enum Fix {
 }
 
 impl Finding {
-    /// A finding without a button.
     pub fn new(severity: Severity, reason: &'static str, message: String, remedy: &str) -> Self {
         Self { severity, reason, message, remedy: remedy.to_owned(), group: None, fixes: Vec::new() }
     }
 
-    /// Adds buttons.
     pub fn with(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {
         self.fixes.extend(fixes);
         self

@@ -12,7 +12,6 @@ use serde::Serialize;
 use super::finding::Finding;
 use super::humanize::elapsed_ms;
 
-/// A group in a list.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupSummary {
     pub group: GroupId,
@@ -31,7 +30,6 @@ pub struct GroupSummary {
     pub findings: Vec<Finding>,
 }
 
-/// A group in detail.
 #[derive(Clone, Debug, Serialize)]
 pub struct Group {
     #[serde(flatten)]
@@ -47,7 +45,6 @@ pub struct Group {
     pub facts: Option<GroupFacts>,
 }
 
-/// A member of a [`Group`].
 #[derive(Clone, Debug, Serialize)]
 pub struct Member {
     pub member: String,

@@ -38,7 +38,6 @@ pub struct Overview {
     pub lagging: Vec<GroupSummary>,
 }
 
-/// Every partition of a cluster.
 pub fn partitions(metadata: &Metadata) -> impl Iterator<Item = (TopicPartition, &PartitionMetadata)> {
     metadata.topics.iter().flat_map(|(name, topic)| {
         topic.partitions.iter().map(|(id, partition)| (TopicPartition::new(name.clone(), *id), partition))

@@ -8,8 +8,6 @@
 //! | `health` | the problems of partitions and brokers |
 //! | `humanize` | numbers, sizes and times as text |
 
-#![expect(missing_docs, reason = "most fields are keys of `/api` that explain themselves")]
-
 pub mod broker;
 pub mod config;
 pub mod finding;

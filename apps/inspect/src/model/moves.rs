@@ -12,7 +12,6 @@ const WINDOW_MS: i64 = 60_000;
 /// The least time between two samples.
 const SAMPLE_INTERVAL_MS: i64 = 1000;
 
-/// Some reassignments that are under way.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Moves {
     pub partitions: usize,

@@ -21,7 +21,6 @@ const SKEW_FACTOR: i64 = 4;
 /// Smaller partitions are uneven by chance.
 const SKEW_BYTES_MIN: i64 = 10_000_000;
 
-/// A topic in a list.
 #[derive(Clone, Debug, Serialize)]
 pub struct TopicSummary {
     pub topic: TopicName,
@@ -39,7 +38,6 @@ pub struct TopicSummary {
     pub marks: Vec<&'static str>,
 }
 
-/// A topic in detail.
 #[derive(Clone, Debug, Serialize)]
 pub struct Topic {
     pub topic: TopicName,
@@ -66,7 +64,6 @@ pub struct Compaction {
     pub status: CompactionStatus,
 }
 
-/// A partition of a [`Topic`].
 #[derive(Clone, Debug, Serialize)]
 pub struct Partition {
     pub partition: PartitionId,
@@ -89,7 +86,6 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// A partition's traffic.
     pub fn rates_of(&self, id: &TopicPartition) -> Option<Rates> {
         Some(self.rates.as_ref()?.get(id).into_iter().flatten().sum())
     }

@@ -18,12 +18,9 @@ const FIRST_WINDOW: i64 = 64;
 /// Windows grow until they have this many bytes.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// The order of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Backwards in time.
     NewestFirst,
-    /// Forwards in time.
     OldestFirst,
 }
 
@@ -86,7 +83,6 @@ impl Cursor {
         }
     }
 
-    /// How many offsets are yet to be searched.
     pub(super) fn remaining(&self) -> i64 {
         self.left.end.saturating_sub(self.left.start).max(0)
     }

@@ -39,16 +39,12 @@ impl Encoded {
     }
 }
 
-/// Why text is not a valid key or value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The text is not base64.
     #[error("it is not base64 ({0})")]
     Base64(#[from] base64::DecodeError),
-    /// A null has text.
     #[error("it has content, but its encoding is null")]
     NullWithContent,
-    /// The encoding is unknown.
     #[error("its encoding must be text, base64 or null")]
     UnknownEncoding,
 }

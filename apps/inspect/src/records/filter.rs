@@ -20,7 +20,6 @@ const OPERATORS: [(&str, &[Ordering]); 7] = [
     (">", &[Greater]),
 ];
 
-/// An invalid search condition.
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
     /// The text exceeds the size limit of a pattern.
@@ -51,7 +50,6 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Whether a record meets all conditions.
     pub fn matches(&self, record: &Record) -> bool {
         self.since.is_none_or(|since| record.timestamp >= since)
             && self.until.is_none_or(|until| record.timestamp <= until)

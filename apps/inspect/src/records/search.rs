@@ -23,25 +23,20 @@ const FETCH_BYTES: usize = 512 << 10;
 /// A search leaves the rest of the disk and the network to clients.
 const BYTES_PER_SECOND_MAX: f64 = 100e6;
 
-/// What to search.
 #[derive(Debug)]
 pub struct Query {
     /// The offsets to search in each partition.
     pub ranges: BTreeMap<TopicPartition, Range<Offset>>,
-    /// The order of the results.
     pub order: Order,
-    /// The conditions.
     pub filter: Filter,
 }
 
-/// How far a search is.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Progress {
     /// Offsets that were searched.
     pub searched: i64,
     /// Offsets in all.
     pub total: i64,
-    /// Matches so far.
     pub found: usize,
     /// The time of the records that are being searched.
     pub reached: Option<Timestamp>,
@@ -49,7 +44,6 @@ pub struct Progress {
     pub elapsed_ms: i64,
 }
 
-/// The result of one step of a search.
 pub enum Step {
     /// The next match.
     Found(PartitionId, Record),
@@ -68,7 +62,6 @@ struct Turn {
     index: usize,
 }
 
-/// A search in progress.
 pub struct Search {
     consumer: SimpleConsumer,
     order: Order,
@@ -107,12 +100,10 @@ impl Search {
         }
     }
 
-    /// How far it is.
     pub fn progress(&self) -> Progress {
         Progress { elapsed_ms: self.began.elapsed().as_millis() as i64, ..self.progress }
     }
 
-    /// Whether nothing is left.
     pub fn is_done(&self) -> bool {
         self.turns.is_empty()
     }

@@ -39,13 +39,10 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Why a config file can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The file can't be read.
     #[error("--config: can't read {}: {}", .0.display(), .1)]
     Io(PathBuf, #[source] io::Error),
-    /// Its content is invalid.
     #[error("--config: {}: {}", .0.display(), .1)]
     Invalid(PathBuf, #[source] Error),
 }

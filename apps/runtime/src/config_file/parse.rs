@@ -17,20 +17,16 @@ pub struct Node {
     pub key: String,
     /// Counted from 1.
     pub line: usize,
-    /// The value.
     pub value: Value,
 }
 
-/// A TOML value.
 #[derive(Debug)]
 pub enum Value {
     /// A string, or a float or date as it was typed.
     Text(String),
     /// An integer, and how it was typed.
     Integer(i64, String),
-    /// `true` or `false`.
     Boolean(bool),
-    /// An array.
     List(Vec<Node>),
     /// A table, in the order of the file.
     Table(Vec<(String, Node)>),
@@ -61,7 +57,6 @@ impl Node {
         Ok(Self { key: String::new(), line: 1, value: source.table("", root.get_ref())? })
     }
 
-    /// An error about this value.
     pub fn error(&self, message: impl Display) -> Error {
         Error { message: message.to_string(), location: Some((self.line, self.key.clone())) }
     }

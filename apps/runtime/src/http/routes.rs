@@ -189,7 +189,6 @@ pub struct Port {
 }
 
 impl Port {
-    /// Starts serving the routes that need no role.
     pub fn open(
         listener: TcpListener,
         names: Names,
@@ -219,7 +218,6 @@ impl Port {
         Ok(Self { address, shared, names: Arc::new(names), ended, stop })
     }
 
-    /// Where it listens.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
@@ -314,7 +312,6 @@ pub async fn serve_console(
     serve_until(listener, shared, std::future::pending()).await.map_err(HttpError::Serve)
 }
 
-/// Binds the HTTP port.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, HttpError> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => HttpError::InUse(address),

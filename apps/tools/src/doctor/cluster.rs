@@ -83,7 +83,6 @@ impl Survey {
         Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
     }
 
-    /// Evaluates the responses.
     pub fn checks(&self) -> Vec<Check> {
         let findings = self.overview.findings.iter().map(|finding| {
             let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();

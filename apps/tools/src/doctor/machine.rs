@@ -58,7 +58,6 @@ impl Machine {
         })
     }
 
-    /// Evaluates the measurements.
     pub fn checks(&self) -> Vec<Check> {
         let (directory, free) = (self.directory.display(), self.free_bytes);
         let space = Check::ok(

@@ -10,7 +10,6 @@ use loggos_storage::probe::{ScratchFile, incompressible};
 use super::report::DiskFigures;
 use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_writes};
 
-/// The `statfs` magic number of tmpfs.
 const TMPFS: i64 = 0x0102_1994;
 
 /// Measures durable appends in `dir`.

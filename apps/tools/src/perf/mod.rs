@@ -33,7 +33,6 @@ const DIGITS: u8 = 3;
 const DELIVERIES_AHEAD: usize = 4_096;
 /// Distinct payloads; a single one would compress unrealistically well.
 const PAYLOADS: usize = 64;
-/// How long one poll waits.
 const POLL: Duration = Duration::from_millis(500);
 /// A consume measurement fails when no record arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -107,7 +106,6 @@ pub struct Consume {
     bootstrap: Bootstrap,
 }
 
-/// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     match options.command {
         None => machine::run(options.machine).await,

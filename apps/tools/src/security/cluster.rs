@@ -15,7 +15,6 @@ use crate::credentials::{self, Access};
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the servers may take to apply a policy.
 const APPLY_DEADLINE: Duration = Duration::from_secs(60);
-/// The pause between two checks.
 const APPLY_POLL: Duration = Duration::from_millis(200);
 
 const NO_SECRET: &str =
@@ -48,7 +47,6 @@ pub struct SecuredCluster {
     peer: Option<String>,
 }
 
-/// A coordination server or a broker.
 pub struct Server {
     pub name: String,
     /// Why it isn't at the policy's epoch.
@@ -63,11 +61,6 @@ pub struct Server {
     pub shares_secret: bool,
     /// The addresses of its ZooKeeper clients without TLS or a login.
     pub unauthenticated: Vec<String>,
-}
-
-/// A failure with an error's own text.
-pub fn failed(error: impl ToString) -> Failure {
-    Failure::Failed(error.to_string())
 }
 
 impl Target {
@@ -97,15 +90,16 @@ impl Target {
         let mut policy = Policy { epoch: 0, mode: Mode::Open, secret: credentials.secret().clone() };
         let options =
             TrustOptions { coordinator_config: self.coordinator_config.clone(), ..TrustOptions::default() };
-        let trust =
-            Trust::open(options).and_then(|trust| trust.apply(&policy).map(|()| trust)).map_err(failed)?;
+        let trust = Trust::open(options)
+            .and_then(|trust| trust.apply(&policy).map(|()| trust))
+            .map_err(Failure::failed)?;
         let security = RegistrySecurity::of_server(&trust, false).map_err(Failure::Usage)?;
         let registry = Registry::connect_with(&address, SessionOptions::new(SESSION_TIMEOUT, security))
             .await
-            .map_err(failed)?;
-        if let Some(record) = registry.policy().await.map_err(failed)? {
+            .map_err(Failure::failed)?;
+        if let Some(record) = registry.policy().await.map_err(Failure::failed)? {
             policy = Policy::open(&record, &policy.secret)
-                .ok_or_else(|| failed("the cluster has another secret than this data directory"))?;
+                .ok_or_else(|| Failure::failed("the cluster has another secret than this data directory"))?;
         }
         Ok(SecuredCluster { registry, policy, credentials, peer })
     }
@@ -129,8 +123,8 @@ impl SecuredCluster {
         let mut servers = Vec::new();
         if let Some(peer) = &self.peer {
             let ensemble = loggos_coordinator::security_status(peer, &policy.secret).await;
-            for one in
-                ensemble.map_err(|error| failed(format!("can't reach the ensemble at {peer}: {error}")))?
+            for one in ensemble
+                .map_err(|error| Failure::failed(format!("can't reach the ensemble at {peer}: {error}")))?
             {
                 servers.push(Server {
                     shares_secret: one.epoch.is_ok() && !one.is_supplied,
@@ -143,8 +137,8 @@ impl SecuredCluster {
                 });
             }
         }
-        for (id, epoch) in self.registry.policy_epochs().await.map_err(failed)? {
-            let key = self.registry.exchange_key(id).await.map_err(failed)?;
+        for (id, epoch) in self.registry.policy_epochs().await.map_err(Failure::failed)? {
+            let key = self.registry.exchange_key(id).await.map_err(Failure::failed)?;
             let epoch = epoch.ok_or(&NO_SECRET as &dyn Display);
             servers.push(server(
                 format!("broker {id}"),
@@ -160,7 +154,7 @@ impl SecuredCluster {
         let servers = self.servers(&self.policy).await?;
         match problems(&servers) {
             problems if problems.is_empty() || force => Ok(servers),
-            problems => Err(failed(format!(
+            problems => Err(Failure::failed(format!(
                 "nothing is changed, since not all servers are ready (--force goes on without them):{problems}"
             ))),
         }
@@ -177,9 +171,11 @@ impl SecuredCluster {
         self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
             |error| match error {
                 RegistryError::Conflict => {
-                    failed("another command is changing the security settings; try again")
+                    Failure::failed("another command is changing the security settings; try again")
                 }
-                error => failed(format!("{error}; `loggos security` shows whether the change was made")),
+                error => {
+                    Failure::failed(format!("{error}; `loggos security` shows whether the change was made"))
+                }
             },
         )?;
         let deadline = Instant::now() + APPLY_DEADLINE;
@@ -193,7 +189,7 @@ impl SecuredCluster {
                     return Ok(());
                 }
                 servers if Instant::now() > deadline => {
-                    return Err(failed(format!(
+                    return Err(Failure::failed(format!(
                         "the change is stored, but see the logs of these servers:{}",
                         problems(&servers?)
                     )));

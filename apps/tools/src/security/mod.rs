@@ -18,7 +18,7 @@ use clap::{Args, ValueEnum};
 use loggos_runtime::telemetry::complain;
 use loggos_trust::{Mode, Policy};
 
-use self::cluster::{SecuredCluster, Target, failed};
+use self::cluster::{SecuredCluster, Target};
 use self::replacement::Replacement;
 use super::{Failure, table};
 
@@ -53,7 +53,6 @@ enum Action {
     Open,
 }
 
-/// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let cluster = options.target.connect().await?;
     let mode = match options.action {
@@ -62,7 +61,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         Action::Open => Mode::Open,
     };
     if cluster.policy.secret.is_replacing() {
-        return Err(failed(UNFINISHED));
+        return Err(Failure::failed(UNFINISHED));
     }
     if mode == cluster.policy.mode {
         return Ok(writeln!(io::stdout(), "the mode is {mode} already")?);

@@ -8,14 +8,14 @@ use loggos_protocol::acl::{Acl, ResourcePattern, ResourceType, WILDCARD};
 use loggos_protocol::registry::policy_path::REGISTRY_USERS;
 use loggos_runtime::exit::Failure;
 
-use super::cluster::{SecuredCluster, Server, failed};
+use super::cluster::{SecuredCluster, Server};
 
 /// Prints who would be rejected, and who would keep access.
 pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), Failure> {
     let (registry, mut rejected) = (&cluster.registry, BTreeSet::new());
     // Before their update, brokers replicated without a login.
     let is_broker = |client_id: &str| servers.iter().any(|server| server.name.replace(' ', "-") == client_id);
-    for (broker, report) in registry.client_reports().await.map_err(failed)? {
+    for (broker, report) in registry.client_reports().await.map_err(Failure::failed)? {
         let clients = report.refusals.iter().filter(|refusal| !is_broker(&refusal.client_id));
         rejected.extend(clients.map(ToString::to_string));
         rejected
@@ -31,18 +31,17 @@ pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), F
     section("Servers", servers.iter().map(|server| server.name.clone()).collect())?;
     section(
         "Users, whoever created them (loggos user list)",
-        registry.session().children("/config/users").await.map_err(failed)?,
+        registry.session().children("/config/users").await.map_err(Failure::failed)?,
     )?;
     let mut broad = Vec::new();
     for pattern in [ResourcePattern::cluster(), ResourcePattern::parse(ResourceType::Topic, WILDCARD)] {
-        let (entries, _) = registry.acls(&pattern).await.map_err(failed)?;
+        let (entries, _) = registry.acls(&pattern).await.map_err(Failure::failed)?;
         broad.extend(entries.into_iter().map(|entry| Acl { pattern: pattern.clone(), entry }.to_string()));
     }
     section("ACLs on the cluster or on all topics (loggos acl list)", broad)?;
-    section("Registry users", registry.session().children(REGISTRY_USERS).await.map_err(failed)?)
+    section("Registry users", registry.session().children(REGISTRY_USERS).await.map_err(Failure::failed)?)
 }
 
-/// Prints a list under its title.
 pub fn section(title: &str, lines: Vec<String>) -> Result<(), Failure> {
     let mut out = loggos_runtime::terminal::stdout();
     writeln!(out, "{title}:{}", if lines.is_empty() { " none" } else { "" })?;

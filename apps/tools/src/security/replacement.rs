@@ -10,7 +10,7 @@ use loggos_protocol::registry::policy_path::CERTIFICATES;
 use loggos_runtime::exit::Failure;
 use loggos_trust::{Fingerprint, Mode, Policy, Recipient, Subject};
 
-use super::cluster::{SecuredCluster, Server, Target, failed};
+use super::cluster::{SecuredCluster, Server, Target};
 use super::preview::section;
 
 /// A replacement that all servers can follow.
@@ -38,15 +38,16 @@ impl Replacement {
     /// Collects who is to keep access.
     pub async fn prepare(cluster: &SecuredCluster, servers: &[Server]) -> Result<Self, Failure> {
         if let Some(obstacle) = obstacle(servers) {
-            return Err(failed(format!(
+            return Err(Failure::failed(format!(
                 "nothing is changed, since the secret can't be replaced: {obstacle}"
             )));
         }
         let recipients = servers.iter().filter_map(|server| server.recipient.clone()).collect();
-        let names = cluster.registry.session().latest_children(CERTIFICATES).await.map_err(failed)?;
+        let names =
+            cluster.registry.session().latest_children(CERTIFICATES).await.map_err(Failure::failed)?;
         let paths = names.iter().map(|name| format!("{CERTIFICATES}/{name}")).collect();
         let (mut certificates, mut obsolete) = (BTreeMap::new(), Vec::new());
-        for (path, node) in cluster.registry.nodes(paths).await.map_err(failed)? {
+        for (path, node) in cluster.registry.nodes(paths).await.map_err(Failure::failed)? {
             let certificate = node.map(|node| node.data).unwrap_or_default();
             let fingerprint = Fingerprint::of(&certificate);
             match cluster.credentials.authority().identify(&[certificate.into()]) {
@@ -59,7 +60,6 @@ impl Replacement {
         Ok(Self { recipients, certificates, obsolete })
     }
 
-    /// Prints its effects.
     pub fn print(&self) -> Result<(), Failure> {
         let lines = self
             .certificates
@@ -82,7 +82,7 @@ impl Replacement {
             old => old.replacing(self.certificates.into_keys().collect()),
         };
         for path in self.obsolete {
-            cluster.registry.session().delete(&path).await.map_err(failed)?;
+            cluster.registry.session().delete(&path).await.map_err(Failure::failed)?;
         }
         let (policy, recipients) =
             (Policy { mode: Mode::Required, secret, ..cluster.policy }, Vec::from_iter(self.recipients));
@@ -92,7 +92,7 @@ impl Replacement {
             let cluster = target.connect().await?;
             let servers = cluster.ready_servers(false).await?;
             if cluster.policy.secret != policy.secret || obstacle(&servers).is_some() {
-                return Err(failed("another command is changing the security settings"));
+                return Err(Failure::failed("another command is changing the security settings"));
             }
             cluster.change(Policy { secret: policy.secret.supersede_previous(), ..cluster.policy }).await
         };

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use loggos_runtime::exit::Failure;
 use loggos_trust::{ClusterSecret, Mode, Policy, write_private};
 
-use super::cluster::{Target, failed};
+use super::cluster::Target;
 use super::preview::section;
 use super::replacement::Replacement;
 
@@ -57,14 +57,13 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::New { file: None } => print(&ClusterSecret::generate()),
         Command::New { file: Some(path) } => write_new(&path),
         Command::Show { witness, file, target } => {
             let secret = match file {
-                Some(path) => ClusterSecret::read(&path).map_err(failed)?,
+                Some(path) => ClusterSecret::read(&path).map_err(Failure::failed)?,
                 None => target.read()?.0.secret().clone(),
             };
             print(&if witness { secret.for_witness() } else { secret })
@@ -84,13 +83,13 @@ fn write_new(path: &Path) -> Result<(), Failure> {
         return Err(Failure::Usage(format!("{} exists, and is not replaced", path.display())));
     }
     write_private(path, ClusterSecret::generate().to_text().as_bytes())
-        .map_err(|error| failed(format!("{}: {error}", path.display())))
+        .map_err(|error| Failure::failed(format!("{}: {error}", path.display())))
 }
 
 async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
     let cluster = target.connect().await?;
     if cluster.policy.mode != Mode::Required {
-        return Err(failed(
+        return Err(Failure::failed(
             "an open cluster accepts every server; secure it with `loggos security required`",
         ));
     }
@@ -99,7 +98,7 @@ async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
     section("Servers", servers.into_iter().map(|server| server.name).collect())?;
     replacement.print()?;
     if !yes {
-        return Err(failed("nothing is changed; repeat with --yes"));
+        return Err(Failure::failed("nothing is changed; repeat with --yes"));
     }
     replacement.run(cluster, target).await
 }
@@ -107,7 +106,9 @@ async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
 async fn rotate(target: &Target) -> Result<(), Failure> {
     let cluster = target.connect().await?;
     if cluster.policy.secret.is_rotating() {
-        return Err(failed("the last rotation hasn't ended; end it with `loggos secret rotate --drop-old`"));
+        return Err(Failure::failed(
+            "the last rotation hasn't ended; end it with `loggos secret rotate --drop-old`",
+        ));
     }
     cluster.change(Policy { secret: cluster.policy.secret.rotated(), ..cluster.policy }).await?;
     let next = [
@@ -122,7 +123,7 @@ async fn rotate(target: &Target) -> Result<(), Failure> {
 async fn drop_old(target: &Target, force: bool) -> Result<(), Failure> {
     let cluster = target.connect().await?;
     if !cluster.policy.secret.is_rotating() && !cluster.policy.secret.has_superseded() {
-        return Err(failed("there is no old secret; `loggos secret rotate` begins a rotation"));
+        return Err(Failure::failed("there is no old secret; `loggos secret rotate` begins a rotation"));
     }
     cluster.ready_servers(force).await?;
     cluster.change(Policy { secret: cluster.policy.secret.without_previous(), ..cluster.policy }).await?;

@@ -126,7 +126,6 @@ impl Grants {
         }
     }
 
-    /// The ACLs.
     pub fn acls(&self, user: &str) -> Vec<Acl> {
         use Operation::{All, Create, Delete, Describe, DescribeConfigs, Read, Write};
         use ResourceType::{Cluster, Group, Topic, TransactionalId};

@@ -43,7 +43,6 @@ pub struct LoginOptions {
     ca: Option<String>,
 }
 
-/// Why the options give no login.
 #[derive(Debug, thiserror::Error)]
 enum LoginError {
     #[error("--certificate needs the --data-dir of a secured server")]

@@ -93,7 +93,6 @@ fn user_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(*options).await,

@@ -44,7 +44,6 @@ impl Format {
     }
 }
 
-/// How a user proves who it is.
 pub enum Login {
     /// By SCRAM.
     Password(Password),
@@ -69,7 +68,6 @@ pub struct Profile {
     pub is_connect_worker: bool,
 }
 
-/// A file to write.
 pub struct File {
     pub path: PathBuf,
     pub text: Password,
