@@ -67,18 +67,14 @@ pub struct Columns {
     text: Option<TextColumns>,
 }
 
-fn other(error: ParquetError) -> io::Error {
-    io::Error::other(error)
-}
-
 impl Columns {
     pub fn begin(file: File, text: Option<TextColumns>) -> io::Result<Self> {
-        let schema = Arc::new(parse_message_type(&schema(text)).map_err(other)?);
+        let schema = Arc::new(parse_message_type(&schema(text)).map_err(io::Error::other)?);
         let properties = WriterProperties::builder()
             .set_compression(Compression::SNAPPY)
             .set_created_by(CREATED_BY.to_owned())
             .build();
-        let file = SerializedFileWriter::new(file, schema, Arc::new(properties)).map_err(other)?;
+        let file = SerializedFileWriter::new(file, schema, Arc::new(properties)).map_err(io::Error::other)?;
         Ok(Self { file, rows: Vec::new(), bytes: 0, text })
     }
 
@@ -94,7 +90,7 @@ impl Columns {
     /// Writes what is left, and the footer.
     pub fn finish(mut self) -> io::Result<File> {
         self.end_group()?;
-        self.file.into_inner().map_err(other)
+        self.file.into_inner().map_err(io::Error::other)
     }
 
     fn end_group(&mut self) -> io::Result<()> {
@@ -103,8 +99,8 @@ impl Columns {
         if rows.is_empty() {
             return Ok(());
         }
-        let mut group = self.file.next_row_group().map_err(other)?;
-        put(&mut group, &rows, self.text).and_then(|()| group.close()).map_err(other)?;
+        let mut group = self.file.next_row_group().map_err(io::Error::other)?;
+        put(&mut group, &rows, self.text).and_then(|()| group.close()).map_err(io::Error::other)?;
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
 use tokio::sync::watch;
+use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::error::LoadError;
@@ -16,7 +17,6 @@ use crate::format::Format;
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
 use crate::staging::Staging;
 use crate::store::{Root, Store, dir_of};
-use crate::store_types::blocking;
 
 /// Bytes of one fetch.
 pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
@@ -308,7 +308,7 @@ impl Drain<'_> {
                 if !self.job.follow && record.offset >= goal {
                     break;
                 }
-                blocking(|| self.put(&mut open, record))?;
+                block_in_place(|| self.put(&mut open, record))?;
                 if open
                     .as_ref()
                     .is_some_and(|open| open.extent.is_full(&self.job.limits) || open.staging.is_full())
@@ -352,7 +352,7 @@ impl Drain<'_> {
 
     async fn publish(&mut self, mut open: Open, span: Span, visible: &[String]) -> Held {
         let records = open.extent.records;
-        while let Some((dir, hidden)) = blocking(|| open.staging.finish_next(&self.store))? {
+        while let Some((dir, hidden)) = block_in_place(|| open.staging.finish_next(&self.store))? {
             let name = dir + &span.name(self.job.format.extension());
             if visible.contains(&name) {
                 // The visible one may hold records that retention has deleted since.

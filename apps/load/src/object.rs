@@ -9,9 +9,10 @@ use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion};
 use object_store::{WriteMultipart, parse_url_opts};
+use tokio::task::block_in_place;
 
 use crate::environment::{staging_directories, store_options};
-use crate::store_types::{MANIFEST, StoreError, TempFile, blocking, is_data};
+use crate::store_types::{MANIFEST, StoreError, TempFile, is_data};
 
 /// Larger files are uploaded in parts of this size.
 const PART_BYTES: usize = 8 * 1024 * 1024;
@@ -132,7 +133,7 @@ impl Prefix {
         let length = hidden.file.metadata().map_err(unreadable())?.len();
         if length <= PART_BYTES as u64 {
             let mut bytes = Vec::new();
-            blocking(|| hidden.file.read_to_end(&mut bytes)).map_err(unreadable())?;
+            block_in_place(|| hidden.file.read_to_end(&mut bytes)).map_err(unreadable())?;
             self.store.put(&path, PutPayload::from(bytes)).await.map_err(self.failed(name))?;
             return Ok(());
         }
@@ -140,7 +141,7 @@ impl Prefix {
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
         loop {
             let mut part = Vec::with_capacity(PART_BYTES);
-            let read = blocking(|| (&mut hidden.file).take(PART_BYTES as u64).read_to_end(&mut part));
+            let read = block_in_place(|| (&mut hidden.file).take(PART_BYTES as u64).read_to_end(&mut part));
             if read.map_err(unreadable())? == 0 {
                 break;
             }

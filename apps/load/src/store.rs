@@ -6,12 +6,13 @@
 use std::path::PathBuf;
 
 use loggos_protocol::ids::TopicPartition;
+use tokio::task::block_in_place;
 
 use crate::local;
 
 #[cfg(feature = "cloud")]
 use crate::object;
-use crate::store_types::{StoreError, TempFile, blocking};
+use crate::store_types::{StoreError, TempFile};
 
 /// A partition's directory below the root.
 pub fn dir_of(tp: &TopicPartition) -> String {
@@ -81,7 +82,7 @@ impl Store {
     /// Writes the manifest if it is what this run saw or wrote last. Returns whether it was.
     pub async fn swap(&mut self, manifest: &[u8]) -> Result<bool, StoreError> {
         match self {
-            Self::Local(directory) => blocking(|| directory.swap(manifest)).map(|()| true),
+            Self::Local(directory) => block_in_place(|| directory.swap(manifest)).map(|()| true),
             #[cfg(feature = "cloud")]
             Self::Object(prefix) => prefix.swap(manifest).await,
         }
@@ -107,7 +108,7 @@ impl Store {
     /// Makes a file visible under `name`, whole and durable.
     pub async fn publish(&self, hidden: TempFile, name: &str) -> Result<(), StoreError> {
         match self {
-            Self::Local(directory) => blocking(|| directory.publish(&hidden, name)),
+            Self::Local(directory) => block_in_place(|| directory.publish(&hidden, name)),
             #[cfg(feature = "cloud")]
             Self::Object(prefix) => prefix.publish(hidden, name).await,
         }
@@ -115,7 +116,7 @@ impl Store {
 
     pub async fn remove(&self, name: &str) -> Result<(), StoreError> {
         match self {
-            Self::Local(directory) => blocking(|| directory.remove(name)),
+            Self::Local(directory) => block_in_place(|| directory.remove(name)),
             #[cfg(feature = "cloud")]
             Self::Object(prefix) => prefix.remove(name).await,
         }

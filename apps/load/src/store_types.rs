@@ -58,8 +58,3 @@ impl TempFile {
         self.path.map_or(Ok(()), std::fs::remove_file)
     }
 }
-
-/// Runs blocking disk I/O without stalling the other tasks.
-pub fn blocking<R>(work: impl FnOnce() -> R) -> R {
-    tokio::task::block_in_place(work)
-}

@@ -11,7 +11,7 @@ use loggos_trust::client::properties::escape;
 use loggos_trust::password::Password;
 use loggos_trust::{Authority, IssuedCertificate, RegistryUser, write_private};
 
-use crate::security::cluster::{SecuredCluster, Target, failed};
+use crate::security::cluster::{SecuredCluster, Target};
 use crate::{Failure, table};
 
 /// The subcommands of `loggos registry user`.
@@ -93,7 +93,7 @@ fn node_of(name: &str) -> Result<String, Failure> {
 }
 
 async fn find(cluster: &SecuredCluster, node: &str) -> Result<Option<RegistryUser>, Failure> {
-    let found = cluster.registry.session().get_latest(node).await.map_err(failed)?;
+    let found = cluster.registry.session().get_latest(node).await.map_err(Failure::failed)?;
     Ok(found.and_then(|found| RegistryUser::open(&found.data, &cluster.policy.secret, node)))
 }
 
@@ -103,8 +103,8 @@ async fn retire_certificate(cluster: &SecuredCluster, name: &str) -> Result<(), 
         return Ok(());
     };
     let (path, session) = (format!("{FORMER_REGISTRY_USERS}/{name}"), cluster.registry.session());
-    session.create_path(&path).await.map_err(failed)?;
-    session.set(&path, since.to_string().as_bytes(), None).await.map(drop).map_err(failed)
+    session.create_path(&path).await.map_err(Failure::failed)?;
+    session.set(&path, since.to_string().as_bytes(), None).await.map(drop).map_err(Failure::failed)
 }
 
 async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failure> {
@@ -113,7 +113,7 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
         std::path::absolute(options.output.clone().unwrap_or_else(|| format!("{name}-registry").into()))?;
     let has_files = dir.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     if !options.replace && (has_files || find(cluster, &node).await?.is_some()) {
-        return Err(failed(format!(
+        return Err(Failure::failed(format!(
             "the user {name} exists, or {} is not empty; --replace overwrites them",
             dir.display()
         )));
@@ -124,18 +124,18 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
         Login::Password(password)
     } else {
         user.not_before = fresh_second().await;
-        let issued = authority.issue_registry_client(name).map_err(failed)?;
-        cluster.registry.record_certificate(issued.leaf()).await.map_err(failed)?;
+        let issued = authority.issue_registry_client(name).map_err(Failure::failed)?;
+        cluster.registry.record_certificate(issued.leaf()).await.map_err(Failure::failed)?;
         Login::Certificate(issued)
     };
     for path in options.path.iter().map(String::as_str).filter(|path| *path != "/").chain([node.as_str()]) {
-        session.create_path(path).await.map_err(|error| failed(format!("{path}: {error}")))?;
+        session.create_path(path).await.map_err(|error| Failure::failed(format!("{path}: {error}")))?;
     }
     // The files come first: a user whose password was never saved is of no use.
     write_files(&dir, name, &login, authority)
-        .map_err(|error| failed(format!("{}: {error}", dir.display())))?;
+        .map_err(|error| Failure::failed(format!("{}: {error}", dir.display())))?;
     retire_certificate(cluster, name).await?;
-    session.set(&node, &user.seal(&cluster.policy.secret, &node), None).await.map_err(failed)?;
+    session.set(&node, &user.seal(&cluster.policy.secret, &node), None).await.map_err(Failure::failed)?;
     Ok(writeln!(
         io::stdout(),
         "created the registry user {name}; its client's files are in {}",
@@ -232,7 +232,7 @@ fn write_files(dir: &Path, name: &str, login: &Login, authority: &Authority) -> 
 
 async fn list(cluster: &SecuredCluster) -> Result<(), Failure> {
     let mut rows = vec![["USER", "LOGIN", "WRITES", "READS"].map(str::to_owned)];
-    for name in cluster.registry.session().children(REGISTRY_USERS).await.map_err(failed)? {
+    for name in cluster.registry.session().children(REGISTRY_USERS).await.map_err(Failure::failed)? {
         let Some(user) = find(cluster, &format!("{REGISTRY_USERS}/{name}")).await? else { continue };
         let login = if user.password_hash.is_some() { "password" } else { "certificate" };
         rows.push([name, login.to_owned(), user.write.join(","), user.read.join(",")]);
@@ -242,10 +242,10 @@ async fn list(cluster: &SecuredCluster) -> Result<(), Failure> {
 
 async fn delete(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
     let (node, session) = (node_of(name)?, cluster.registry.session());
-    if session.get_latest(&node).await.map_err(failed)?.is_none() {
-        return Err(failed(format!("there is no registry user {name}")));
+    if session.get_latest(&node).await.map_err(Failure::failed)?.is_none() {
+        return Err(Failure::failed(format!("there is no registry user {name}")));
     }
     retire_certificate(cluster, name).await?;
-    session.delete(&node).await.map_err(failed)?;
+    session.delete(&node).await.map_err(Failure::failed)?;
     Ok(writeln!(io::stdout(), "deleted the registry user {name}")?)
 }
