@@ -296,7 +296,6 @@ enum FoundingError {
     TooManyWitnesses { witnesses: usize, servers: usize },
 }
 
-/// The members of a new ensemble.
 fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, FoundingError> {
     let mut members = Vec::new();
     for (at, (server, info)) in servers.iter().zip(infos).enumerate() {

@@ -10,34 +10,21 @@ use loggos_storage::journal::JournalError;
 /// Why a coordination server can't start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum CoordinatorError {
-    /// An option's value is invalid.
     #[error("{option}: {why}")]
     Option {
         /// The flag.
         option: &'static str,
-        /// The problem and its remedy.
         why: String,
     },
-    /// The address is in use.
     #[error("{option}: {address} is in use; stop what listens there, or give another port")]
-    AddressInUse {
-        /// The flag.
-        option: &'static str,
-        /// The address.
-        address: SocketAddr,
-    },
-    /// The address can't be listened on.
+    AddressInUse { option: &'static str, address: SocketAddr },
     #[error("{option}: can't listen on {address}: {source}")]
     Listen {
-        /// The flag.
         option: &'static str,
-        /// The address.
         address: SocketAddr,
-        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// The ledger can't be read or written.
     #[error("--data-dir: {0}")]
     Ledger(#[from] LedgerError),
     /// All of `--servers` have responded, and none of them is this server.
@@ -45,16 +32,12 @@ pub enum CoordinatorError {
         "--servers: none of {} is this server; name it as the others reach it, and let --peer-listen listen there",
         servers.join(",")
     )]
-    NotListed {
-        /// The listed peer addresses.
-        servers: Vec<String>,
-    },
+    NotListed { servers: Vec<String> },
 }
 
 /// Why a server that was running had to stop.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DriverError {
-    /// The ledger can't be written.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
     /// A safety rule of Paxos was violated, and continuing could overwrite chosen values.
@@ -74,14 +57,11 @@ pub enum LedgerError {
     /// The journal has failed. A failed write is never retried.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The disk failed.
     #[error("can't {what} {}: {why}", path.display())]
     Io {
         /// The operation that failed.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The operating system's error.
         why: String,
     },
     /// No file descriptor is free. The disk was not touched.
@@ -89,7 +69,6 @@ pub enum LedgerError {
     OutOfDescriptors {
         /// The operation that failed.
         what: &'static str,
-        /// The file.
         path: PathBuf,
     },
     /// The directory's ensemble was replaced by a recovered one.
@@ -108,18 +87,10 @@ pub enum LedgerError {
          as a new server",
         path.display()
     )]
-    PromiseLost {
-        /// The file.
-        path: PathBuf,
-    },
+    PromiseLost { path: PathBuf },
     /// Acknowledged entries can't be read any more.
     #[error("{}: {why}; restore this directory from a copy", path.display())]
-    Corrupt {
-        /// The file or directory.
-        path: PathBuf,
-        /// A description of the corruption.
-        why: String,
-    },
+    Corrupt { path: PathBuf, why: String },
 }
 
 impl LedgerError {
@@ -142,16 +113,13 @@ impl LedgerError {
 /// Why an operator's membership change or leadership transfer has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OperatorError {
-    /// This server is shutting down.
     #[error("the server stops")]
     Stopping,
     /// The leader has rejected the request, with this message in its response.
     #[error("{0}")]
     Rejected(String),
-    /// The response is of the wrong kind for the request.
     #[error("the response is unexpected")]
     UnexpectedResponse,
-    /// No leader is elected.
     #[error("no leader is known; try again")]
     NoLeader,
     /// The request could not be forwarded to the leader.
@@ -159,10 +127,8 @@ pub enum OperatorError {
     LeaderUnreachable {
         /// The leader's peer address.
         leader: String,
-        /// The connection's error.
         source: io::Error,
     },
-    /// The request was redirected too often.
     #[error("the leader changes too often; try again")]
     TooManyRedirects,
 }
@@ -170,10 +136,8 @@ pub enum OperatorError {
 /// Why a server can't follow a change of the security policy. The text follows the server's name.
 #[derive(Debug, thiserror::Error)]
 pub enum NotReady {
-    /// It has no cluster secret.
     #[error("has no cluster secret yet")]
     NoSecret,
-    /// It trusts none of the caller's secrets.
     #[error("has another cluster secret")]
     OtherSecret,
     /// It does not require TLS of its peers yet.
@@ -182,7 +146,6 @@ pub enum NotReady {
     /// It does not know the secret exchange.
     #[error("runs an older version; update it")]
     OldVersion,
-    /// It can't be reached.
     #[error("is unavailable: {0}")]
     Unavailable(#[source] io::Error),
 }

@@ -12,40 +12,28 @@ loggos_metrics::declare! {
     GROUP_ENTRIES: Histogram(Count) = "loggos_coordinator_group_entries",
         "Records that one durable write carried";
     GROUP_SECONDS: Histogram(Seconds) = "loggos_coordinator_group_seconds", "How long one durable write took";
-    EXPIRED: Counter(Count) = "loggos_coordinator_sessions_expired_total",
+    pub(crate) EXPIRED: Counter(Count) = "loggos_coordinator_sessions_expired_total",
         "Sessions whose client was silent for too long";
-    SNAPSHOTS: Counter(Count) = "loggos_coordinator_snapshots_total",
+    pub(crate) SNAPSHOTS: Counter(Count) = "loggos_coordinator_snapshots_total",
         "Snapshots of the tree that were written";
-    NOTIFICATIONS: Counter(Count) = "loggos_coordinator_notifications_total",
+    pub(crate) NOTIFICATIONS: Counter(Count) = "loggos_coordinator_notifications_total",
         "Notifications that were sent to watchers";
-    CORRUPTION: Counter(Count) = "loggos_coordinator_damage_total",
+    pub(crate) CORRUPTION: Counter(Count) = "loggos_coordinator_damage_total",
         "Times that corruption was found in the ledger";
-    REPAIRED: Counter(Count) = "loggos_coordinator_mended_total",
+    pub(crate) REPAIRED: Counter(Count) = "loggos_coordinator_mended_total",
         "Times that corruption in the ledger was repaired";
-    STATES_DIFFER: Counter(Count) = "loggos_coordinator_states_differ_total",
+    pub(crate) STATES_DIFFER: Counter(Count) = "loggos_coordinator_states_differ_total",
         "Slots after which full servers' states differed without a majority";
-    STALL_SECONDS: Histogram(Seconds) = "loggos_coordinator_stall_seconds",
+    pub(crate) STALL_SECONDS: Histogram(Seconds) = "loggos_coordinator_stall_seconds",
         "Stalls of 50 ms or more, in which the process was suspended or waited for a processor";
-    CONNECTIONS: Gauge(Count) = "loggos_coordinator_connections", "Connected clients";
-    SESSIONS: Gauge(Count) = "loggos_coordinator_sessions", "Live sessions";
-    NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the tree";
-    WATCHES: Gauge(Count) = "loggos_coordinator_watches", "Watches that are set";
-    LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the ensemble";
-    APPLIED_SLOT: Gauge(Number) = "loggos_coordinator_applied_slot",
+    pub(crate) CONNECTIONS: Gauge(Count) = "loggos_coordinator_connections", "Connected clients";
+    pub(crate) SESSIONS: Gauge(Count) = "loggos_coordinator_sessions", "Live sessions";
+    pub(crate) NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the tree";
+    pub(crate) WATCHES: Gauge(Count) = "loggos_coordinator_watches", "Watches that are set";
+    pub(crate) LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the ensemble";
+    pub(crate) APPLIED_SLOT: Gauge(Number) = "loggos_coordinator_applied_slot",
         "The last slot of the log that is applied";
-    ZXID: Gauge(Number) = "loggos_coordinator_zxid", "The newest zxid that is applied";
-}
-
-/// The current values of the gauges.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Gauges {
-    pub connections: usize,
-    pub sessions: usize,
-    pub nodes: usize,
-    pub watches: usize,
-    pub leading: bool,
-    pub applied: u64,
-    pub zxid: i64,
+    pub(crate) ZXID: Gauge(Number) = "loggos_coordinator_zxid", "The newest zxid that is applied";
 }
 
 /// The metrics of requests, for reads and for writes. Looking them up costs more than updating them.
@@ -86,43 +74,4 @@ impl Groups {
         self.entries.record(u32::try_from(entries).unwrap_or(u32::MAX));
         self.seconds.record(took.as_secs_f64());
     }
-}
-
-pub(crate) fn expired(count: usize) {
-    EXPIRED.increment(count as u64);
-}
-
-pub(crate) fn snapshot() {
-    SNAPSHOTS.increment(1);
-}
-
-pub(crate) fn notifications(count: usize) {
-    NOTIFICATIONS.increment(count as u64);
-}
-
-pub(crate) fn gauges(now: Gauges) {
-    CONNECTIONS.set(now.connections as f64);
-    SESSIONS.set(now.sessions as f64);
-    NODES.set(now.nodes as f64);
-    WATCHES.set(now.watches as f64);
-    LEADING.set(now.leading.into());
-    // Slots and zxids count from 0 in each ensemble, so they stay below 2^53.
-    APPLIED_SLOT.set(now.applied as f64);
-    ZXID.set(now.zxid as f64);
-}
-
-pub(crate) fn corruption() {
-    CORRUPTION.increment(1);
-}
-
-pub(crate) fn repaired() {
-    REPAIRED.increment(1);
-}
-
-pub(crate) fn states_differ() {
-    STATES_DIFFER.increment(1);
-}
-
-pub(crate) fn stalled(span: Duration) {
-    STALL_SECONDS.handle().record(span.as_secs_f64());
 }

@@ -56,27 +56,18 @@ impl Operator {
     }
 
     /// Makes these servers the voters.
-    ///
-    /// # Errors
-    /// If the leader can't be reached, or rejects the change.
     pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
         self.through_leader(PeerRequest::Change(Change::Voters(ids))).await
     }
 
     /// Removes these servers from the ensemble.
-    ///
-    /// # Errors
-    /// As [`Operator::set_voters`].
     pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
         self.through_leader(PeerRequest::Change(Change::Remove(ids))).await
     }
 
     /// Transfers the leadership to the given server, or to the most up-to-date one.
-    ///
-    /// # Errors
-    /// As [`Operator::set_voters`].
     pub async fn transfer(&self, to: Option<u16>) -> Result<(), OperatorError> {
         self.through_leader(PeerRequest::Transfer(to.map(ServerId::new))).await
     }

@@ -15,7 +15,6 @@ use crate::peer::send_request;
 pub struct SecurityStatus {
     /// Its id in the ensemble.
     pub server: u16,
-    /// Its peer address.
     pub address: String,
     /// The epoch of its policy, or why it can't follow a change of the policy.
     pub epoch: Result<u64, NotReady>,

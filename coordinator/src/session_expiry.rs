@@ -64,7 +64,6 @@ impl SessionExpiry {
         }
     }
 
-    /// Stops tracking a session.
     pub fn untrack(&mut self, session: SessionId) {
         if let Some(tracked) = self.sessions.remove(&session) {
             self.leave_bucket(session, tracked.bucket);
@@ -102,12 +101,10 @@ impl SessionExpiry {
         self.buckets.iter().map(|(bucket, all)| (left(*bucket), all.iter().copied().collect())).collect()
     }
 
-    /// The number of tracked sessions.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether no session is tracked.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }

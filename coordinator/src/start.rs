@@ -37,7 +37,6 @@ use crate::server::listener::{self, ConnectionLimits};
 use crate::wire::backpressure::RequestBudget;
 use crate::wire::outbox::Unsent;
 
-/// A coordination server.
 #[derive(Debug)]
 pub struct Coordinator;
 
@@ -85,9 +84,6 @@ impl Coordinator {
 
     /// As [`Coordinator::start`], with the server's security mode and secret, which it keeps in step with its
     /// ensemble.
-    ///
-    /// # Errors
-    /// As [`Coordinator::start`].
     pub fn start_with(
         options: CoordinatorOptions,
         trust: Trust,
@@ -223,7 +219,6 @@ impl Coordinator {
 }
 
 impl CoordinatorHandle {
-    /// The address of the client port.
     pub const fn client_addr(&self) -> SocketAddr {
         self.client_addr
     }
@@ -243,7 +238,6 @@ impl CoordinatorHandle {
         self.peer_addr
     }
 
-    /// Its administrative interface.
     pub fn operator(&self) -> Operator {
         self.operator.clone()
     }

@@ -16,12 +16,10 @@ use smallvec::SmallVec;
 pub struct ConnectionId(u64);
 
 impl ConnectionId {
-    /// Wraps a number.
     pub const fn new(raw: u64) -> Self {
         Self(raw)
     }
 
-    /// The next number.
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -33,7 +31,6 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// The kind of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
     /// Fires once, when the node is created, changed or deleted.
@@ -201,12 +198,10 @@ impl Watches {
         recipients
     }
 
-    /// How many watches there are.
     pub const fn count(&self) -> usize {
         self.count
     }
 
-    /// How many connections have watches.
     pub fn connection_count(&self) -> usize {
         self.by_connection.len()
     }

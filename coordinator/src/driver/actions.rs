@@ -46,7 +46,7 @@ impl Driver {
             }
             Action::Repaired { upto } => self.storage.finish_repair(upto),
             Action::StatesDiffer { slot } => {
-                metrics::states_differ();
+                metrics::STATES_DIFFER.increment(1);
                 tracing::error!(
                     %slot,
                     "the states of the full servers differ, and no majority says which is right: compare the `hash` \

@@ -97,12 +97,18 @@ pub(crate) enum Input {
         outbox: Arc<Outbox>,
     },
     /// A later frame.
-    Request { connection: ConnectionId, arrival: Arrival },
+    Request {
+        connection: ConnectionId,
+        arrival: Arrival,
+    },
     /// The socket is closed.
-    Closed { connection: ConnectionId },
-    /// A four-letter word.
-    Word { word: Word, response: oneshot::Sender<Report> },
-    /// An operator's status request.
+    Closed {
+        connection: ConnectionId,
+    },
+    Word {
+        word: Word,
+        response: oneshot::Sender<Report>,
+    },
     Status(oneshot::Sender<EnsembleStatus>),
     /// A request from an operator or a peer, such as a membership change or a leadership transfer.
     Admin(PendingRequest),
@@ -340,7 +346,7 @@ impl Driver {
         let late = self.stall_probed.elapsed().saturating_sub(STALL_PROBE);
         self.stall_probed = Instant::now();
         if late >= STALL_PROBE {
-            metrics::stalled(late);
+            metrics::STALL_SECONDS.handle().record(late.as_secs_f64());
             self.feed(Event::Stalled(late));
         }
     }

@@ -70,7 +70,6 @@ impl Replica {
         self.started.elapsed()
     }
 
-    /// The latest membership.
     pub fn config(&self) -> &Arc<Config> {
         self.configs.latest().1
     }

@@ -70,15 +70,14 @@ impl Driver {
 
     pub(super) fn set_gauges(&self) {
         let Replica { tree, view, applied, .. } = &self.replica;
-        metrics::gauges(metrics::Gauges {
-            connections: self.clients.count(),
-            sessions: tree.session_count(),
-            nodes: tree.node_count(),
-            watches: self.clients.watch_count(),
-            leading: view.leading,
-            applied: applied.raw(),
-            zxid: tree.zxid().raw(),
-        });
+        metrics::CONNECTIONS.set(self.clients.count() as f64);
+        metrics::SESSIONS.set(tree.session_count() as f64);
+        metrics::NODES.set(tree.node_count() as f64);
+        metrics::WATCHES.set(self.clients.watch_count() as f64);
+        metrics::LEADING.set(view.leading.into());
+        // Slots and zxids count from 0 in each ensemble, so they stay below 2^53.
+        metrics::APPLIED_SLOT.set(applied.raw() as f64);
+        metrics::ZXID.set(tree.zxid().raw() as f64);
     }
 
     /// Figures about the followers, if this server leads.

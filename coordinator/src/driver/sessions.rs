@@ -148,7 +148,6 @@ impl Sessions {
         }
     }
 
-    /// Records the length of a period without a leader that has just ended.
     pub fn set_outage(&mut self, outage: Duration) {
         self.outage = outage;
     }
@@ -204,7 +203,7 @@ impl Sessions {
         let mut entries = Vec::new();
         for session in self.expiry.expired_batch(now, |session| replica.tree.ephemeral_count_of(session)) {
             self.last_expiring = Some(session);
-            metrics::expired(1);
+            metrics::EXPIRED.increment(1);
             tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");
             if let Some(timeout) = replica.session_timeout(session) {
                 self.expiry.track_until(session, timeout, timeout.min(EXPIRE_AGAIN), now);

@@ -6,18 +6,13 @@ use super::Driver;
 use super::membership::role_name;
 use crate::paxos::membership::{Member, Role};
 
-/// One member of the ensemble.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
-    /// Its server id.
     pub server: u16,
     /// `voter`, `learner`, `witness`, or `aspirant`: a future witness that has no vote yet.
     pub role: &'static str,
-    /// Whether it leads.
     pub leader: bool,
-    /// Its peer address.
     pub peer: String,
-    /// The port of its bulk channel.
     pub bulk_port: u16,
     /// Its client address; empty for a witness.
     pub client: String,
@@ -28,10 +23,8 @@ pub struct MemberStatus {
 /// The status of a server and its ensemble, as that server sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct EnsembleStatus {
-    /// The ensemble's id.
     #[serde(rename = "cell")]
     pub ensemble: String,
-    /// This server's id.
     pub server: u16,
     /// `leader`, `follower`, `observer`, `witness`, `standalone`, `read-only`, `looking` for a leader, or
     /// `removed`.
@@ -56,7 +49,6 @@ pub struct EnsembleStatus {
     pub uncertain: bool,
     /// The votes held for open slots. A witness accumulates them while a full voter is away.
     pub votes_kept: usize,
-    /// Connected clients.
     pub connections: usize,
     /// Sessions of the whole ensemble.
     pub sessions: usize,

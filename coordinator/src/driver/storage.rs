@@ -120,7 +120,6 @@ impl Storage {
         self.ledger.persist(write, Arc::new(on_durable));
     }
 
-    /// Deletes the votes up to a slot.
     pub fn release(&self, upto: Slot) {
         let (ledger, stateless) = (Arc::clone(&self.ledger), self.is_stateless());
         spawn_blocking(move || {
@@ -131,7 +130,6 @@ impl Storage {
         });
     }
 
-    /// Stores a witness's membership.
     pub fn store_membership(&self, config: &Config) {
         let Some(file) = self.stateless.clone() else { return };
         let entry = config.clone();
@@ -149,7 +147,7 @@ impl Storage {
         let tree = tree.clone();
         self.spawn(move |ledger| match ledger.write_snapshot(slot, &head, &tree.snapshot()) {
 Ok(mark) => {
-metrics::snapshot();
+                metrics::SNAPSHOTS.increment(1);
 Completion::Event(Event::SnapshotStored { slot: mark.slot, bytes: mark.bytes })
 }
 Err(error) => {
@@ -209,7 +207,7 @@ Completion::Chunk(envelope)
         let ledger = Arc::clone(&self.ledger);
         spawn_blocking(move || match ledger.delete_before(position, upto) {
             Ok(()) => {
-                metrics::repaired();
+                metrics::REPAIRED.increment(1);
                 tracing::warn!("the corrupt ledger was repaired from memory; check the disk");
             }
             Err(error) => {
@@ -302,7 +300,7 @@ Completion::Chunk(envelope)
     }
 
     fn start_repair(&mut self) -> Option<Event> {
-        metrics::corruption();
+        metrics::CORRUPTION.increment(1);
         if self.repair_before.is_some() {
             return None;
         }

@@ -22,7 +22,6 @@ const HEAD_LEN: usize = 8 + 8 + 4;
 /// The interval between retries of a write on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The file of two copies.
 #[derive(Debug)]
 pub(super) struct Block {
     path: PathBuf,

@@ -75,7 +75,6 @@ impl Identity {
     }
 }
 
-/// The identity's file.
 #[derive(Debug)]
 pub struct IdentityFile {
     block: Block,
@@ -101,7 +100,6 @@ impl IdentityFile {
         Ok(file)
     }
 
-    /// The stored identity.
     pub const fn get(&self) -> &Identity {
         &self.current
     }

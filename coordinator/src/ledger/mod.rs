@@ -49,7 +49,6 @@ pub type OnDurable = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
 /// The state recovered from a directory.
 #[derive(Debug)]
 pub struct LedgerState {
-    /// The promise.
     pub promised: Ballot,
     /// Records above the snapshot, and some below it, in the order in which they were written.
     pub records: Vec<Record>,
@@ -70,7 +69,6 @@ pub struct JournalPosition(Lsn);
 pub struct VotesScrubbed {
     /// Where to continue; `None` at the end.
     pub next: Option<JournalPosition>,
-    /// How many bytes were read.
     pub bytes: u64,
     /// The file and position of the first corruption.
     pub corruption: Option<(PathBuf, u64)>,

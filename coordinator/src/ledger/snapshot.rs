@@ -31,10 +31,8 @@ const HEAD_LIMIT: usize = 16 << 20;
 /// Bytes of one chunk for a peer.
 const CHUNK: usize = 256 << 10;
 
-/// A snapshot that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its slot and length.
     pub meta: SnapshotMeta,
     /// The engine's part.
     pub head: Bytes,
@@ -51,7 +49,6 @@ pub enum Received {
     Complete(Snapshot),
 }
 
-/// The snapshots of a directory.
 #[derive(Debug)]
 pub(super) struct SnapshotStore {
     disk: Arc<dyn Disk>,
@@ -147,7 +144,6 @@ impl SnapshotStore {
         Ok(SnapshotMeta { slot, bytes: file.len().map_err(|e| LedgerError::io("read", path, &e))? })
     }
 
-    /// The slot of the oldest one kept.
     pub fn oldest(&self) -> Option<Slot> {
         self.kept.first().copied()
     }

@@ -43,7 +43,6 @@ type AppendedOnce = Arc<Mutex<Option<Appended>>>;
 pub(super) struct Found {
     /// The records, in the order in which they were written.
     pub records: Vec<Record>,
-    /// The highest hint.
     pub chosen_upto: Slot,
     /// Records above this slot may be lost.
     pub uncertain_above: Option<Slot>,
@@ -66,7 +65,6 @@ struct Piece {
     highest: Slot,
 }
 
-/// The journal of votes.
 #[derive(Debug)]
 pub(super) struct Votes {
     journal: Journal,

@@ -62,7 +62,6 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// An acceptor that has promised `promised` and accepted nothing.
     pub fn new(promised: Ballot, mutations: Mutations) -> Self {
         Self { promised, accepted: BTreeMap::new(), weight: 0, uncertain: None, mutations }
     }
@@ -133,7 +132,6 @@ impl Acceptor {
         Ok(Acceptance::Accepted { new_promise })
     }
 
-    /// Its vote in `slot`.
     pub fn accepted(&self, slot: Slot) -> Option<(Ballot, &Value)> {
         self.accepted.get(&slot).map(|(ballot, value)| (*ballot, value))
     }

@@ -11,22 +11,18 @@ use std::fmt;
 pub struct ServerId(u16);
 
 impl ServerId {
-    /// No server.
     pub const NONE: Self = Self(0);
     /// The first server of every ensemble.
     pub const FIRST: Self = Self(1);
 
-    /// Wraps a raw number from the wire or the disk.
     pub const fn new(raw: u16) -> Self {
         Self(raw)
     }
 
-    /// The number for the wire and the disk.
     pub const fn raw(self) -> u16 {
         self.0
     }
 
-    /// Whether this is [`ServerId::NONE`].
     pub const fn is_none(self) -> bool {
         self.0 == 0
     }
@@ -52,22 +48,18 @@ impl Ballot {
     /// Below every real ballot.
     pub const NONE: Self = Self(0);
 
-    /// The ballot of `owner` in `round`.
     pub const fn of(round: u64, owner: ServerId) -> Self {
         Self(round << 16 | owner.0 as u64)
     }
 
-    /// Wraps a raw value from the wire or the disk.
     pub const fn from_raw(raw: u64) -> Self {
         Self(raw)
     }
 
-    /// The raw value for the wire and the disk.
     pub const fn raw(self) -> u64 {
         self.0
     }
 
-    /// Its round.
     pub const fn round(self) -> u64 {
         self.0 >> 16
     }
@@ -77,7 +69,6 @@ impl Ballot {
         ServerId((self.0 & 0xffff) as u16)
     }
 
-    /// Whether this is [`Ballot::NONE`].
     pub const fn is_none(self) -> bool {
         self.0 == 0
     }
@@ -107,17 +98,14 @@ pub struct Slot(u64);
 impl Slot {
     /// Before the first slot: nothing chosen yet.
     pub const ZERO: Self = Self(0);
-    /// The first slot.
     pub const FIRST: Self = Self(1);
     /// Above every slot.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// Wraps a raw value from the wire or the disk.
     pub const fn new(raw: u64) -> Self {
         Self(raw)
     }
 
-    /// The raw value for the wire and the disk.
     pub const fn raw(self) -> u64 {
         self.0
     }
@@ -158,9 +146,7 @@ impl fmt::Debug for Slot {
 /// The slots from `first` to `last`, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SlotRange {
-    /// The lowest slot.
     pub first: Slot,
-    /// The highest slot.
     pub last: Slot,
 }
 
@@ -178,7 +164,6 @@ impl SlotRange {
         ranges
     }
 
-    /// Whether `slot` lies in it.
     pub fn contains(self, slot: Slot) -> bool {
         self.first <= slot && slot <= self.last
     }
@@ -193,17 +178,14 @@ impl Incarnation {
     /// Not known yet.
     pub const UNKNOWN: Self = Self(0);
 
-    /// Wraps a raw value from the wire or the disk.
     pub const fn new(raw: u64) -> Self {
         Self(raw)
     }
 
-    /// The raw value for the wire and the disk.
     pub const fn raw(self) -> u64 {
         self.0
     }
 
-    /// The next incarnation.
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -223,12 +205,10 @@ impl EnsembleId {
     /// No ensemble yet: an empty directory.
     pub const NONE: Self = Self(0);
 
-    /// Wraps a raw value from the wire or the disk.
     pub const fn new(raw: u128) -> Self {
         Self(raw)
     }
 
-    /// The raw value for the wire and the disk.
     pub const fn raw(self) -> u128 {
         self.0
     }

@@ -29,7 +29,6 @@ use super::quorum::{Tally, majority};
 pub struct Proposal<V> {
     /// The number; no two proposers ever use the same.
     pub ballot: Ballot,
-    /// The value.
     pub value: V,
 }
 
@@ -41,7 +40,6 @@ pub struct Acceptor<V> {
 }
 
 impl<V: Clone> Acceptor<V> {
-    /// An acceptor without a promise or a vote.
     pub fn new() -> Self {
         Self { promised: Ballot::NONE, accepted: None }
     }
@@ -82,7 +80,6 @@ pub struct Proposer<V> {
 }
 
 impl<V: Clone> Proposer<V> {
-    /// A proposer of `preferred` at `ballot`.
     pub fn new(ballot: Ballot, preferred: V) -> Self {
         Self { ballot, preferred, promises: BTreeMap::new() }
     }
@@ -112,7 +109,6 @@ pub struct Learner<V> {
 }
 
 impl<V: Clone> Learner<V> {
-    /// A learner that has seen no votes.
     pub fn new() -> Self {
         Self { votes: BTreeMap::new() }
     }

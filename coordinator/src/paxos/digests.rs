@@ -20,7 +20,6 @@ const SLOTS_KEPT: usize = 8;
 pub struct Digest {
     /// The slot; 0 for no digest at all.
     pub slot: Slot,
-    /// The digest.
     pub value: u64,
 }
 

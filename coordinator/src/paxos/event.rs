@@ -53,14 +53,12 @@ pub enum Event {
     Touches {
         /// Numbers the batches of this incarnation, from 1.
         batch: u64,
-        /// The encoded sessions.
         payload: Bytes,
     },
     /// Changes the membership. A follower rejects it with the leader's id.
     Reconfigure {
         /// Echoed by `Action::Reconfigured`.
         id: RequestId,
-        /// The requested change.
         change: Change,
     },
     /// A snapshot requested by `TakeSnapshot` is durable and verified.
@@ -87,10 +85,7 @@ pub enum Event {
         head: Bytes,
     },
     /// A received snapshot is corrupt, or could not be stored. It is fetched again from its start.
-    SnapshotBroken {
-        /// The snapshot.
-        slot: Slot,
-    },
+    SnapshotBroken { slot: Slot },
     /// A snapshot requested by `TakeSnapshot` could not be stored. The next is requested when it is due.
     SnapshotNotStored {
         /// The last slot that it would have covered.
@@ -117,12 +112,7 @@ pub enum Action {
     /// Send to a peer. The message may be lost, delayed or duplicated.
     Send(Envelope),
     /// Apply the chosen value of the next slot. Slots come in order, without gaps, and once per incarnation.
-    Apply {
-        /// The slot.
-        slot: Slot,
-        /// Its value.
-        value: Value,
-    },
+    Apply { slot: Slot, value: Value },
     /// The leader has changed, or this server has become ready to lead.
     Leader(LeaderView),
     /// The read may be served now: everything that it must see has been applied here.
@@ -137,17 +127,9 @@ pub enum Action {
         payload: Bytes,
     },
     /// The leader has registered this server's touches up to this batch.
-    TouchesRegistered {
-        /// The batch.
-        batch: u64,
-    },
+    TouchesRegistered { batch: u64 },
     /// Outcome of `Reconfigure`. `Ok` once the new membership governs.
-    Reconfigured {
-        /// The request.
-        id: RequestId,
-        /// The result.
-        outcome: Result<(), ChangeError>,
-    },
+    Reconfigured { id: RequestId, outcome: Result<(), ChangeError> },
     /// The membership in force or pending changed: these are the peers to be connected with.
     Peers(Config),
     /// Take a snapshot of the state right after the last `Apply`.
@@ -171,31 +153,20 @@ pub enum Action {
     /// Put received bytes into the temporary file, then feed `SnapshotChunkStored`, or, if they complete it
     /// and it verifies, `SnapshotReceived`.
     StoreSnapshotChunk {
-        /// The snapshot.
         slot: Slot,
         /// Where the bytes belong.
         offset: u64,
         /// The snapshot's whole length in bytes.
         total: u64,
-        /// The bytes.
         bytes: Bytes,
     },
     /// The repair is complete: data written before the last `CorruptionFound` may be deleted. A snapshot of
     /// at least this slot and the later writes replace it.
-    Repaired {
-        /// The slot.
-        upto: Slot,
-    },
+    Repaired { upto: Slot },
     /// The states of full voters differ after this slot, and no majority agrees.
-    StatesDiffer {
-        /// The slot.
-        slot: Slot,
-    },
+    StatesDiffer { slot: Slot },
     /// Replace the state by the snapshot just received; the next `Apply` is for the slot after it.
-    Restore {
-        /// The snapshot.
-        slot: Slot,
-    },
+    Restore { slot: Slot },
     /// This server has proof that a safety rule was violated. Stop the process.
     Stop(Violation),
 }
@@ -205,29 +176,16 @@ pub enum Action {
 pub enum Violation {
     /// One ballot carried two values for one slot.
     #[error("two values at ballot {ballot} in slot {slot}")]
-    TwoValues {
-        /// The ballot.
-        ballot: Ballot,
-        /// The slot.
-        slot: Slot,
-    },
+    TwoValues { ballot: Ballot, slot: Slot },
     /// This server's state differs from the majority's, though it applied the same values.
     #[error(
         "the state here differs from the majority's after slot {slot}: move this directory away and start with an \
          empty one"
     )]
-    StateDiffers {
-        /// The slot.
-        slot: Slot,
-    },
+    StateDiffers { slot: Slot },
     /// A second value was reported for a chosen slot.
     #[error("another value at ballot {ballot} for the chosen slot {slot}")]
-    ChosenChanged {
-        /// The ballot.
-        ballot: Ballot,
-        /// The slot.
-        slot: Slot,
-    },
+    ChosenChanged { ballot: Ballot, slot: Slot },
 }
 
 /// This server's view of the leader.
@@ -235,7 +193,6 @@ pub enum Violation {
 pub struct LeaderView {
     /// The leader, or none.
     pub leader: ServerId,
-    /// Its ballot.
     pub ballot: Ballot,
     /// Whether it is this server, and its `LeaderStart` has been applied.
     pub leading: bool,
@@ -248,7 +205,6 @@ pub struct Write {
     pub ticket: Ticket,
     /// The new promise, into the promise block, before any record.
     pub promise: Option<Ballot>,
-    /// Records for the ledger.
     pub records: Vec<Record>,
     /// How far the chosen prefix reached: a hint that shortens recovery, never needed for safety.
     pub chosen_upto: Slot,
@@ -261,32 +217,18 @@ pub struct Write {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Record {
     /// This acceptor accepted `value` at `ballot` in `slot`.
-    Accepted {
-        /// The proposal's ballot.
-        ballot: Ballot,
-        /// The slot.
-        slot: Slot,
-        /// The proposal's value.
-        value: Value,
-    },
+    Accepted { ballot: Ballot, slot: Slot, value: Value },
     /// This learner has learned that `value` is chosen in `slot`.
-    Learned {
-        /// The slot.
-        slot: Slot,
-        /// The chosen value.
-        value: Value,
-    },
+    Learned { slot: Slot, value: Value },
 }
 
 impl Record {
-    /// The record's slot.
     pub fn slot(&self) -> Slot {
         match self {
             Self::Accepted { slot, .. } | Self::Learned { slot, .. } => *slot,
         }
     }
 
-    /// The record's value.
     pub fn value(&self) -> &Value {
         match self {
             Self::Accepted { value, .. } | Self::Learned { value, .. } => value,
@@ -297,7 +239,6 @@ impl Record {
 /// The state recovered from disk at the start.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Recovered {
-    /// The promise.
     pub promised: Ballot,
     /// The ledger's records, in the order in which they were written.
     pub records: Vec<Record>,
@@ -315,7 +256,6 @@ pub struct Recovered {
     pub uncertain_above: Option<Slot>,
 }
 
-/// The metadata of a stored snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
     /// The last slot that it covers.
@@ -324,18 +264,13 @@ pub struct SnapshotMeta {
     pub bytes: u64,
 }
 
-/// An engine's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// The ensemble's id.
     pub ensemble: EnsembleId,
-    /// The server's id.
     pub server: ServerId,
-    /// The current incarnation.
     pub incarnation: Incarnation,
 }
 
-/// The engine's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
     /// The interval between the leader's heartbeats.
@@ -422,17 +357,14 @@ pub struct Actions {
 }
 
 impl Actions {
-    /// An empty list.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Appends an action.
     pub fn push(&mut self, action: Action) {
         self.list.push(action);
     }
 
-    /// Takes all actions.
     pub fn take(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.list)
     }
@@ -446,11 +378,8 @@ impl Actions {
 /// A point-in-time view for status pages and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This server.
     pub identity: Identity,
-    /// Its view of the leader.
     pub leader: LeaderView,
-    /// Its promise.
     pub promised: Ballot,
     /// The chosen and applied prefix.
     pub chosen_upto: Slot,

@@ -54,7 +54,6 @@ impl Grant {
         if self.ballot.owner() == candidate.owner() { Duration::ZERO } else { self.until.since(now) }
     }
 
-    /// The end of the grant.
     pub fn until(&self) -> Moment {
         self.until
     }
@@ -180,7 +179,6 @@ impl LeaderLease {
         self.given_up = true;
     }
 
-    /// Whether it was given up.
     pub fn is_given_up(&self) -> bool {
         self.given_up
     }

@@ -14,7 +14,6 @@ pub const VOTERS_LIMIT: usize = 7;
 /// The most members of all kinds.
 pub const MEMBERS_LIMIT: usize = 64;
 
-/// A member's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Votes, holds the state, serves clients, may lead.
@@ -39,12 +38,9 @@ impl Role {
     }
 }
 
-/// One member of the ensemble.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// Its id.
     pub id: ServerId,
-    /// Its role.
     pub role: Role,
     /// Its peer address, `host:port`.
     pub peer: String,
@@ -58,7 +54,6 @@ pub struct Member {
     pub token: u64,
 }
 
-/// The members of the ensemble.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Config {
     /// All members, ordered by id.
@@ -80,7 +75,6 @@ impl Config {
         self.members.iter().filter(|m| m.role.votes()).map(|m| m.id).collect()
     }
 
-    /// The member of this id.
     pub fn member(&self, id: ServerId) -> Option<&Member> {
         self.members.iter().find(|m| m.id == id)
     }
@@ -134,7 +128,6 @@ pub enum ChangeError {
     /// A majority of the new membership is not caught up.
     #[error("the new membership has no live majority")]
     NoQuorum,
-    /// The requested change is invalid.
     #[error("{0}")]
     Invalid(&'static str),
     /// The leadership was lost meanwhile, so the change may or may not happen.
@@ -240,7 +233,6 @@ impl ConfigHistory {
     }
 }
 
-/// Applies `change` to `config`.
 pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeError> {
     let mut next = config.clone();
     match change {

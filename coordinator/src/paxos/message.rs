@@ -15,18 +15,15 @@ use super::value::Value;
 pub struct Envelope {
     /// The ensemble; frames of another one are dropped.
     pub ensemble: EnsembleId,
-    /// The sender.
     pub from: ServerId,
     /// The sender's incarnation.
     pub from_incarnation: Incarnation,
-    /// The recipient.
     pub to: ServerId,
     /// The recipient's incarnation, as far as the sender knows it. A reply must have the current one; a
     /// request need not.
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
-    /// The message.
     pub message: Message,
 }
 
@@ -34,17 +31,9 @@ pub struct Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Report {
     /// Its highest-numbered vote in the slot.
-    Accepted {
-        /// The ballot.
-        ballot: Ballot,
-        /// The value.
-        value: Value,
-    },
+    Accepted { ballot: Ballot, value: Value },
     /// It knows that this value is chosen.
-    Chosen {
-        /// The value.
-        value: Value,
-    },
+    Chosen { value: Value },
 }
 
 /// An acceptor's promise: phase 1b for all slots from `from_slot` on.
@@ -64,14 +53,11 @@ pub struct Promise {
     pub response_id: u64,
     /// The index of this part. A promise counts once all its parts have arrived.
     pub part: u32,
-    /// How many parts there are.
     pub parts: u32,
 }
 
-/// A leader's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness instead gets the
     /// prefix that every full voter knows durably, in accepts too, and may delete its votes up to there.
@@ -111,7 +97,6 @@ pub struct HeartbeatAck {
     pub digest: Digest,
 }
 
-/// The messages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// A pre-vote request: would the recipient promise this ballot? It changes no state.
@@ -138,7 +123,6 @@ pub enum Message {
     },
     /// Phase 1a for all slots from `from_slot` on.
     Prepare {
-        /// The ballot.
         ballot: Ballot,
         /// The first slot of interest.
         from_slot: Slot,
@@ -149,20 +133,15 @@ pub enum Message {
     Promise(Promise),
     /// Phase 2a.
     Accept {
-        /// The ballot.
         ballot: Ballot,
-        /// The slot.
         slot: Slot,
-        /// The value proposed.
         value: Value,
         /// The leader's chosen prefix.
         chosen_upto: Slot,
     },
     /// Phase 2b: the sender's votes in these slots are durable.
     Accepted {
-        /// The ballot.
         ballot: Ballot,
-        /// The slots.
         slots: Vec<SlotRange>,
     },
     /// A prepare or accept was rejected.
@@ -176,9 +155,7 @@ pub enum Message {
         /// The sender's chosen prefix. A candidate below its log floor must catch up first.
         chosen_upto: Slot,
     },
-    /// See [`Heartbeat`].
     Heartbeat(Heartbeat),
-    /// See [`HeartbeatAck`].
     HeartbeatAck(HeartbeatAck),
     /// Requests the chosen values from a slot on.
     FetchChosen {
@@ -189,7 +166,6 @@ pub enum Message {
     Chosen {
         /// The slot of the first value.
         first: Slot,
-        /// The values.
         values: Vec<Value>,
         /// The sender's chosen prefix.
         chosen_upto: Slot,
@@ -203,14 +179,12 @@ pub enum Message {
     },
     /// Requests a chunk of that snapshot.
     SnapFetch {
-        /// The snapshot.
         slot: Slot,
         /// The chunk's offset.
         offset: u64,
     },
     /// A chunk of a snapshot.
     SnapChunk {
-        /// The snapshot.
         slot: Slot,
         /// The chunk's offset.
         offset: u64,
@@ -221,7 +195,6 @@ pub enum Message {
     },
     /// A follower's entries for the leader to propose.
     Forward {
-        /// The entries.
         entries: Vec<Bytes>,
     },
     /// Requests the slot that a read which starts now must wait for.
@@ -233,7 +206,6 @@ pub enum Message {
     ReadIndexOk {
         /// As in the request.
         id: u64,
-        /// The slot.
         slot: Slot,
     },
     /// The sender does not lead, or can't confirm that it does.

@@ -12,17 +12,14 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// The clock's zero.
     pub const ZERO: Self = Self { micros: 0 };
     /// Later than every moment: "never".
     pub const NEVER: Self = Self { micros: u64::MAX };
 
-    /// The moment `micros` microseconds after the clock's zero.
     pub const fn from_micros(micros: u64) -> Self {
         Self { micros }
     }
 
-    /// The moment `millis` milliseconds after the clock's zero.
     pub const fn from_millis(millis: u64) -> Self {
         Self { micros: millis * 1000 }
     }

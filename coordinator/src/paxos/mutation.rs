@@ -3,7 +3,6 @@
 //!
 //! Without the feature `mutants`, [`Mutations`] has no state and every check is false at compile time.
 
-/// The deliberate bugs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     /// A promise is sent before it is on disk.
@@ -35,7 +34,6 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// All of them.
     pub const ALL: [Self; 13] = [
         Self::PromiseNotDurable,
         Self::VoteNotDurable,
@@ -73,13 +71,11 @@ impl Mutations {
         Self { planted: Some(mutation) }
     }
 
-    /// Whether this bug is enabled.
     #[cfg(any(test, feature = "mutants"))]
     pub fn has(self, mutation: Mutation) -> bool {
         self.planted == Some(mutation)
     }
 
-    /// Whether this bug is enabled: never.
     #[cfg(not(any(test, feature = "mutants")))]
     pub const fn has(self, _mutation: Mutation) -> bool {
         false

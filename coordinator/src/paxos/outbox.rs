@@ -16,12 +16,7 @@ pub(super) enum Held {
     /// A promise, prepare or acknowledgement.
     Send(Envelope),
     /// A vote, for the owner of the ballot, who may be this server.
-    Vote {
-        /// The ballot.
-        ballot: Ballot,
-        /// The slot.
-        slot: Slot,
-    },
+    Vote { ballot: Ballot, slot: Slot },
     /// This server's own promise to its own candidacy.
     OwnPromise(Ballot),
 }

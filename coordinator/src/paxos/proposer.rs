@@ -70,7 +70,6 @@ pub(super) struct View<'a> {
     pub learner: &'a Learner,
     /// The voters of each slot.
     pub configs: &'a ConfigHistory,
-    /// The settings.
     pub options: &'a Options,
     /// Whether this server's own disk is idle, so that a batch would not wait for it.
     pub disk_free: bool,
@@ -120,12 +119,10 @@ impl Proposer {
         }
     }
 
-    /// Its ballot.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    /// Its promises.
     pub fn promises(&self) -> &Promises {
         &self.promises
     }

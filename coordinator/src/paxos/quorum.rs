@@ -16,7 +16,6 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// No votes yet.
     pub fn new() -> Self {
         Self::default()
     }
@@ -26,12 +25,10 @@ impl Tally {
         self.votes.insert(server);
     }
 
-    /// Whether `server` has voted.
     pub fn has(&self, server: ServerId) -> bool {
         self.votes.contains(&server)
     }
 
-    /// Whether a majority of `voters` has voted.
     pub fn is_majority_of(&self, voters: &BTreeSet<ServerId>) -> bool {
         !voters.is_empty() && self.votes.intersection(voters).count() >= majority(voters.len())
     }

@@ -16,14 +16,12 @@ pub enum Value {
     Noop,
     /// The first new value of each leadership; the latest applied one names the leadership epoch.
     LeaderStart {
-        /// The leader's ballot.
         ballot: Ballot,
         /// The leader's wall clock, never before that of an earlier value.
         time: Timestamp,
     },
     /// A new membership, which governs from alpha slots later.
     Config {
-        /// The membership.
         config: Arc<Config>,
         /// The leader's wall clock, never before that of an earlier value.
         time: Timestamp,
@@ -42,7 +40,6 @@ pub struct Batch {
 }
 
 impl Value {
-    /// A batch of `entries` at `time`.
     pub fn batch(time: Timestamp, entries: Vec<Bytes>) -> Self {
         Self::Batch(Arc::new(Batch { time, entries }))
     }
@@ -56,7 +53,6 @@ impl Value {
         }
     }
 
-    /// The membership, if it is one.
     pub fn config(&self) -> Option<&Arc<Config>> {
         match self {
             Self::Config { config, .. } => Some(config),

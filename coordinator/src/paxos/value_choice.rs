@@ -63,7 +63,6 @@ impl Promises {
         Self { ballot, from, complete: BTreeMap::new(), partial: BTreeMap::new(), mutations }
     }
 
-    /// The ballot.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
@@ -121,7 +120,6 @@ impl Promises {
         self.complete.get(&server).is_some_and(|complete| slot >= complete.certain_below)
     }
 
-    /// Whether a majority of `voters` has promised.
     pub fn is_majority_of(&self, voters: &BTreeSet<ServerId>) -> bool {
         !voters.is_empty() && voters.iter().filter(|v| self.has(**v)).count() >= majority(voters.len())
     }

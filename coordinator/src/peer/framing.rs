@@ -74,7 +74,6 @@ impl FramedSocket {
     }
 }
 
-/// Sets the options of a socket between servers.
 pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     // A peer can vanish and return at another address. Without this the kernel would retransmit to the old

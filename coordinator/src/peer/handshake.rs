@@ -16,7 +16,6 @@ use crate::paxos::membership::{Change, Config, MEMBERS_LIMIT};
 /// The first bytes of a peer connection; the last digit is the protocol version.
 const MAGIC: u64 = u64::from_be_bytes(*b"lgpeer02");
 
-/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Channel {
     /// The Paxos messages that must not be delayed.
@@ -55,12 +54,15 @@ pub(crate) enum PeerRequest {
     Change(Change),
     /// Transfers the leadership to this server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
-    /// A client's `reconfig`.
     Reconfig(ReconfigRequest),
     /// Requests the server's part of the secret exchange. It needs no authentication.
-    Announcement { needs_secret: bool },
+    Announcement {
+        needs_secret: bool,
+    },
     /// Requests the sealed policy.
-    Policy { for_witness: bool },
+    Policy {
+        for_witness: bool,
+    },
     /// Requests the clients that mode `required` would reject.
     Unauthenticated,
 }
@@ -96,22 +98,17 @@ pub(crate) struct ServerInfo {
     pub bulk_port: u16,
     /// Its client address: host and port, or only `:port` for the peer to complete. Empty for a witness.
     pub client: String,
-    /// Whether it is a witness.
     pub witness: bool,
-    /// Its zone.
     pub zone: String,
     /// Its ensemble's first membership.
     pub founding: Config,
-    /// The current membership.
     pub config: Config,
     /// Its view of the leader.
     pub leader: ServerId,
 }
 
-/// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PeerResponse {
-    /// The response to `Info`.
     ServerInfo(Box<ServerInfo>),
     /// The change is in force.
     Done,

@@ -42,7 +42,6 @@ const UNAUTHENTICATED_FRAME_LIMIT: usize = 16 << 10;
 pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured ensemble, or has lost its disk, needs the cluster \
      secret: copy the file `secret` from another server's data directory, and start with --secret FILE";
 
-/// A request with the channel for its response.
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     pub request: PeerRequest,
@@ -72,7 +71,6 @@ pub(crate) struct Shared {
     pub log: ClientLog,
 }
 
-/// Why a connection has ended.
 enum End {
     Broken(io::Error),
     Rejected(Reason),

@@ -46,7 +46,6 @@ const DIAL_DEADLINE: Duration = Duration::from_secs(2);
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
 /// The first backoff between two dials. It doubles.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-/// The longest backoff.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The deadline for a request that changes the membership or the leader, which takes time.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -88,7 +87,6 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Starts without links.
     pub fn new(trust: Trust, identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
         Self { trust, identity, events, links: BTreeMap::new() }
     }

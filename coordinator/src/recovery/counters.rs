@@ -28,7 +28,6 @@ fn state_paths(tree: &Tree, root: &str) -> Vec<String> {
     tree.paths().filter(|path| path.strip_prefix(&topics).is_some_and(is_state)).map(str::to_owned).collect()
 }
 
-/// The states of all partitions.
 pub(super) fn partitions(tree: &Tree) -> Vec<PartitionState> {
     let paths = chroots(tree).into_iter().flat_map(|root| state_paths(tree, &root));
     paths.filter_map(|path| PartitionState::from_bytes(&tree.data(&path)?).ok()).collect()

@@ -41,7 +41,6 @@ pub enum RecoveryError {
     /// It has no tree.
     #[error("{} belongs to a witness, which holds no tree; recover a full server", .0.display())]
     Witness(PathBuf),
-    /// It can't be read or written.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
 }
@@ -49,9 +48,7 @@ pub enum RecoveryError {
 /// A summary of a survivor's state.
 #[derive(Clone, Debug)]
 pub struct Preview {
-    /// The ensemble that it belongs to.
     pub ensemble: EnsembleId,
-    /// Its server id.
     pub server: u16,
     /// Its last slot.
     pub slot: u64,
@@ -64,11 +61,9 @@ pub struct Preview {
     pub unconfirmed: usize,
     /// Whether corruption has destroyed votes.
     pub has_lost_votes: bool,
-    /// The nodes of the tree.
     pub nodes: usize,
     /// The sessions, which all end.
     pub sessions: usize,
-    /// The number of partitions.
     pub partitions: usize,
     /// For each broker, the number of partitions for which it is in sync or eligible to lead.
     pub in_sync: BTreeMap<BrokerId, usize>,
@@ -143,7 +138,6 @@ impl Survivor {
         Ok(Self { config: Config::clone(configs.latest().1), file, ledger, tree, preview })
     }
 
-    /// The summary of its state.
     pub const fn preview(&self) -> &Preview {
         &self.preview
     }

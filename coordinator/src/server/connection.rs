@@ -46,7 +46,6 @@ pub(crate) struct Lanes {
     pub ordinary: mpsc::Sender<Input>,
 }
 
-/// The resource limits of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
     /// The longest frame in bytes.
@@ -61,11 +60,9 @@ pub(crate) struct Limits {
     pub trust: Trust,
 }
 
-/// Why a connection has ended.
 enum End {
     /// It broke, or the client closed it.
     Closed(io::Error),
-    /// The server has rejected the client.
     Rejected(Reason),
 }
 
@@ -241,7 +238,6 @@ async fn fill(mut read: &Stream, buffer: &mut BytesMut) -> io::Result<()> {
     }
 }
 
-/// Reads a client's requests.
 struct RequestReader<'a> {
     decoder: FrameDecoder,
     connection: ConnectionId,
@@ -289,7 +285,6 @@ impl RequestReader<'_> {
     }
 }
 
-/// The reason for an invalid frame length.
 const fn why(error: FrameError) -> Reason {
     match error {
         FrameError::Oversize { length, limit } => Reason::TooLong { bytes: length, most: limit },

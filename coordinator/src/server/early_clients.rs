@@ -44,7 +44,6 @@ impl EarlyClients {
         }
     }
 
-    /// The connections that are still waiting.
     pub fn into_waiting(self) -> Vec<(TcpStream, SocketAddr)> {
         self.waiting
     }

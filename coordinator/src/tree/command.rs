@@ -76,45 +76,32 @@ impl CreateKind {
 /// One client's write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Creates a node.
     Create {
-        /// The node's path.
         path: String,
         /// Its data; null differs from empty.
         data: Option<Bytes>,
-        /// The node's ACL.
         acl: Vec<Acl>,
-        /// The kind of node.
         kind: CreateKind,
     },
-    /// Deletes a node.
     Delete {
-        /// The node's path.
         path: String,
         /// The expected version, or -1.
         version: i32,
     },
-    /// Replaces a node's data.
     SetData {
-        /// The node's path.
         path: String,
-        /// The new data.
         data: Option<Bytes>,
         /// The expected version, or -1.
         version: i32,
     },
-    /// Replaces a node's ACL.
     SetAcl {
-        /// The node's path.
         path: String,
-        /// The new ACL.
         acl: Vec<Acl>,
         /// The expected ACL version, or -1.
         version: i32,
     },
     /// Checks a node's version, inside a multi.
     Check {
-        /// The node's path.
         path: String,
         /// The expected version, or -1.
         version: i32,
@@ -141,44 +128,36 @@ pub enum Command {
     },
     /// Moves a session to a new connection, whose client has shown the password.
     Attach {
-        /// The session.
         session: SessionId,
         /// The expected fence. The entry has no effect if the session has moved since.
         before: Fence,
-        /// The new fence.
         fence: Fence,
     },
     /// Closes a session at its client's request.
     Close {
-        /// The session.
         session: SessionId,
         /// The entry's position among those of the session.
         stamp: Stamp,
     },
     /// Expires a session.
     Expire {
-        /// The session.
         session: SessionId,
         /// The ballot of the leader that has timed it out.
         epoch: u64,
     },
     /// A client's write.
     Write {
-        /// The client's session.
         session: SessionId,
         /// The entry's position among those of the session.
         stamp: Stamp,
         /// The client's authenticated identities.
         ids: Vec<Id>,
-        /// The write.
         write: Write,
     },
     /// Deletes a container, TTL or lingering node, if it is still unused.
     Remove {
-        /// The node's path.
         path: String,
     },
-    /// Does nothing.
     Noop,
 }
 
@@ -187,12 +166,10 @@ pub enum Command {
 pub struct Entry {
     /// The proposer's clock, in milliseconds since 1970; the tree never lets time go back.
     pub time_ms: i64,
-    /// The command.
     pub command: Command,
 }
 
 impl Command {
-    /// The command's bytes.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
         match self {
@@ -234,10 +211,6 @@ impl Command {
         out.into()
     }
 
-    /// Decodes a command.
-    ///
-    /// # Errors
-    /// `Malformed`.
     pub fn decode(bytes: &[u8]) -> Result<Self, TreeError> {
         let mut reader = Reader(bytes);
         if reader.u8()? != VERSION {
@@ -275,10 +248,6 @@ impl Entry {
         out.into()
     }
 
-    /// Decodes an entry.
-    ///
-    /// # Errors
-    /// `Malformed`.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, TreeError> {
         let time_ms = bytes.try_get_i64().map_err(|_| TreeError::Malformed)?;
         Ok(Self { time_ms, command: Command::decode(bytes)? })

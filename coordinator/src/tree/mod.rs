@@ -78,14 +78,11 @@ pub enum TreeError {
 pub enum Outcome {
     /// A session was created or moved.
     Session(SessionId),
-    /// A node was created.
     Created {
         /// Its path, including a sequence number.
         path: String,
-        /// Its stat.
         stat: Stat,
     },
-    /// A node was changed.
     Changed(Stat),
     /// A node was deleted or checked, or a session ended.
     Done,
@@ -96,16 +93,12 @@ pub enum Outcome {
 /// The result of one part of a multi.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// A node was created.
     Created {
         /// Its path, including a sequence number.
         path: String,
-        /// Its stat.
         stat: Stat,
     },
-    /// A node was changed.
     Changed(Stat),
-    /// A node was deleted.
     Deleted,
     /// A version check has passed.
     Checked,
@@ -117,7 +110,6 @@ pub enum Part {
 /// A change of a node, for its watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEvent {
-    /// The event's type and path.
     pub event: WatchEvent,
     /// The node's ACL at that time. Only clients that may read the node are notified.
     acl: SharedAcl,
@@ -135,7 +127,6 @@ impl NodeEvent {
 pub struct Applied {
     /// The entry's zxid, or the last one if the entry takes none.
     pub zxid: Zxid,
-    /// The result.
     pub outcome: Result<Outcome, ErrorCode>,
     /// The watch events, in order.
     pub events: Vec<NodeEvent>,
@@ -243,7 +234,6 @@ impl Tree {
         self.epoch
     }
 
-    /// How many nodes there are.
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
@@ -253,17 +243,14 @@ impl Tree {
         self.data_bytes
     }
 
-    /// The number of ephemeral nodes.
     pub fn ephemeral_count(&self) -> usize {
         self.sessions.values().map(|session| session.ephemerals.len()).sum()
     }
 
-    /// The number of sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// All sessions with their timeouts.
     pub fn sessions(&self) -> Vec<(SessionId, u32)> {
         self.sessions.iter().map(|(id, session)| (*id, session.timeout_ms)).collect()
     }
@@ -278,33 +265,21 @@ impl Tree {
         self.sessions.get(&session).map(|session| session.timeout_ms)
     }
 
-    /// A node's data and stat.
-    ///
-    /// # Errors
-    /// `NO_NODE`, `NO_AUTH`.
     pub fn get_data(&self, path: &str, ids: &[Id]) -> Result<(Option<Bytes>, Stat), ErrorCode> {
         let node = self.readable(path, ids)?;
         Ok((node.bytes(), node.stat()))
     }
 
-    /// A node's stat.
-    ///
-    /// # Errors
-    /// `NO_NODE`, `NO_AUTH`.
     pub fn exists(&self, path: &str, ids: &[Id]) -> Result<Stat, ErrorCode> {
         self.readable(path, ids).map(Node::stat)
     }
 
     /// Checks that a client with these identities may set the node's data.
-    ///
-    /// # Errors
-    /// `NO_NODE`, `NO_AUTH`.
     pub fn may_write(&self, path: &str, ids: &[Id]) -> Result<(), ErrorCode> {
         let node = self.find(path).ok_or(ErrorCode::NO_NODE)?;
         if acl::allows(&node.acl, perms::WRITE, ids) { Ok(()) } else { Err(ErrorCode::NO_AUTH) }
     }
 
-    /// The data and stat of the config node.
     pub fn config_node(&self) -> (Option<Bytes>, Stat) {
         self.find(CONFIG).map_or_else(Default::default, |node| (node.bytes(), node.stat()))
     }
@@ -320,9 +295,6 @@ impl Tree {
     }
 
     /// A node's children, sorted, and its stat.
-    ///
-    /// # Errors
-    /// `NO_NODE`, `NO_AUTH`.
     pub fn children(&self, path: &str, ids: &[Id]) -> Result<(Vec<String>, Stat), ErrorCode> {
         let node = self.readable(path, ids)?;
         Ok((self.names_below(path, node), node.stat()))
@@ -366,9 +338,6 @@ impl Tree {
     }
 
     /// A node's ACL and stat. Digests are shown only to clients with the admin permission.
-    ///
-    /// # Errors
-    /// `NO_NODE`, `NO_AUTH`.
     pub fn get_acl(&self, path: &str, ids: &[Id]) -> Result<(Vec<Acl>, Stat), ErrorCode> {
         let node = self.find(path).ok_or(ErrorCode::NO_NODE)?;
         let may_admin = acl::allows(&node.acl, perms::ADMIN, ids);
@@ -390,9 +359,6 @@ impl Tree {
     }
 
     /// How many nodes are below `path`.
-    ///
-    /// # Errors
-    /// `NO_NODE`, `NO_AUTH`.
     pub fn descendants(&self, path: &str, ids: &[Id]) -> Result<usize, ErrorCode> {
         self.readable(path, ids)?;
         Ok(self.below(path).count())

@@ -14,7 +14,6 @@ const COPIED: usize = 1024;
 /// What deletes a node automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// Nothing.
     None,
     /// The end of its session.
     Ephemeral(SessionId),
@@ -24,7 +23,6 @@ pub(super) enum Owner {
     Ttl(i64),
     /// The end of the lock-delay of its expired session.
     Lingering {
-        /// The expired session.
         session: SessionId,
         /// The tree's time from which it may be deleted.
         until_ms: i64,
@@ -38,7 +36,6 @@ impl Owner {
     }
 }
 
-/// A node.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     /// Null differs from empty.
@@ -54,7 +51,6 @@ pub(super) struct Node {
     /// Children ever created: the next sequential child's number.
     pub creates: i32,
     pub owner: Owner,
-    /// The number of its children.
     pub children: i32,
 }
 

@@ -57,7 +57,6 @@ impl Tree {
         str::from_utf8(node.data.as_deref()?).ok()?.parse().ok()
     }
 
-    /// The number of a session's ephemeral nodes.
     pub(crate) fn ephemeral_count_of(&self, session: SessionId) -> usize {
         self.sessions.get(&session).map_or(0, |session| session.ephemerals.len())
     }

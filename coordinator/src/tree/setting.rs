@@ -22,7 +22,6 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// The setting of this path.
     pub fn at(path: &str) -> Option<Self> {
         match path {
             "/zookeeper/loggos/linger" => Some(Self::Linger),

@@ -24,7 +24,6 @@ const VERSION: u8 = 4;
 const WITHOUT_BESIDE: u8 = 3;
 
 impl Tree {
-    /// Serialises the tree.
     pub fn snapshot(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.data_bytes + self.nodes.len() * 128);
         out.put_u32(MAGIC);
@@ -45,10 +44,6 @@ impl Tree {
         out
     }
 
-    /// Restores a tree from a snapshot.
-    ///
-    /// # Errors
-    /// `Corrupt` and `Malformed`.
     pub fn restore(bytes: &[u8]) -> Result<Self, TreeError> {
         let (bytes, crc) = bytes.split_last_chunk::<4>().ok_or(TreeError::Malformed)?;
         if crc32fast::hash(bytes).to_be_bytes() != *crc {

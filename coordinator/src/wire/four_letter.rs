@@ -17,9 +17,7 @@ pub(crate) const VERSION: &str =
 /// The response of a server that isn't serving.
 pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
-/// A four-letter word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the words are their own names")]
 pub(crate) enum Word {
     Ruok,
     Isro,
@@ -47,7 +45,6 @@ pub(crate) enum Word {
 pub(crate) const TRACE_MASK: i64 = 0b1_0011_0010;
 
 impl Word {
-    /// Parses a word.
     pub fn of_bytes(bytes: &[u8; 4]) -> Option<Self> {
         Some(match bytes {
             b"ruok" => Self::Ruok,
@@ -155,7 +152,6 @@ impl Default for Sizes {
 }
 
 impl Sizes {
-    /// Records a size.
     pub fn note(&mut self, bytes: usize) {
         self.last = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.least = if self.least < 0 { self.last } else { self.least.min(self.last) };
@@ -212,7 +208,6 @@ impl Default for Last {
 }
 
 impl Last {
-    /// Records a reply.
     pub fn note(&mut self, (op, xid, zxid): (i32, i32, i64), at_ms: i64, took: Duration) {
         self.operation = operation(op);
         // Pings and the like have fixed negative xids.
@@ -266,7 +261,6 @@ pub(crate) fn respond(word: Word, report: &Report) -> String {
 }
 
 impl Report {
-    /// Whether clients are served.
     pub fn serves(&self) -> bool {
         !matches!(self.mode, "looking" | "removed")
     }

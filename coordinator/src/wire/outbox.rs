@@ -35,7 +35,6 @@ pub(crate) trait Socket: Send + Sync {
 /// Unsent bytes of all clients of a server.
 pub(crate) type Unsent = Arc<AtomicUsize>;
 
-/// One client's outbox.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     state: Mutex<State>,
@@ -123,7 +122,6 @@ impl Outbox {
         }
     }
 
-    /// See [`Socket::acknowledge`].
     pub fn acknowledge(&self) {
         if let Some(socket) = self.socket() {
             socket.acknowledge();

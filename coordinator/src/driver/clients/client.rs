@@ -19,10 +19,8 @@ use crate::wire::four_letter::Last;
 use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Shape, Transport};
 
-/// The result of a request.
 pub(super) type Outcome = Result<Reply, ErrorCode>;
 
-/// A connected client.
 pub(super) struct Client {
     pub outbox: Arc<Outbox>,
     pub peer: SocketAddr,

@@ -123,7 +123,6 @@ impl Clients {
         self.by_session.keys().copied()
     }
 
-    /// Whether more requests may be read.
     pub const fn has_capacity(&self) -> bool {
         self.unapplied < UNAPPLIED_MAX
     }
@@ -212,7 +211,7 @@ impl Clients {
                     count += 1;
                 }
             }
-            metrics::notifications(count);
+            metrics::NOTIFICATIONS.increment(count);
         }
     }
 

@@ -260,7 +260,7 @@ impl Clients {
                     missed: Vec::new(),
                 };
                 let outcome = reader.read(request);
-                metrics::notifications(reader.missed.len());
+                metrics::NOTIFICATIONS.increment(reader.missed.len() as u64);
                 for event in reader.missed {
                     // Events that a client missed while it was disconnected have no zxid.
                     client.outbox.queue(|out| encode_notification(out, Zxid::new(-1), &event));

@@ -30,10 +30,6 @@ pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     out.put_u32(crc);
 }
 
-/// Decodes a frame.
-///
-/// # Errors
-/// If it is malformed or fails its checksum.
 pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
     if frame.len() < OVERHEAD {
         return Err(CodecError::Short);

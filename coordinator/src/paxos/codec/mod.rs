@@ -32,19 +32,14 @@ const HISTORY_LIMIT: usize = 1024;
 /// Why bytes can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// They end too early.
     #[error("the bytes end too early")]
     Short,
-    /// Bytes remain after the end.
     #[error("there are bytes after the end")]
     Long,
-    /// The checksum is wrong.
     #[error("the checksum is wrong")]
     Checksum,
-    /// They are of another version.
     #[error("version {0} is not known here")]
     Version(u8),
-    /// A field has an invalid value.
     #[error("{0} is out of range")]
     Range(&'static str),
 }
@@ -54,32 +49,26 @@ pub enum CodecError {
 pub(crate) struct Reader(Bytes);
 
 impl Reader {
-    /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Self {
         Self(bytes)
     }
 
-    /// One byte.
     pub fn u8(&mut self) -> Result<u8, CodecError> {
         self.0.try_get_u8().map_err(|_| CodecError::Short)
     }
 
-    /// Two bytes.
     pub fn u16(&mut self) -> Result<u16, CodecError> {
         self.0.try_get_u16().map_err(|_| CodecError::Short)
     }
 
-    /// Four bytes.
     pub fn u32(&mut self) -> Result<u32, CodecError> {
         self.0.try_get_u32().map_err(|_| CodecError::Short)
     }
 
-    /// Eight bytes.
     pub fn u64(&mut self) -> Result<u64, CodecError> {
         self.0.try_get_u64().map_err(|_| CodecError::Short)
     }
 
-    /// Sixteen bytes.
     pub fn u128(&mut self) -> Result<u128, CodecError> {
         self.0.try_get_u128().map_err(|_| CodecError::Short)
     }
@@ -93,17 +82,14 @@ impl Reader {
         }
     }
 
-    /// A slot.
     pub fn slot(&mut self) -> Result<Slot, CodecError> {
         self.u64().map(Slot::new)
     }
 
-    /// A ballot.
     pub fn ballot(&mut self) -> Result<Ballot, CodecError> {
         self.u64().map(Ballot::from_raw)
     }
 
-    /// A server id.
     pub fn server(&mut self) -> Result<ServerId, CodecError> {
         self.u16().map(ServerId::new)
     }
@@ -173,7 +159,6 @@ pub(crate) fn put_list<T>(
     items.for_each(|item| put(out, item));
 }
 
-/// Appends a value.
 pub fn put_value(out: &mut BytesMut, value: &Value) {
     match value {
         Value::Noop => out.put_u8(0),
@@ -217,13 +202,11 @@ fn take_time(reader: &mut Reader) -> Result<Timestamp, CodecError> {
     reader.u64().map(|raw| Timestamp::new(raw.cast_signed()))
 }
 
-/// Appends a membership.
 pub(crate) fn put_config(out: &mut BytesMut, config: &Config) {
     out.put_u16(config.next_id.raw());
     put_list(out, config.members.iter(), put_member);
 }
 
-/// Reads a membership back.
 pub(crate) fn take_config(reader: &mut Reader) -> Result<Config, CodecError> {
     let next_id = reader.server()?;
     let members = reader.list(MEMBERS_LIMIT, take_member)?;
@@ -233,7 +216,6 @@ pub(crate) fn take_config(reader: &mut Reader) -> Result<Config, CodecError> {
     Ok(Config { members, next_id })
 }
 
-/// Appends a role.
 pub(crate) fn put_role(out: &mut BytesMut, role: Role) {
     out.put_u8(match role {
         Role::Voter => 0,
@@ -243,7 +225,6 @@ pub(crate) fn put_role(out: &mut BytesMut, role: Role) {
     });
 }
 
-/// Reads a role back.
 pub(crate) fn take_role(reader: &mut Reader) -> Result<Role, CodecError> {
     match reader.u8()? {
         0 => Ok(Role::Voter),
@@ -254,7 +235,6 @@ pub(crate) fn take_role(reader: &mut Reader) -> Result<Role, CodecError> {
     }
 }
 
-/// Appends a member.
 pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     out.put_u16(member.id.raw());
     put_role(out, member.role);
@@ -265,7 +245,6 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     out.put_u64(member.token);
 }
 
-/// Reads a member back.
 pub(crate) fn take_member(reader: &mut Reader) -> Result<Member, CodecError> {
     Ok(Member {
         id: reader.server()?,
@@ -278,7 +257,6 @@ pub(crate) fn take_member(reader: &mut Reader) -> Result<Member, CodecError> {
     })
 }
 
-/// A record of the ledger as bytes.
 pub fn encode_record(record: &Record) -> Bytes {
     let mut out = BytesMut::with_capacity(32 + record.value().weight());
     out.put_u8(VERSION);
@@ -291,10 +269,6 @@ pub fn encode_record(record: &Record) -> Bytes {
     out.freeze()
 }
 
-/// Reads a record back.
-///
-/// # Errors
-/// If it is malformed.
 pub fn decode_record(bytes: Bytes) -> Result<Record, CodecError> {
     let mut reader = Reader::new(bytes);
     reader.version()?;
@@ -315,10 +289,6 @@ pub fn encode_config(config: &Config) -> Bytes {
     out.freeze()
 }
 
-/// Reads a membership back.
-///
-/// # Errors
-/// If it is malformed.
 pub fn decode_config(bytes: Bytes) -> Result<Config, CodecError> {
     let mut reader = Reader::new(bytes);
     reader.version()?;
@@ -337,10 +307,7 @@ pub fn encode_history(history: &ConfigHistory) -> Bytes {
     out.freeze()
 }
 
-/// Reads the memberships back; `alpha` is the ensemble's.
-///
-/// # Errors
-/// If they are malformed.
+/// `alpha` is the ensemble's.
 pub fn decode_history(bytes: Bytes, alpha: u64) -> Result<ConfigHistory, CodecError> {
     let mut reader = Reader::new(bytes);
     reader.version()?;

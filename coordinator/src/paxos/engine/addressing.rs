@@ -14,7 +14,6 @@ pub(super) enum Admission {
     /// A request to an earlier incarnation of this server. It is dropped, but its sender must learn the
     /// current one.
     StaleIncarnation,
-    /// Valid.
     Admitted,
     /// Valid, and the first message from a new incarnation of its sender.
     NewIncarnation,
@@ -56,7 +55,6 @@ impl Addressing {
         }
     }
 
-    /// An envelope around `message`.
     pub fn envelope(&self, to: ServerId, message: Message) -> Envelope {
         Envelope {
             ensemble: self.identity.ensemble,

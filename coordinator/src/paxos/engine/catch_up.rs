@@ -85,7 +85,6 @@ impl Engine {
         self.addressing.send(step.actions, from, Message::Chosen { first, values, chosen_upto });
     }
 
-    /// Handles the response to a fetch.
     pub(super) fn on_chosen(
         &mut self,
         step: &mut Step<'_>,

@@ -19,7 +19,6 @@ use crate::paxos::value_choice::Promises;
 
 /// The base of the random backoff, which doubles with each failed candidacy.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// The longest backoff.
 const BACKOFF_LIMIT: Duration = Duration::from_secs(2);
 /// This many doublings reach the limit.
 const DOUBLINGS_LIMIT: u32 = 6;

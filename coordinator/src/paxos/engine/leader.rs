@@ -36,7 +36,6 @@ pub(super) struct Progress {
     pub heard: Moment,
 }
 
-/// A leadership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leadership {
     pub proposer: Proposer,

@@ -307,7 +307,6 @@ impl Engine {
         }
     }
 
-    /// The memberships that are known here.
     pub const fn configs(&self) -> &ConfigHistory {
         &self.configs
     }

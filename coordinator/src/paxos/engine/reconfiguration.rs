@@ -36,7 +36,6 @@ impl PendingChange {
 }
 
 impl Engine {
-    /// Handles a requested membership change.
     pub(super) fn reconfigure(&mut self, step: &mut Step<'_>, id: RequestId, change: &Change) {
         match self.begin_change(step.at(), Some(id), change) {
             Ok(true) => {}

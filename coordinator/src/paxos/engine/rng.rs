@@ -9,7 +9,6 @@ pub(super) struct Rng {
 }
 
 impl Rng {
-    /// The sequence of this seed.
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }

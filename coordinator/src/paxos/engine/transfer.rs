@@ -19,7 +19,6 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// Its deadline.
     pub fn until(&self) -> Moment {
         self.until
     }

@@ -23,7 +23,6 @@ use rules::{Action, Grant};
 
 /// The first pause between rounds. It doubles while nothing changes.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The interval between warnings about a round that fails.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -79,18 +78,13 @@ impl SecretExchange {
 
     pub fn set_list(&self, list: ServerList) {
         self.state.lock().list = list;
-        self.wake();
+        self.wake.notify_one();
     }
 
     /// The policy node has changed.
     pub fn set_record(&self, record: Bytes) {
         let mut state = self.state.lock();
         (state.record, state.is_record_new) = (record, true);
-        self.wake();
-    }
-
-    /// Triggers another round.
-    fn wake(&self) {
         self.wake.notify_one();
     }
 
@@ -103,7 +97,7 @@ impl SecretExchange {
     pub fn announce(&self, needs_secret: bool) -> Option<Announcement> {
         let is_first = self.key.get().is_none() && self.key.set(LegacyExchangeKey::generate()).is_ok();
         if is_first || needs_secret {
-            self.wake();
+            self.wake.notify_one();
         }
         self.announcement()
     }

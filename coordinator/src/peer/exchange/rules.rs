@@ -26,7 +26,6 @@ pub(crate) struct Announcement {
     /// The public ids of the secrets that it trusts.
     pub secret_ids: Vec<String>,
     pub epoch: u64,
-    /// Whether its mode is `required`.
     pub is_required: bool,
     /// Whether its mode is `local`. It takes part only because another server of its ensemble is exposed.
     pub is_local: bool,
