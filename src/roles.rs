@@ -117,7 +117,7 @@ async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> R
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
-    let broker = Broker::start_with(broker_options, trust.clone()).await?;
+    let broker = Broker::start(broker_options, trust.clone()).await?;
     let ensemble = coordinator_options(&options.common.data_dir, &options.ensemble)?;
     if ensemble.spans_machines() || host_address::towards(&options.coordinator).is_some() {
         broker

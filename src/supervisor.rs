@@ -294,7 +294,7 @@ impl Parts {
         tracing::info!("the disk works again; the broker restarts to recover its logs");
         self.guard.stopping();
         part.stop().await;
-        let started = Broker::start_with(part.options.clone(), self.trust.clone()).await;
+        let started = Broker::start(part.options.clone(), self.trust.clone()).await;
         part.handle = part.restart.started("broker", started.map_err(StartError::from));
         part.handle.is_some()
     }

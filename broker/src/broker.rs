@@ -67,10 +67,8 @@ const CLOSE_SESSION_DEADLINE: Duration = Duration::from_millis(200);
 /// How long the last requests may take at shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A broker.
 pub struct Broker;
 
-/// A running broker.
 pub struct BrokerHandle {
     id: BrokerId,
     identity: Identity,
@@ -96,18 +94,7 @@ impl Broker {
     /// Starts a broker: recovers its logs, registers, applies its partitions' roles and serves.
     ///
     /// The future is boxed so that it is compiled once, with this crate.
-    ///
-    /// # Errors
-    /// A message that names the option and the fix.
-    pub fn start(options: BrokerOptions) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
-        Self::start_with(options, Trust::default())
-    }
-
-    /// As [`Broker::start`], with the security mode and the secret of its server.
-    ///
-    /// # Errors
-    /// A message that names the option and the fix.
-    pub fn start_with(
+    pub fn start(
         options: BrokerOptions,
         trust: Trust,
     ) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
@@ -267,7 +254,6 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
 }
 
 impl BrokerHandle {
-    /// Where clients connect.
     pub const fn kafka_addr(&self) -> SocketAddr {
         self.address
     }
@@ -277,22 +263,18 @@ impl BrokerHandle {
         &self.listeners
     }
 
-    /// Its checks of passwords, tokens and certificates.
     pub fn authentication(&self) -> Arc<Authentication> {
         Arc::clone(&self.authentication)
     }
 
-    /// Its dialer for connections to other brokers.
     pub fn dialer(&self) -> Dialer {
         self.dialer.clone()
     }
 
-    /// Its id.
     pub const fn broker_id(&self) -> BrokerId {
         self.id
     }
 
-    /// Its ACLs, users and audit log.
     pub fn security(&self) -> Arc<Security> {
         Arc::clone(&self.security)
     }
@@ -302,7 +284,6 @@ impl BrokerHandle {
         Arc::clone(&self.facts)
     }
 
-    /// Its disk's health.
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.table.disk_health()
     }
@@ -317,7 +298,6 @@ impl BrokerHandle {
         self.table.lease().holds(clock::moment())
     }
 
-    /// How many replicas it hosts.
     pub fn partitions(&self) -> usize {
         self.table.all().len()
     }
@@ -411,7 +391,6 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
     Ok(dir)
 }
 
-/// Applies each new view to the table.
 async fn follow(metadata: Metadata, table: Arc<Table>) {
     let mut views = metadata.changes();
     loop {
@@ -421,7 +400,11 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
         match done {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                retry_or_report(&error);
+                if error.takes_offline() {
+                    tracing::error!(%error, "can't create or delete partitions: the log directory is offline; check the disk");
+                } else {
+                    tracing::warn!(%error, "can't create or delete partitions; retrying");
+                }
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
@@ -430,14 +413,6 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
         if views.changed().await.is_err() {
             return;
         }
-    }
-}
-
-fn retry_or_report(error: &LogError) {
-    if error.takes_offline() {
-        tracing::error!(%error, "can't create or delete partitions: the log directory is offline; check the disk");
-    } else {
-        tracing::warn!(%error, "can't create or delete partitions; retrying");
     }
 }
 
@@ -471,7 +446,6 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
     }
 }
 
-/// Applies retention periodically.
 async fn expire(table: Arc<Table>) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
@@ -482,7 +456,6 @@ async fn expire(table: Arc<Table>) {
     }
 }
 
-/// How often the gauges are set.
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 
 async fn gauges(table: Arc<Table>) {

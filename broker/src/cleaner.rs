@@ -154,7 +154,6 @@ fn read_time(configs: &BrokerConfig, bytes: usize) -> Duration {
     Duration::try_from_secs_f64(bytes as f64 / rate).unwrap_or_default().min(THROTTLE_MAX)
 }
 
-/// Sets the compaction gauges.
 pub fn set_gauges(partitions: &[Arc<Partition>]) {
     let statuses: Vec<_> = partitions.iter().filter_map(|partition| partition.compaction_status()).collect();
     let dirty_bytes: u64 = statuses.iter().map(|status| status.dirty_bytes).sum();

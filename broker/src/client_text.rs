@@ -5,7 +5,6 @@ use loggos_protocol::printable::is_control;
 /// The characters of a name that are logged.
 const NAME_MAX: usize = 400;
 
-/// The first `length` characters.
 pub fn truncate(text: &str, length: usize) -> String {
     text.chars().take(length).collect()
 }

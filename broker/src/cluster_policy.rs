@@ -13,7 +13,6 @@ use loggos_trust::{Mode, Policy, Trust};
 use crate::error::BrokerError;
 use crate::options::BrokerOptions;
 
-/// The interval at which the policy is checked.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure that a reconnect doesn't fix.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);

@@ -104,9 +104,6 @@ impl Dialer {
     }
 
     /// Connects to a live broker's inter-broker listener.
-    ///
-    /// # Errors
-    /// The broker is not registered, can't be reached, or doesn't accept this one.
     pub async fn connect(&self, broker: BrokerId, deadline: Instant) -> Result<Connection, ClientError> {
         let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
         let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;

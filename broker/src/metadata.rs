@@ -26,25 +26,18 @@ const BURST_CHANGES: usize = 100;
 const BURST_PARTITIONS_PER_MS: usize = 2000;
 /// Topics that are read at the same time.
 const TOPIC_READS: usize = 4;
-/// The pause before a failed read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A live broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerView {
-    /// The host that clients connect to.
     pub host: String,
-    /// The port that clients connect to.
     pub port: u16,
     /// Where other brokers connect, as `host:port`.
     pub replication: String,
-    /// Its listeners.
     pub endpoints: Endpoints,
-    /// Its rack.
     pub rack: Option<String>,
-    /// The features that it supports.
     pub features: BTreeSet<String>,
-    /// Its broker epoch.
     pub epoch: BrokerEpoch,
     /// How many times its id has been registered.
     pub incarnation_count: i32,
@@ -52,22 +45,16 @@ pub struct BrokerView {
     pub incarnations: Vec<String>,
 }
 
-/// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicView {
-    /// Its name.
     pub name: TopicName,
-    /// Its id.
     pub id: TopicId,
-    /// Its configs.
     pub configs: Configs,
-    /// Its partitions.
     pub partitions: BTreeMap<PartitionId, PartitionView>,
     /// The version of its node.
     pub version: i32,
 }
 
-/// A partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionView {
     /// Its replicas, the preferred leader first.
@@ -78,11 +65,8 @@ pub struct PartitionView {
     pub removing: Vec<BrokerId>,
     /// The leader, or `NONE`.
     pub leader: BrokerId,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
-    /// The eligible leader replicas.
     pub elr: Elr,
     /// Brokers that had all records in the named incarnation, whose data directory is missing.
     pub awaited: BTreeMap<BrokerId, String>,
@@ -94,7 +78,6 @@ pub struct PartitionView {
     pub controller_epoch: i32,
 }
 
-/// The cluster.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     /// Increases with each view.
@@ -104,15 +87,11 @@ pub struct View {
     /// The version of the view that was last read in full, as after a reconnect. The registry may have been
     /// rolled back before it.
     pub read_whole_at: u64,
-    /// The cluster's id.
     pub cluster_id: String,
-    /// The controller.
     pub controller: Option<BrokerId>,
     /// The live brokers.
     pub brokers: BTreeMap<BrokerId, BrokerView>,
-    /// The topics by name.
     pub topics: BTreeMap<TopicName, Arc<TopicView>>,
-    /// Their names by id.
     pub names: BTreeMap<TopicId, TopicName>,
     /// Dynamic broker configs; the cluster default is under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
@@ -142,7 +121,6 @@ impl Default for PartitionView {
 }
 
 impl PartitionView {
-    /// Applies a state from the registry.
     pub fn set_state(&mut self, stored: StoredState) {
         self.leader = stored.state.leader;
         self.leader_epoch = stored.state.leader_epoch;
@@ -154,7 +132,6 @@ impl PartitionView {
         self.state_written = stored.written;
     }
 
-    /// Whether a reassignment is under way.
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
@@ -172,7 +149,6 @@ impl PartitionView {
 }
 
 impl View {
-    /// The topic with that id.
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
     }
@@ -240,7 +216,6 @@ fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
     }
 }
 
-/// A handle on the current view.
 #[derive(Clone)]
 pub struct Metadata {
     views: watch::Receiver<Arc<View>>,
@@ -255,9 +230,6 @@ impl From<watch::Receiver<Arc<View>>> for Metadata {
 
 impl Metadata {
     /// Reads everything, and keeps it current until the last handle is dropped.
-    ///
-    /// # Errors
-    /// Those of the registry's session.
     pub async fn start(
         registry: Registry,
         cluster_id: String,
@@ -272,12 +244,10 @@ impl Metadata {
         Ok(Self { views })
     }
 
-    /// The newest view.
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.views.borrow())
     }
 
-    /// Notifies of new views.
     pub fn changes(&self) -> watch::Receiver<Arc<View>> {
         self.views.clone()
     }
@@ -346,25 +316,19 @@ async fn read(
         match subject {
             Subject::Brokers => {
                 let brokers = registry.brokers().await?.into_iter().map(|(id, stored)| {
-                    let (record, epoch, incarnation_count) = (stored.record, stored.epoch, stored.lives);
-                    let features = record.features().map(str::to_owned).collect();
-                    let (replication, endpoints) = (record.replication_address(), record.listeners());
-                    let (host, port, rack, incarnations) =
-                        (record.host, record.port, record.rack, record.lives);
-                    (
-                        id,
-                        BrokerView {
-                            host,
-                            port,
-                            replication,
-                            endpoints,
-                            rack,
-                            features,
-                            epoch,
-                            incarnation_count,
-                            incarnations,
-                        },
-                    )
+                    let record = stored.record;
+                    let broker = BrokerView {
+                        features: record.features().map(str::to_owned).collect(),
+                        replication: record.replication_address(),
+                        endpoints: record.listeners(),
+                        host: record.host,
+                        port: record.port,
+                        rack: record.rack,
+                        incarnations: record.lives,
+                        epoch: stored.epoch,
+                        incarnation_count: stored.lives,
+                    };
+                    (id, broker)
                 });
                 view.brokers = brokers.collect();
             }
@@ -413,7 +377,6 @@ impl Failures {
     }
 }
 
-/// Keeps the view current.
 struct Watcher {
     registry: Registry,
     publish: watch::Sender<Arc<View>>,

@@ -9,7 +9,6 @@ use loggos_protocol::ids::BrokerId;
 
 use crate::listeners::{self, ListenerError, ListenerSpec};
 
-/// A broker's start-up options.
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
     /// Where its logs are kept.
@@ -29,9 +28,7 @@ pub struct BrokerOptions {
     pub local_coordinator: Option<LocalCoordinator>,
     /// Its id; `None` for the stored one, or else one that the registry assigns.
     pub broker_id: Option<BrokerId>,
-    /// Its rack.
     pub rack: Option<String>,
-    /// Kafka's broker configs.
     pub configs: BTreeMap<String, String>,
     /// The files that some of their values were read from. Those of TLS stores are read again when they
     /// change.
@@ -61,9 +58,6 @@ impl Default for BrokerOptions {
 
 impl BrokerOptions {
     /// The listeners that the options and configs describe, at least one.
-    ///
-    /// # Errors
-    /// A message that names the config and the fix.
     pub fn listeners(&self) -> Result<Vec<ListenerSpec>, ListenerError> {
         let all =
             listeners::parse(&self.configs, ListenerSpec::default_at(self.listen, self.advertise.clone()))?;
@@ -90,10 +84,8 @@ impl BrokerOptions {
     }
 }
 
-/// A coordinator that runs in the broker's process.
 #[derive(Clone, Debug)]
 pub struct LocalCoordinator {
-    /// Its server id.
     pub server: u16,
     /// Its client address, as `host:port`.
     pub address: String,

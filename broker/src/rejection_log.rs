@@ -27,7 +27,6 @@ const ADDRESSES_MAX: usize = 1024;
 /// Characters of a client id that are logged.
 const CLIENT_ID_MAX: usize = 100;
 
-/// Why a client is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// Its TLS handshake failed, or the listener has no TLS.
@@ -76,14 +75,11 @@ impl Kind {
 /// Why a client is rejected, and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
-    /// The kind of rejection.
     pub kind: Kind,
-    /// The cause and the remedy.
     pub text: String,
 }
 
 impl Reason {
-    /// Joins the cause and the remedy.
     pub fn new(kind: Kind, what: impl std::fmt::Display, remedy: impl std::fmt::Display) -> Self {
         Self { kind, text: format!("{what}: {remedy}") }
     }

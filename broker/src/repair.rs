@@ -40,7 +40,6 @@ const READ_COST_BYTES: usize = 64 << 10;
 const PASS_PAUSE: Duration = Duration::from_secs(10);
 /// How often it stores its position during a pass.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the repairer checks for work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval per partition, which applies on a broker with many.
 const CHECK_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(50);
@@ -48,7 +47,6 @@ const CHECK_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause before a directory that could not be created is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// The timeout of a fetch from another replica.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const FETCH_VERSION: i16 = 17;
 /// Kafka's debugging replica id, which reads from any replica. An earlier version ignores the tag, and serves
@@ -132,15 +130,10 @@ impl Scrubber {
 
 /// Repairs corrupt logs, and retries the logs whose directories could not be created.
 pub struct Repairer {
-    /// This broker.
     pub me: BrokerId,
-    /// The registry, in which it leaves ISRs.
     pub registry: Registry,
-    /// Which brokers are registered.
     pub metadata: Metadata,
-    /// Its partitions.
     pub table: Arc<Table>,
-    /// Connects to the other replicas.
     pub dialer: Dialer,
 }
 
@@ -148,7 +141,6 @@ pub struct Repairer {
 type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
 impl Repairer {
-    /// Runs until the task is ended.
     pub async fn run(self) {
         let (mut tried, mut report_at) = (Instant::now(), Instant::now());
         let mut pause = CHECK_INTERVAL;

@@ -16,11 +16,9 @@ use crate::metadata::BrokerView;
 pub struct LocalEndpoint {
     /// The local address, if the socket reports one.
     pub address: Option<SocketAddr>,
-    /// The index of the listener.
     pub listener: usize,
 }
 
-/// A broker's address as advertised to a client.
 #[derive(Clone)]
 pub(super) struct Advertised {
     pub id: messages::BrokerId,

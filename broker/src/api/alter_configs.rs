@@ -21,9 +21,7 @@ pub(super) fn guard(
     let denied = take_denied(&mut request.resources, |resource| {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
         let Denial { code, message } = check.deny(AlterConfigs, protected_by(kind, name))?;
-        let result =
-            AlterConfigsResourceResponse::default().with_error_code(code).with_error_message(message);
-        Some(result.with_resource_type(kind).with_resource_name(name.clone()))
+        Some(result_for(resource).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.responses)
 }
@@ -53,15 +51,15 @@ pub(super) async fn handle(context: &RequestContext, request: AlterConfigsReques
             error => error,
         };
         let (code, message) = code_and_message(done);
-        responses.push(
-            AlterConfigsResourceResponse::default()
-                .with_error_code(code)
-                .with_error_message(message)
-                .with_resource_type(resource.resource_type)
-                .with_resource_name(resource.resource_name.clone()),
-        );
+        responses.push(result_for(resource).with_error_code(code).with_error_message(message));
     }
     AlterConfigsResponse::default().with_responses(responses)
+}
+
+fn result_for(resource: &AlterConfigsResource) -> AlterConfigsResourceResponse {
+    AlterConfigsResourceResponse::default()
+        .with_resource_type(resource.resource_type)
+        .with_resource_name(resource.resource_name.clone())
 }
 
 async fn alter(

@@ -10,6 +10,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use loggos_protocol::kafka::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use loggos_protocol::kafka::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
+use loggos_protocol::quota::ClientEntity;
 use loggos_trust::sasl::scram::{Credential, Hash, ITERATIONS};
 
 use super::audit::{Audited, failure};
@@ -102,7 +103,8 @@ async fn alter(
             wait = revoke_certificates(&context.registry, user).await?;
         }
     }
-    store.alter_user(user, &|configs| apply(&changes, configs), &context.transitions()).await?;
+    let entity = ClientEntity::user(user);
+    store.alter_entity(&entity, &|configs| apply(&changes, configs), &context.transitions()).await?;
     Ok(wait)
 }
 

@@ -25,16 +25,12 @@ pub type PendingOutcome = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// The result of a request's first phase.
 pub enum Progress {
-    /// The request is complete.
     Complete(Outcome),
-    /// The request completes with this future.
     Pending(PendingOutcome),
 }
 
-/// The final outcome of a request.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Send a response, which consists of these parts.
     Reply(Vec<Part<LogSlice>>),
     /// Send nothing, as with `acks=0`.
     NoResponse,

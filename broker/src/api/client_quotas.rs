@@ -221,7 +221,6 @@ fn entity_of(entry: &EntryData) -> Result<ClientEntity, InvalidQuota> {
     }
 }
 
-/// A result with the entry's entity.
 fn result_for(entry: &EntryData) -> altered::EntryData {
     let components = entry.entity.iter().map(|part| {
         altered::EntityData::default()

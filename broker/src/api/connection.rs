@@ -34,7 +34,6 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// The state of a newly accepted connection.
     pub fn new(peer: SocketAddr, local: LocalEndpoint) -> Self {
         Self {
             peer,
@@ -49,7 +48,6 @@ impl Connection {
         }
     }
 
-    /// The authenticated identity.
     pub fn identity(&self) -> Arc<Identity> {
         Arc::clone(&self.identity.lock())
     }
@@ -60,7 +58,6 @@ impl Connection {
         *self.identity.lock() = Arc::new(identity);
     }
 
-    /// Records that the connection is closed.
     pub fn hang_up(&self) {
         self.presence.close();
     }

@@ -26,35 +26,21 @@ use crate::transaction::Transactions;
 /// How long a config change waits for this broker to apply it.
 const CONFIGS_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The state shared by all handlers.
 pub struct Context {
-    /// This broker's id.
     pub me: BrokerId,
-    /// The security mode and credentials.
     pub trust: loggos_trust::Trust,
-    /// The view of the cluster.
     pub metadata: Metadata,
-    /// The brokers that have recently left that view.
     pub departed: Arc<DepartedBrokers>,
-    /// The session with the ensemble.
     pub registry: Registry,
-    /// Admin operations on the registry.
     pub admin: Admin,
-    /// ACLs, users, quotas and the audit log.
     pub security: Arc<Security>,
-    /// The local partitions.
     pub table: Arc<Table>,
-    /// Traffic, clients and history for the console.
     pub facts: Arc<Collector>,
     /// Delays producers while the disk lags.
     pub backpressure: Backpressure,
-    /// The group coordinator.
     pub groups: Arc<Groups>,
-    /// The transaction coordinator.
     pub transactions: Arc<Transactions>,
-    /// The configured listeners.
     pub listeners: Vec<ListenerSpec>,
-    /// Opens connections to other brokers.
     pub dialer: Dialer,
 }
 
@@ -120,9 +106,7 @@ pub(super) struct RequestContext {
     pub broker: Arc<Context>,
     pub connection: Arc<Connection>,
     pub header: RequestHeader,
-    /// The principal and its permissions.
     pub access: Access,
-    /// The principal's quotas.
     pub throttle: Throttle,
     /// Present if the request is audited.
     pub transitions: Option<Transitions>,

@@ -18,12 +18,7 @@ pub(super) fn guard(
 ) -> Verdict<CreatePartitionsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let Denial { code, message } = check.deny_topic(Alter, &topic.name)?;
-        Some(
-            CreatePartitionsTopicResult::default()
-                .with_name(topic.name.clone())
-                .with_error_code(code)
-                .with_error_message(message),
-        )
+        Some(result_for(topic).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.results)
 }
@@ -68,12 +63,7 @@ pub(super) async fn handle(
             context.charge_mutations(count.saturating_sub(before));
             grown.push((name, count));
         }
-        results.push(
-            CreatePartitionsTopicResult::default()
-                .with_name(topic.name.clone())
-                .with_error_code(code)
-                .with_error_message(message),
-        );
+        results.push(result_for(topic).with_error_code(code).with_error_message(message));
     }
     if !grown.is_empty() {
         let all = |view: &crate::metadata::View| {
@@ -84,4 +74,8 @@ pub(super) async fn handle(
         context.wait_for_view(admin_timeout(request.timeout_ms), all).await;
     }
     CreatePartitionsResponse::default().with_results(results)
+}
+
+fn result_for(topic: &CreatePartitionsTopic) -> CreatePartitionsTopicResult {
+    CreatePartitionsTopicResult::default().with_name(topic.name.clone())
 }

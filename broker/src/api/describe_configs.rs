@@ -81,7 +81,6 @@ pub(super) async fn handle(
     DescribeConfigsResponse::default().with_results(results)
 }
 
-/// One config entry of the response.
 struct ConfigEntry {
     name: String,
     key: &'static Key,

@@ -42,7 +42,6 @@ const FINAL_EPOCH: i32 = -1;
 const DEBUGGING_REPLICA: i32 = -2;
 /// The first version with a top-level error code.
 const TOP_LEVEL_ERROR: i16 = 7;
-/// The upper bound on `max_wait_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// A response keeps its segment files open, so it may use only this fraction of the limit on open files.
 const OPEN_FILES_SHARE: usize = 4;
@@ -162,20 +161,17 @@ async fn session_for(
     header: &RequestHeader,
     body: &FetchRequest,
 ) -> Result<Arc<Mutex<Session>>, ErrorCode> {
-    let without = || Arc::new(Mutex::new(Session::new(0)));
-    if header.version < 7 || body.session_epoch == FINAL_EPOCH {
-        if body.session_id != 0 {
-            sessions.end(body.session_id).await;
-        }
-        return Ok(without());
+    let is_sessionless = header.version < 7 || body.session_epoch == FINAL_EPOCH;
+    if !is_sessionless && body.session_epoch != 0 {
+        return sessions.resume(body.session_id, body.session_epoch).await;
     }
-    if body.session_epoch == 0 {
-        if body.session_id != 0 {
-            sessions.end(body.session_id).await;
-        }
-        return Ok(sessions.create(rand::random_range(1..i32::MAX)).await);
+    if body.session_id != 0 {
+        sessions.end(body.session_id).await;
     }
-    sessions.resume(body.session_id, body.session_epoch).await
+    if is_sessionless {
+        return Ok(Arc::new(Mutex::new(Session::new(0))));
+    }
+    Ok(sessions.create(rand::random_range(1..i32::MAX)).await)
 }
 
 /// Applies the request's added, changed and removed partitions to the session.

@@ -16,7 +16,6 @@ use crate::log::LogSlice;
 use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::Access;
 
-/// The result of a fetch for one partition.
 pub(super) struct FetchResult {
     pub partition: PartitionId,
     pub error: ErrorCode,

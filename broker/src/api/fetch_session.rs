@@ -25,7 +25,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most partitions per request for which that is done.
 const RECHECK_BATCH: usize = 500;
 
-/// A partition and the position to fetch it from.
 #[derive(Clone, Debug)]
 pub(super) struct FetchPartition {
     pub topic: TopicName,
@@ -45,7 +44,6 @@ impl FetchPartition {
     }
 }
 
-/// A partition of a session.
 pub(super) struct CachedPartition {
     pub requested: FetchPartition,
     pub partition: Option<Arc<Partition>>,
@@ -75,7 +73,6 @@ pub(super) struct Session {
     /// Partitions without a local replica.
     absent: BTreeSet<PartitionKey>,
     pub watch: Arc<FetchWatch>,
-    /// Whether the session is a follower's.
     pub is_follower: bool,
     /// When the last recheck of all partitions ended.
     rechecked_at: Instant,
@@ -113,12 +110,7 @@ impl Session {
         }
         if let Some(cached) = self.partitions.get_mut(&key) {
             cached.requested = requested;
-            let same = match (&cached.partition, &partition) {
-                (Some(a), Some(b)) => Arc::ptr_eq(a, b),
-                (None, None) => true,
-                _ => false,
-            };
-            if !same {
+            if cached.partition.as_ref().map(Arc::as_ptr) != partition.as_ref().map(Arc::as_ptr) {
                 if let Some(partition) = &partition {
                     partition.watch(&self.watch, cached.token, self.is_follower);
                 }
@@ -238,7 +230,6 @@ impl Session {
     }
 }
 
-/// The fetch sessions of one connection.
 #[derive(Default)]
 pub(super) struct FetchSessions {
     open: Mutex<Vec<Arc<Mutex<Session>>>>,

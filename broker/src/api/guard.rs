@@ -19,9 +19,7 @@ const RULINGS_MAX: usize = 100;
 /// A change to a handler's response.
 pub(super) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
 
-/// What a guard has decided.
 pub(super) enum Verdict<R> {
-    /// Handle the request.
     Pass,
     /// Handle what is left of it, and change the response.
     Amend(Amendment<R>),
@@ -107,7 +105,6 @@ impl Check<'_> {
         })
     }
 
-    /// Requires an operation on a topic.
     pub(super) fn deny_topic(&mut self, operation: Operation, topic: &str) -> Option<Denial> {
         self.deny(operation, Resource::topic(topic))
     }

@@ -23,7 +23,6 @@ const LEADER_EPOCHS: i16 = 4;
 const NOT_AVAILABLE: i16 = 5;
 /// The next offset.
 const LATEST: i64 = -1;
-/// The first offset.
 const EARLIEST: i64 = -2;
 /// The record with the largest timestamp (KIP-734).
 const MAX_TIMESTAMP: i64 = -3;

@@ -2,12 +2,12 @@
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
+use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use loggos_protocol::kafka::messages::{
-    self, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
 use super::guard::{Check, Verdict};
@@ -34,9 +34,6 @@ pub(super) fn handle(
             .iter()
             .any(|topic| names::topic(&topic.name) == *name && topic.partition_indexes.contains(&id.raw())),
     };
-    let ids = |brokers: &[BrokerId]| -> Vec<messages::BrokerId> {
-        brokers.iter().map(|broker| names::broker(*broker)).collect()
-    };
     let view = context.metadata.view();
     let topics = view.topics.values().filter_map(|topic| {
         let moving = topic
@@ -47,9 +44,9 @@ pub(super) fn handle(
             .map(|(id, partition)| {
                 OngoingPartitionReassignment::default()
                     .with_partition_index(id.raw())
-                    .with_replicas(ids(&partition.replicas))
-                    .with_adding_replicas(ids(&partition.adding))
-                    .with_removing_replicas(ids(&partition.removing))
+                    .with_replicas(names::brokers(&partition.replicas))
+                    .with_adding_replicas(names::brokers(&partition.adding))
+                    .with_removing_replicas(names::brokers(&partition.removing))
             })
             .collect();
         (!partitions.is_empty()).then(|| {

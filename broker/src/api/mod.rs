@@ -160,7 +160,6 @@ pub fn served() -> impl Iterator<Item = &'static Api> {
 /// The isolation level of consumers that read only committed records.
 const READ_COMMITTED: i8 = 1;
 
-/// The upper bound on the timeout of an admin request.
 const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 fn admin_timeout(timeout_ms: i32) -> Duration {

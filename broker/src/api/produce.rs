@@ -50,7 +50,6 @@ enum Accepted {
     Transactional(oneshot::Receiver<Result<Ticket, ErrorCode>>),
 }
 
-/// The result of one partition's append.
 struct Appended {
     index: i32,
     result: Result<Accepted, ErrorCode>,

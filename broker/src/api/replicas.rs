@@ -30,7 +30,6 @@ impl From<Absent> for ErrorCode {
 }
 
 impl Context {
-    /// This broker's replica of a partition.
     pub(super) fn replica(&self, topic: Topic<'_>, id: PartitionId) -> Result<Arc<Partition>, Absent> {
         let found = match topic {
             Topic::Name(name) => self.table.get(name, id),

@@ -7,7 +7,6 @@ use super::{Call, EarlyExit, Progress};
 
 /// A request type with a row in the table.
 pub(super) trait Handled: KafkaRequest {
-    /// Whether the audit log records it.
     const IS_AUDITED: bool = false;
 
     /// Authorizes the request. It must have no other effect, because it runs again after a denial.

@@ -107,10 +107,7 @@ pub(super) async fn alter(
 
 fn check_name(name: &str) -> Result<(), AdminError> {
     match name {
-        "" => Err(AdminError::new(
-            ErrorCode::INVALID_REQUEST,
-            "Client metrics subscription name must not be empty",
-        )),
+        "" => Err(super::invalid_request("Client metrics subscription name must not be empty")),
         _ => Ok(()),
     }
 }

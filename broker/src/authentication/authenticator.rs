@@ -32,7 +32,6 @@ const SESSION_MIN_MS: i64 = 1000;
 /// The longest session. Clients overflow on much longer ones.
 const SESSION_MAX_MS: i64 = i32::MAX as i64;
 
-/// What all listeners of a broker share.
 pub(super) struct Shared {
     pub trust: Trust,
     pub security: Arc<Security>,
@@ -41,7 +40,6 @@ pub(super) struct Shared {
     pub backoff: Mutex<Backoff>,
 }
 
-/// Authenticates the clients of one listener.
 pub struct Authenticator {
     pub(crate) settings: Settings,
     pub(super) shared: Arc<Shared>,
@@ -159,9 +157,6 @@ impl Authenticator {
     }
 
     /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
-    ///
-    /// # Errors
-    /// To be passed to [`reject`](Self::reject).
     pub async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
         if !self.settings.mechanisms.contains_key(&Mechanism::Plain) {
             return Err(Failure::new("it sent a password", "add PLAIN to sasl.enabled.mechanisms"));
@@ -173,10 +168,6 @@ impl Authenticator {
         }
     }
 
-    /// Checks an OAuth token.
-    ///
-    /// # Errors
-    /// To be passed to [`reject`](Self::reject).
     pub async fn check_token(&self, token: &str) -> Result<Grant, Failure> {
         let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
         let issuer =
@@ -197,7 +188,7 @@ impl Authenticator {
         &self.shared.users
     }
 
-    /// Logs and audits a failure, and waits for the address's delay.
+    /// Every failed check must end here: it logs and audits the failure, and waits for the address's delay.
     pub async fn reject(
         &self,
         peer: SocketAddr,

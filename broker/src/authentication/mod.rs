@@ -38,7 +38,6 @@ pub(crate) use users::{NAME_BYTES_MAX, credential_in};
 /// How often the files of keystores and truststores are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The authenticators of one broker.
 pub struct Authentication {
     /// Those of the listeners in order, and then the HTTP port's.
     all: Vec<Arc<Authenticator>>,
@@ -70,7 +69,6 @@ impl Authentication {
         &self.all[..self.all.len() - 1]
     }
 
-    /// The HTTP port's authenticator.
     pub fn http(&self) -> &Authenticator {
         &self.all[self.all.len() - 1]
     }
@@ -107,6 +105,6 @@ impl Authentication {
 
     fn with_stores(&self) -> impl Iterator<Item = &tls::Tls> {
         let all = self.all.iter().filter_map(|one| one.settings.tls.as_ref());
-        all.filter(|tls| tls.has_keystore() || tls.has_truststore())
+        all.filter(|tls| tls.has_keystore || tls.has_truststore())
     }
 }

@@ -34,7 +34,6 @@ impl Reloadable {
         Self { start: start.clone(), files: files.collect() }
     }
 
-    /// The files to watch.
     pub fn files(&self) -> impl Iterator<Item = PathBuf> {
         self.files.values().cloned()
     }

@@ -11,7 +11,6 @@ use tokio::sync::watch;
 
 const ROOT: &str = "/cluster/security/users";
 const NOT_BEFORE: &str = "not_before_ms";
-/// The pause before a failed read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a client with a certificate waits for the first read.
 const LOAD_DEADLINE: Duration = Duration::from_secs(10);

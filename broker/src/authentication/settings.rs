@@ -29,23 +29,14 @@ const JWKS_URL: &str = key::sasl_oauthbearer_jwks_endpoint_url.name;
 const JAAS: &str = key::sasl_jaas_config.name;
 const CLIENT_AUTH: &str = key::ssl_client_auth.name;
 
-/// Why the TLS and SASL configs are unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthenticationConfigError {
-    /// A config has the prefix of a listener that doesn't exist.
     #[error("--set {config}: there is no listener '{listener}' in --set listeners")]
-    UnknownListener {
-        /// The config's name.
-        config: String,
-        /// The listener that it names.
-        listener: String,
-    },
-    /// One listener's configs are unusable.
+    UnknownListener { config: String, listener: String },
     #[error("listener {0}: {1}")]
     Listener(String, #[source] Box<SettingsError>),
 }
 
-/// Why a listener's configs are unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error(transparent)]

@@ -29,7 +29,6 @@ loggos_metrics::declare! {
 const WARNING_DAYS: [u64; 4] = [0, 1, 7, 30];
 const DAY_SECONDS: u64 = 24 * 3600;
 
-/// Why a listener's TLS configs are unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(transparent)]
@@ -41,7 +40,7 @@ pub enum TlsError {
 pub(super) struct Tls {
     listener: String,
     configs: Arc<Reloadable>,
-    has_keystore: bool,
+    pub has_keystore: bool,
     /// Its setting and file.
     truststore: Option<String>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
@@ -92,10 +91,6 @@ impl Tls {
         };
         tls.read_stores()?;
         Ok(tls)
-    }
-
-    pub const fn has_keystore(&self) -> bool {
-        self.has_keystore
     }
 
     pub const fn has_truststore(&self) -> bool {

@@ -19,7 +19,6 @@ use super::outcome::{Failure, Grant};
 use crate::config::Configs;
 use crate::security::Store;
 
-/// The longest user name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// How long a login waits for the registry. After that, this broker's copy decides.
 const SYNC_DEADLINE: Duration = Duration::from_millis(500);
@@ -31,7 +30,6 @@ const VERIFIED_MAX: usize = 10_000;
 /// Keys the hashes of verified passwords, and the decoys of a broker without the cluster secret.
 static PROCESS_KEY: LazyLock<String> = LazyLock::new(nonce);
 
-/// A credential among a user's configs.
 pub(crate) fn credential_in(configs: &Configs, hash: Hash) -> Option<Credential> {
     configs.get(hash.mechanism().name())?.parse().ok()
 }

@@ -21,7 +21,6 @@ const INTERVALS_KEPT: u32 = 3;
 /// The shortest time between two searches for silent clients.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A client's latest push.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientReport {
     pub name: ClientName,

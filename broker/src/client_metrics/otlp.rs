@@ -10,7 +10,6 @@ const METRICS_MAX: usize = 512;
 /// Metrics with longer names are dropped.
 const NAME_BYTES_MAX: usize = 160;
 
-/// Values by metric name.
 pub type Values = BTreeMap<String, f64>;
 
 #[derive(Message)]

@@ -22,7 +22,6 @@ const MATCH: Key =
         .with_default("");
 const METRICS: Key =
     Key::new("metrics", Kind::List(&[]), "Prefixes of the requested metrics; * is all.").with_default("");
-/// A subscription's configs.
 pub(crate) const KEYS: &[Key] = &[INTERVAL, MATCH, METRICS];
 
 /// The prefix that stands for every metric.
@@ -67,7 +66,6 @@ fn instance_name(id: Uuid) -> String {
     TopicId::from_bytes(id.into_bytes()).to_string()
 }
 
-/// Why a subscription's configs are rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SubscriptionError {
     #[error("Unknown client metrics configuration: {0}")]
@@ -91,7 +89,6 @@ impl From<SubscriptionError> for AdminError {
     }
 }
 
-/// One subscription.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     conditions: Vec<(Attribute, Regex)>,
@@ -140,7 +137,6 @@ impl Terms {
             .cast_signed()
     }
 
-    /// Whether this metric is subscribed to.
     pub fn includes(&self, metric: &str) -> bool {
         self.metrics.iter().any(|prefix| prefix == ALL || metric.starts_with(prefix))
     }

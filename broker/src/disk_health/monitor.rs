@@ -43,7 +43,6 @@ impl Backoff {
     }
 }
 
-/// What a sample means.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
     /// For [`Table::set_disk_health`](crate::partition::Table::set_disk_health). It stays sick for a while

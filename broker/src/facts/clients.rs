@@ -39,7 +39,6 @@ impl Client {
         (facts.software, facts.version) = (bounded(name), bounded(version));
     }
 
-    /// Notes who has logged in.
     pub(crate) fn set_user(&self, principal: String) {
         self.0.lock().facts.user = principal;
     }
@@ -100,7 +99,6 @@ impl Clients {
         all.push(Arc::downgrade(client));
     }
 
-    /// The open connections.
     pub(super) fn open(&self) -> Vec<Arc<Client>> {
         self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }

@@ -12,7 +12,6 @@ use crate::partition::traffic::Traffic;
 /// What a broker has done for a topic since it started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TopicTotals {
-    /// The traffic.
     pub traffic: Traffic,
     /// The current size of its replicas here.
     pub log_bytes: u64,

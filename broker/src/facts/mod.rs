@@ -42,10 +42,8 @@ const TREND_POINTS: usize = 20;
 /// The busiest topics and the most lagging groups that a sample of the history has, of each.
 const HISTORY_ITEMS_MAX: usize = 1000;
 
-/// A group's lag.
 #[derive(Clone, Debug)]
 pub struct Lag {
-    /// The group.
     pub group: GroupId,
     /// The sum over its partitions.
     pub records: f64,
@@ -53,7 +51,6 @@ pub struct Lag {
     pub seconds: f64,
 }
 
-/// One broker's facts.
 pub struct Collector {
     pub(crate) clients: Clients,
     /// The metrics that clients push.
@@ -96,12 +93,10 @@ impl Collector {
         self.history_dir.get_or_init(|| dir);
     }
 
-    /// The configured time between two samples.
     pub fn interval(&self) -> Duration {
         self.table.configs().loggos_facts_interval
     }
 
-    /// Whether this broker coordinates any group.
     pub async fn has_groups(&self) -> bool {
         self.groups.ids().await.is_ok_and(|ids| !ids.is_empty())
     }
@@ -118,7 +113,6 @@ impl Collector {
         meter.totals.clone()
     }
 
-    /// The connected clients.
     pub fn clients(&self) -> Vec<ClientFacts> {
         let mut clients = self.clients.facts();
         let mut pushed = self.pushed.by_name();

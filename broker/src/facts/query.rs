@@ -17,11 +17,9 @@ const SERIES_MAX: usize = 8;
 /// Fetchers of one probe. More than one are ambiguous anyway.
 const FETCHERS_MAX: usize = 8;
 
-/// Whether the client may describe a resource.
 pub(crate) type MayDescribe = Box<dyn Fn(Resource<'_>) -> bool + Send + Sync>;
 
 impl Collector {
-    /// The facts that `query` requests.
     pub(crate) async fn query_facts(self: Arc<Self>, query: Query, may: MayDescribe) -> Facts {
         let mut facts = self.overview(&query, &may);
         for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {

@@ -24,15 +24,12 @@ const MAX_WAIT: Duration = Duration::from_secs(75);
 const PRECEDENCE: Duration = Duration::from_secs(60);
 /// The pause between two checks whether it is back.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often the wait is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Kafka's config resource type of brokers.
 const BROKER: i8 = 4;
 
 /// Waits until no broker is registered as `me`.
-///
-/// # Errors
-/// `DuplicateId` if that broker is alive; the registry's.
+/// Fails with `DuplicateId` if that broker is alive.
 pub async fn await_vacancy(
     registry: &Registry,
     trust: &Trust,
@@ -90,9 +87,7 @@ async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
 
 /// Gives the broker that this directory was rejected for time to register again, since it may only be
 /// restarting.
-///
-/// # Errors
-/// `DuplicateId` if it is alive; the registry's.
+/// Fails with `DuplicateId` if that broker is alive.
 pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -> Result<(), BrokerError> {
     let (mut seen, mut since, mut logged) = (None, Instant::now(), false);
     loop {

@@ -26,14 +26,10 @@ const NEXT: &str = "broker.json.next";
 const SPARE: &str = "broker.json.spare";
 const REJECTED: &str = "refused.json";
 
-/// A broker's identity.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its id.
     pub broker_id: BrokerId,
-    /// Its cluster.
     pub cluster_id: String,
-    /// The incarnations whose data the directory holds.
     #[serde(flatten)]
     pub incarnations: Incarnations,
     /// Identifies the file itself, which a copy does not preserve.
@@ -74,7 +70,6 @@ pub struct Rejection {
     pub broker_id: BrokerId,
 }
 
-/// The identity files of a data directory.
 pub struct Found {
     /// The identity registered last.
     pub known: Option<Identity>,
@@ -84,28 +79,22 @@ pub struct Found {
     pub rejection: Option<Rejection>,
 }
 
-/// Access to a data directory's identity files.
 #[derive(Clone, Debug)]
 pub struct IdentityFiles {
     dir: PathBuf,
 }
 
 impl IdentityFiles {
-    /// The files in `dir`.
     pub fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
-    /// The path of the identity file.
     pub fn file(&self) -> PathBuf {
         self.dir.join(FILE)
     }
 
     /// Reads the files. A copy holds only the completed incarnations, unless it `is_whole_cluster`: then the
     /// registry was copied with it, and nothing newer exists to wait for.
-    ///
-    /// # Errors
-    /// `Identity` with the file that can't be read.
     pub fn load(&self, is_whole_cluster: bool) -> Result<Found, BrokerError> {
         let known = self.registered(is_whole_cluster)?;
         // These files are temporary, so a torn one counts as absent.
@@ -157,9 +146,6 @@ impl IdentityFiles {
 
     /// Records the identity that is about to be registered, so that the directory knows the incarnation even
     /// if the process ends before the registry responds.
-    ///
-    /// # Errors
-    /// `Identity`.
     pub fn prepare(&self, identity: &Identity) -> Result<(), BrokerError> {
         self.write(NEXT, identity)
     }
@@ -181,9 +167,6 @@ impl IdentityFiles {
     }
 
     /// Commits the prepared identity once it is registered: the directory is now that broker's.
-    ///
-    /// # Errors
-    /// `Identity`.
     pub fn commit(&self) -> Result<(), BrokerError> {
         let path = self.dir.join(FILE);
         let committed = || -> io::Result<()> {
@@ -201,9 +184,6 @@ impl IdentityFiles {
     }
 
     /// Records a clean shutdown, after which everything is on disk.
-    ///
-    /// # Errors
-    /// `Identity`.
     pub fn complete(&self, identity: &Identity) -> Result<(), BrokerError> {
         let mut ended = identity.clone();
         ended.incarnations.complete();
@@ -212,9 +192,6 @@ impl IdentityFiles {
     }
 
     /// For a directory whose logs were removed: it keeps its id, but holds no incarnation.
-    ///
-    /// # Errors
-    /// `Identity`.
     pub fn clear_incarnations(&self) -> Result<(), BrokerError> {
         let Some(known) = self.registered(false)? else { return Ok(()) };
         self.prepare(&Identity { incarnations: Incarnations::none(), ..known })?;
@@ -238,7 +215,6 @@ impl IdentityFiles {
 }
 
 impl Identity {
-    /// The identity of this broker.
     pub const fn new(broker_id: BrokerId, cluster_id: String, incarnations: Incarnations) -> Self {
         Self { broker_id, cluster_id, incarnations, file: None, crc: None }
     }

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// sees this broker.
 const NAMES_MAX: usize = 32;
 
-/// The incarnations that a directory holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnations {
     /// Their names, the oldest first. An empty one was registered before there were names.
@@ -41,7 +40,6 @@ impl Incarnations {
         self
     }
 
-    /// Begins an incarnation.
     pub fn begin(&mut self, name: String) {
         self.names.push(name);
         let excess = self.names.len().saturating_sub(NAMES_MAX);
@@ -68,17 +66,14 @@ impl Incarnations {
         self.names.iter().any(|known| known == name)
     }
 
-    /// Whether it holds none.
     pub const fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// The last one.
     pub fn last(&self) -> &str {
         self.names.last().map_or("", String::as_str)
     }
 
-    /// Their names, the oldest first.
     pub fn names(&self) -> &[String] {
         &self.names
     }

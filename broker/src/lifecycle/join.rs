@@ -26,30 +26,21 @@ use crate::options::BrokerOptions;
 
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
-/// The pause before a failed attempt is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A registered broker.
 pub struct Joined {
-    /// Its registration.
     pub registration: Registration,
-    /// Its broker epoch.
     pub epoch: BrokerEpoch,
     /// The session of its registration.
     pub session: i64,
-    /// Its view of the cluster.
     pub metadata: Metadata,
 }
 
 /// What a broker knows before it joins.
 pub struct Startup<'a> {
-    /// The options.
     pub options: &'a BrokerOptions,
-    /// Where it listens.
     pub listeners: &'a [ListenerSpec],
-    /// The digest of its token.
     pub token_digest: String,
-    /// Its security mode and credentials.
     pub trust: &'a Trust,
     /// Its logs, recovered.
     pub dir: &'a LogDir,
@@ -90,12 +81,9 @@ async fn try_join(
             && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
     let mut found = files.load(is_alone)?;
     promote(&mut found, registry).await?;
-    let id = match known_id(options, found.known.as_ref(), &cluster_id)? {
+    let id = match known_id(options, found.known.as_ref(), &cluster_id)?.or(*assigned) {
         Some(id) => id,
-        None => match *assigned {
-            Some(id) => id,
-            None => *assigned.insert(registry.next_broker_id().await?),
-        },
+        None => *assigned.insert(registry.next_broker_id().await?),
     };
     let name = uuid::Uuid::new_v4().simple().to_string();
     let (incarnations, is_newcomer) =

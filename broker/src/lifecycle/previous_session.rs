@@ -11,21 +11,15 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// The file in the data directory.
 const FILE: &str = "session.json";
-/// The kernel's boot id.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The file's content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// The session in the ensemble.
     session: i64,
     /// The boot id when it was written.
     boot: String,
-    /// The device that the file is on.
     device: u64,
-    /// The file's inode.
     inode: u64,
 }
 

@@ -21,7 +21,6 @@ use crate::error::BrokerError;
 use crate::metadata::Metadata;
 use crate::partition::Table;
 
-/// The pause before a failed registration is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest pause between two probes of the session.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -29,18 +28,15 @@ const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// broker.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(10);
 
-/// The data that this broker registers.
 #[derive(Clone)]
 pub struct Registration {
     /// Its id, and the incarnations that its data directory holds; the last is the current one.
     pub identity: Identity,
-    /// Its listeners.
     pub endpoints: Endpoints,
     /// Its credentials, for probing a broker that has its id.
     pub trust: Trust,
     /// Where other brokers connect, if that is another address.
     pub replication: Option<(String, u16)>,
-    /// Its rack.
     pub rack: Option<String>,
     /// The file that records the session for the next start, if its lock could be taken.
     pub session_file: Option<Arc<Mutex<PreviousSession>>>,
@@ -51,9 +47,6 @@ pub struct Registration {
 impl Registration {
     /// Ends the registration of this directory's previous incarnation without waiting for its session to
     /// expire. The file lock proves that it is over.
-    ///
-    /// # Errors
-    /// The registry's.
     pub async fn end_previous(&self, registry: &Registry) -> Result<(), RegistryError> {
         let last = self.session_file.as_ref().and_then(|file| file.lock().session());
         match last {
@@ -64,9 +57,7 @@ impl Registration {
 
     /// Leaves the ISRs of the `corrupt` logs and registers; returns the broker epoch and its session. Until
     /// it succeeds, nothing changes that a live broker depends on.
-    ///
-    /// # Errors
-    /// `DuplicateId` if a live broker has this id; the registry's.
+    /// Fails with `DuplicateId` if a live broker has this id.
     pub async fn register(
         &self,
         registry: &Registry,
@@ -136,7 +127,6 @@ pub struct LeaseRenewer {
 }
 
 impl LeaseRenewer {
-    /// A renewer for `registration`.
     pub const fn new(
         registration: Registration,
         registry: Registry,

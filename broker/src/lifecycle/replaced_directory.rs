@@ -33,7 +33,6 @@ impl Distrusted {
         Self { is_all: dir.is_suspect(), ..Self::of(dir.logs().iter().filter(|log| log.is_corrupt())) }
     }
 
-    /// Those with these logs.
     pub fn of<'a>(logs: impl Iterator<Item = &'a Arc<Log>>) -> Self {
         let mut partitions = BTreeMap::<_, BTreeSet<_>>::new();
         for id in logs.map(|log| log.id()) {
@@ -42,12 +41,10 @@ impl Distrusted {
         Self { is_all: false, partitions }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         !self.is_all && self.partitions.is_empty()
     }
 
-    /// Whether the replica of this partition is one.
     pub fn contains(&self, name: &TopicName, topic: TopicId, partition: PartitionId) -> bool {
         self.is_all || self.partitions.get(name).is_some_and(|known| known.contains(&(topic, partition)))
     }
@@ -55,9 +52,6 @@ impl Distrusted {
 
 /// Removes the `corrupt` replicas of `me` from their ISRs before it registers; the result is that of
 /// [`disown`].
-///
-/// # Errors
-/// The registry's.
 pub(crate) async fn distrust(
     registry: &Registry,
     me: BrokerId,
@@ -73,9 +67,6 @@ pub(crate) async fn distrust(
 }
 
 /// The same for a registered broker, whose logs have holes. It keeps leading where no successor is alive.
-///
-/// # Errors
-/// The registry's.
 pub(crate) async fn distrust_running(
     registry: &Registry,
     me: BrokerId,
@@ -144,9 +135,6 @@ async fn leave(
 
 /// Removes `me` from all ISRs while the id is vacant. Returns the id's registration count, or `None` if
 /// another registration came first and the caller must start again.
-///
-/// # Errors
-/// The registry's.
 pub(crate) async fn disown(
     registry: &Registry,
     me: BrokerId,
@@ -178,7 +166,6 @@ pub(crate) async fn disown(
     Ok(Some(count))
 }
 
-/// The new states of a topic's partitions.
 async fn states(
     registry: &Registry,
     last: (BrokerId, &str),

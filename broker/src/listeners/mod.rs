@@ -42,18 +42,15 @@ impl Protocol {
         all.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
     }
 
-    /// Whether clients must use TLS.
     pub const fn has_tls(self) -> bool {
         matches!(self, Self::Ssl | Self::SaslSsl)
     }
 
-    /// Whether clients must log in.
     pub const fn has_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
 }
 
-/// One listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListenerSpec {
@@ -61,9 +58,7 @@ pub struct ListenerSpec {
     pub name: String,
     /// What clients must speak; `None` for the default listener, which follows the cluster's security mode.
     pub protocol: Option<Protocol>,
-    /// The address to bind.
     pub listen: SocketAddr,
-    /// The advertised address, if one was given.
     pub advertise: Option<(String, u16)>,
     /// Whether other brokers connect here.
     pub is_inter_broker: bool,
@@ -83,7 +78,6 @@ impl ListenerSpec {
 
 /// Why the listener configs are invalid. The message names the config and the fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum ListenerError {
     #[error("--set {key}={value}: {problem}")]
     Config { key: String, value: String, problem: Problem },
@@ -95,9 +89,7 @@ pub enum ListenerError {
     ReplicationAdvertise,
 }
 
-/// What is wrong with the value of one listener config.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum Problem {
     #[error("it applies only to the names in --set listeners")]
     MapWithoutListeners,

@@ -24,15 +24,12 @@ loggos_metrics::declare! {
 /// Whether authorization decisions about a client are made and enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Enforcement {
-    /// None are made.
     Off,
     /// Denials are counted and reported, and the request is served.
     DryRun,
-    /// Denials are enforced.
     On,
 }
 
-/// The basis of a decision.
 #[derive(Clone, Copy)]
 enum Basis<'a> {
     Unchecked,

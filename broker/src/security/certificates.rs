@@ -13,7 +13,6 @@ use super::audit::Transition;
 
 /// A registry user's certificate was issued within so many seconds of the time in its record.
 const ISSUANCE_SECONDS: i64 = 60;
-/// The pause after the registry has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Security {

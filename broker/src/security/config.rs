@@ -10,7 +10,6 @@ use super::identity::Principal;
 use crate::config::BrokerConfig;
 use crate::listeners::ListenerSpec;
 
-/// What `Security` starts with.
 pub(crate) struct SecurityConfig {
     pub(super) policy: Policy,
     pub(super) has_authorizer: bool,

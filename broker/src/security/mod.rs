@@ -44,9 +44,7 @@ pub use store::{AclChange, ConfigChange, State, Store};
 
 /// A broker's authorizer, quotas and audit log.
 pub struct Security {
-    /// ACLs, users and quotas.
     pub store: Store,
-    /// The audit log.
     pub audit: Audit,
     pub(crate) quotas: Quotas,
     unenforced: UnenforcedDenials,

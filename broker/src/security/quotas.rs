@@ -33,7 +33,6 @@ const METERS_MAX: usize = 100_000;
 const REPORTED_MAX: usize = 100;
 /// For how long after their last throttle time.
 const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
-/// How often idle buckets are evicted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The entities whose quotas can apply to a client, in Kafka's order of precedence.
@@ -68,7 +67,6 @@ struct Meter {
 
 type Meters = BTreeMap<(QuotaType, ClientEntity), Arc<Mutex<Meter>>>;
 
-/// The buckets of this broker.
 pub(crate) struct Quotas {
     store: Store,
     window: Duration,

@@ -20,9 +20,7 @@ loggos_metrics::declare! {
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon new counts of known clients are.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(60);
-/// The most denials that are kept.
 const DENIALS_MAX: usize = 500;
-/// The largest report.
 const REPORT_BYTES_MAX: usize = 256 << 10;
 
 /// The denials of the last hour that open mode did not enforce.

@@ -32,7 +32,6 @@ const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the connections of one listener share.
 pub(super) struct Port {
-    /// The listener's index.
     pub index: usize,
     pub authenticator: Arc<Authenticator>,
     pub context: Arc<Context>,
@@ -41,7 +40,6 @@ pub(super) struct Port {
 }
 
 impl Port {
-    /// Serves a connection until its end.
     pub async fn serve(self: Arc<Self>, tcp: TcpStream, address: SocketAddr, slot: Slot) {
         let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
         // Neither option is worth rejecting a connection for.
@@ -150,7 +148,6 @@ impl Port {
         }
     }
 
-    /// Completes when the broker stops.
     pub async fn stopped(&self) {
         // A dropped sender also means that the broker has stopped.
         let _ = self.stop.clone().wait_for(|stop| *stop).await;

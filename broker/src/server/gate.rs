@@ -111,7 +111,6 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Subscribes to the connection's grants.
     pub fn grants(&self) -> watch::Receiver<Option<Grant>> {
         self.grant.subscribe()
     }

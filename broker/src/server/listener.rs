@@ -32,7 +32,6 @@ loggos_metrics::declare! {
 const BACKLOG: i32 = 16 << 10;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How often accept failures are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open connections may take to send their last responses.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
@@ -124,7 +123,6 @@ fn warn_of_gaps(context: &Context, authentication: &Authentication) {
     }
 }
 
-/// One listener's accept loop.
 struct Acceptor {
     port: Arc<Port>,
     limits: Arc<Limits>,

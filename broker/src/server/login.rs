@@ -10,7 +10,6 @@ use loggos_trust::sasl::{Mechanism, bearer, plain};
 
 use crate::authentication::{Failure, Grant};
 
-/// An input of the state machine.
 pub(super) enum Event<'a> {
     /// The client sent a SASL message.
     Message(&'a [u8]),
@@ -20,7 +19,6 @@ pub(super) enum Event<'a> {
     Checked(Result<Grant, Failure>),
 }
 
-/// What to do next.
 pub(super) enum Action {
     LookUp {
         user: String,

@@ -25,7 +25,6 @@ impl OpenConnections {
         Registered { stream, all: self }
     }
 
-    /// Shuts down every socket.
     pub fn close_all(&self) {
         for stream in self.0.lock().values() {
             let _ = socket2::SockRef::from(stream.tcp()).shutdown(Shutdown::Both);

@@ -166,7 +166,15 @@ impl Reader<'_, '_> {
         let Ok(held) = Arc::clone(&self.memory).acquire_many_owned(kib).await else { return Ok(false) };
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
-        Ok(begin(self.context, self.connection, &self.in_flight, (request, bytes, held)).await)
+        // The queue slot comes first, so that no request begins whose response can't be sent.
+        let Ok(slot) = self.in_flight.reserve().await else { return Ok(false) };
+        if request.header.key() == ApiKey::Produce {
+            self.context.backpressure.wait().await;
+        }
+        let stats = Some((request.header.key(), bytes, Instant::now()));
+        let progress = api::begin(self.context, self.connection, request).await;
+        slot.send(InFlight { progress, held: Some(held), stats });
+        Ok(true)
     }
 
     /// Responds to a request that can't be decoded, if the protocol has a response for it.
@@ -197,27 +205,9 @@ async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible 
     std::future::pending().await
 }
 
-/// Rejects a request whose key is not served.
 fn served(request: Request) -> Result<Request, WireError> {
     let key = request.header.key();
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
-}
-
-/// Begins a request and queues its response; false if the connection has ended.
-async fn begin(
-    context: &Arc<Context>,
-    connection: &Arc<Connection>,
-    in_flight: &mpsc::Sender<InFlight>,
-    (request, bytes, held): (Request, usize, OwnedSemaphorePermit),
-) -> bool {
-    // The queue slot comes first, so that no request begins whose response can't be sent.
-    let Ok(slot) = in_flight.reserve().await else { return false };
-    if request.header.key() == ApiKey::Produce {
-        context.backpressure.wait().await;
-    }
-    let stats = Some((request.header.key(), bytes, Instant::now()));
-    slot.send(InFlight { progress: api::begin(context, connection, request).await, held: Some(held), stats });
-    true
 }
 
 async fn write(stream: &Stream, mut queue: mpsc::Receiver<InFlight>) -> Result<(), End> {

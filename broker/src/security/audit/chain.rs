@@ -52,7 +52,6 @@ impl Link {
 /// The part of a chain that has been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Chain {
-    /// The broker that wrote it.
     pub broker: i32,
     /// When that broker started.
     pub started_ms: i64,
@@ -73,7 +72,6 @@ pub(super) const BATCH_ENTRIES: usize = 256;
 /// What is wrong with an entry. The fields are the broker's id and sequence numbers.
 #[derive(Debug, thiserror::Error)]
 pub enum ChainError {
-    /// It can't be parsed.
     #[error("not an audit entry")]
     NotAnEntry,
     /// Its sequence number is not above the last one.
@@ -98,9 +96,6 @@ pub struct Verifier {
 
 impl Verifier {
     /// Checks the next entry. Verification goes on after an error.
-    ///
-    /// # Errors
-    /// What is wrong with it.
     pub fn check(&mut self, entry: &[u8]) -> Result<(), ChainError> {
         let (Link { broker, started_ms, sequence, previous }, own, stated) =
             parse(entry).ok_or(ChainError::NotAnEntry)?;

@@ -10,7 +10,6 @@ use crate::security::identity::{Identity, Principal};
 /// Characters of an action, a reason, an error or a changed value.
 pub(super) const ITEM_LENGTH_MAX: usize = 2000;
 
-/// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum EventKind {
@@ -36,7 +35,6 @@ impl Transition {
     }
 }
 
-/// Who did what.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Event {
     pub event: EventKind,

@@ -98,7 +98,6 @@ struct Queue {
 /// The events of this interval, and how often each has happened since its entry.
 type Repeats = BTreeMap<EventKind, BTreeMap<Event, u64>>;
 
-/// A broker's audit log.
 pub struct Audit {
     level: Level,
     trust: Trust,
@@ -118,7 +117,6 @@ impl Audit {
         Self { level, trust, next, repeats: Mutex::default(), queue: watch::Sender::default() }
     }
 
-    /// Whether events of this kind are recorded.
     pub(crate) fn records(&self, kind: EventKind) -> bool {
         match self.level {
             Level::All => true,
@@ -129,7 +127,6 @@ impl Audit {
         }
     }
 
-    /// Records a failed login.
     pub fn login_failed(&self, peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) {
         self.record(failed_login(peer, listener, mechanism, user));
     }

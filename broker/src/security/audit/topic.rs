@@ -54,7 +54,6 @@ enum WriteError {
     Rejected(ErrorCode),
 }
 
-/// The producer of the audit topic.
 pub(crate) struct TopicWriter {
     metadata: Metadata,
     admin: Admin,

@@ -22,7 +22,6 @@ pub use advice::{allow_command, why_ineffective};
 /// The only principal type that clients have.
 const USER_TYPE: &str = "User:";
 
-/// Why `super.users` is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SuperUsersError {
     /// This entry can match no principal.
@@ -45,9 +44,6 @@ pub struct Policy {
 
 impl Policy {
     /// From the values of `super.users` and `allow.everyone.if.no.acl.found`.
-    ///
-    /// # Errors
-    /// A super user could match no principal.
     pub fn new(super_users: &str, allow_if_no_acl: bool) -> Result<Self, SuperUsersError> {
         let name = |principal: &str| match principal.strip_prefix(USER_TYPE) {
             Some(name) if !name.replace(' ', "").contains(",User:") => Ok(name.to_owned()),
@@ -68,27 +64,22 @@ impl Policy {
 pub struct Action<'a> {
     /// The name after `User:`.
     pub user: &'a str,
-    /// The client's address.
     pub host: IpAddr,
-    /// The operation.
     pub operation: Operation,
 }
 
 /// A decision, by its reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision<'a> {
-    /// The user is in `super.users`.
     SuperUser,
     /// This ACL allows or denies it.
     Acl(&'a ResourcePattern, &'a AclEntry),
     /// The resource has no ACLs, and `allow.everyone.if.no.acl.found` is true.
     Unprotected,
-    /// No ACL allows it.
     NoMatch,
 }
 
 impl Decision<'_> {
-    /// Whether the action is allowed.
     pub fn is_allowed(self) -> bool {
         match self {
             Self::SuperUser | Self::Unprotected => true,
@@ -189,7 +180,6 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// An authorizer with these ACLs.
     pub fn new(policy: Policy, acls: Vec<Acl>) -> Self {
         let mut patterns: BTreeMap<ResourcePattern, Vec<AclEntry>> = BTreeMap::new();
         for Acl { pattern, entry } in acls {
@@ -202,7 +192,6 @@ impl Authorizer {
         authorizer
     }
 
-    /// Its policy.
     pub const fn policy(&self) -> &Policy {
         &self.policy
     }

@@ -44,12 +44,9 @@ const PATH_BYTES_MAX: usize = 8192;
 /// A change to an entity's configs. It runs again after a conflict.
 pub type ConfigChange<'a> = &'a (dyn Fn(&mut Configs) -> Result<(), AdminError> + Sync);
 
-/// What to do with ACLs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum AclChange {
-    /// Add them.
     Create,
-    /// Remove them.
     Delete,
 }
 
@@ -120,7 +117,6 @@ impl Store {
         self.shared.state.read()
     }
 
-    /// Whether any quota is set.
     pub fn has_quotas(&self) -> bool {
         self.shared.has_quotas.load(Ordering::Acquire)
     }
@@ -145,7 +141,6 @@ impl Store {
         *self.shared.version.borrow()
     }
 
-    /// Notifies of changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.version.subscribe()
     }
@@ -168,23 +163,7 @@ impl Store {
         tokio::time::timeout(REFRESH_DEADLINE, served.wait_for(|served| *served >= ticket)).await.is_ok()
     }
 
-    /// Changes a user's configs; see [`Store::alter_entity`].
-    ///
-    /// # Errors
-    /// Those of `change` and of the registry.
-    pub async fn alter_user(
-        &self,
-        user: &str,
-        change: ConfigChange<'_>,
-        log: &Transitions,
-    ) -> Result<(), AdminError> {
-        self.alter_entity(&ClientEntity::user(user), change, log).await
-    }
-
     /// Changes an entity's configs by compare-and-set, and waits until the state has them.
-    ///
-    /// # Errors
-    /// Those of `change` and of the registry.
     pub async fn alter_entity(
         &self,
         entity: &ClientEntity,

@@ -16,9 +16,7 @@ use crate::security::authorizer::{Authorizer, Policy};
 /// Paths with their nodes, or `None` for deleted ones.
 pub(super) type Nodes = Vec<(String, Option<Znode>)>;
 
-/// What the store holds.
 pub struct State {
-    /// The ACLs.
     pub authorizer: Authorizer,
     /// The quotas of the entities that have any.
     pub quotas: BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>,

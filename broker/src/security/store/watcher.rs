@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use super::Shared;
 use super::state::{Nodes, State};
 
-/// Pause before the registry is read again after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two syncs that denied clients cause.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,7 +22,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// The subtrees about the users of the coordinator's port.
 const REGISTRY_USER_ROOTS: [&str; 2] = [REGISTRY_USERS, FORMER_REGISTRY_USERS];
 
-/// The watches on the store's subtrees.
 pub(super) struct Watches {
     /// Changed paths, and `None` when a watch has ended.
     events: Vec<BoxStream<'static, Option<String>>>,
