@@ -26,17 +26,11 @@ pub struct AppendCost {
 
 impl AppendCost {
     /// Times small appends to a scratch file at `path`: 50 kB in all.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn measure_latency(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         sample(&mut self.small, ScratchFile::create(disk, path)?, SMALL_BYTES)
     }
 
     /// The same with large ones: 5 MB in all.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn measure_bandwidth(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         sample(&mut self.large, ScratchFile::create(disk, path)?, LARGE_BYTES)
     }
@@ -66,17 +60,11 @@ pub struct ScratchFile {
 
 impl ScratchFile {
     /// Creates the file at `path` and removes that name.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn create(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         Ok(Self { file: WriteBehind::new(create_unlinked(disk, path)?), len: 0 })
     }
 
     /// Appends durably; returns how long the write and the sync took.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn append(&mut self, bytes: Bytes) -> io::Result<Duration> {
         let len = bytes.len() as u64;
         self.file.reserve(self.len, len)?;
@@ -101,26 +89,17 @@ pub struct WriteProbe(Arc<dyn DiskFile>);
 
 impl WriteProbe {
     /// Creates one in `dir`.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn create(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         create_unlinked(disk, &dir.join("write-probe")).map(Self)
     }
 
     /// Writes the page durably.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn write(&self) -> io::Result<()> {
         self.0.write_all_at(&[IoSlice::new(&[1; DIRECT_ALIGNMENT])], 0)?;
         self.0.sync_data()
     }
 
     /// Checks that `bytes` are free. The next write needs a new page, for file systems that can't reserve.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn check_space(&self, bytes: u64) -> io::Result<()> {
         let reserved = self.0.reserve(0, bytes);
         // A reservation that fails may keep what it got.
@@ -130,9 +109,6 @@ impl WriteProbe {
 
 /// Checks whether a disk works again after an operation on the file `failed` below `dir` has failed. This
 /// says nothing about earlier writes.
-///
-/// # Errors
-/// The disk's.
 pub fn check_recovered(disk: &dyn Disk, dir: &Path, failed: Option<&Path>) -> io::Result<()> {
     WriteProbe::create(disk, dir)?.write()?;
     let file = failed.and_then(|path| disk.open(path, OpenMode::default()).ok());

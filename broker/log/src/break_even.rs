@@ -23,7 +23,6 @@ const BYTES_ASSUMED: usize = 512 << 10;
 /// The pause between measurements doubles up to the second of these: the first may have met a burst.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// The scratch file's name in the log directory.
 const FILE: &str = "probe";
 
 pub(super) struct BreakEven {

@@ -16,7 +16,6 @@ use crate::compaction::Progress;
 use crate::integrity::Integrity;
 use crate::producers::{FileId, InlineProducer};
 
-/// The checkpoint's name in the log directory.
 pub(super) const FILE: &str = "checkpoint";
 const VERSION: u32 = 1;
 
@@ -26,7 +25,6 @@ pub(super) struct Checkpoint {
     /// Where replay begins.
     #[serde(with = "hex_lsn")]
     pub lsn: Lsn,
-    /// Every log of the directory.
     pub logs: Vec<LogRecord>,
 }
 

@@ -56,7 +56,6 @@ pub(super) struct Commit {
     wants_checkpoint: AtomicBool,
 }
 
-/// Holds producers back while too many bytes wait for the disk.
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
@@ -100,7 +99,6 @@ impl Commit {
         self.wants_checkpoint.store(true, Ordering::Release);
     }
 
-    /// Whether one was requested since the last call.
     pub(super) fn take_checkpoint_request(&self) -> bool {
         self.wants_checkpoint.swap(false, Ordering::AcqRel)
     }
@@ -208,7 +206,6 @@ impl Commit {
         }
     }
 
-    /// Registers `log` for timed flushes.
     pub(super) fn watch(&self, log: Weak<Log>) {
         self.watched.lock().push(log);
     }

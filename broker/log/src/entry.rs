@@ -27,7 +27,6 @@ const DELETE: u8 = 5;
 const REFERENCE: u8 = 6;
 const FRAGMENT: u8 = 7;
 
-/// A change to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// A batch was written at this position.
@@ -155,7 +154,6 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
     bytes
 }
 
-/// The replica that a change applies to, by ids only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Replica {
     pub topic_id: TopicId,

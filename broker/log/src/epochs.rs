@@ -23,12 +23,10 @@ impl Epochs {
         epochs
     }
 
-    /// The pairs, for a checkpoint.
     pub fn pairs(&self) -> &[(LeaderEpoch, Offset)] {
         &self.starts
     }
 
-    /// The epoch of the last append.
     pub fn latest(&self) -> Option<LeaderEpoch> {
         self.starts.last().map(|(epoch, _)| *epoch)
     }
@@ -43,7 +41,6 @@ impl Epochs {
         self.starts.push((epoch, start));
     }
 
-    /// Notes an appended batch.
     pub(super) fn appended(&mut self, header: &BatchHeader) {
         // A checkpoint can hold an epoch in which this replica led without an append, and then followed an
         // older one.

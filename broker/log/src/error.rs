@@ -11,7 +11,6 @@ use thiserror::Error;
 
 use crate::producers::SequenceError;
 
-/// Why an operation on a log failed.
 #[derive(Clone, Debug, Error)]
 pub enum LogError {
     /// There is no space. Nothing was appended; try again when there is.
@@ -24,21 +23,16 @@ pub enum LogError {
     /// left.
     #[error("can't {what} {}: {source}", path.display())]
     Io {
-        /// The operation.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The operating system's error.
         #[source]
         source: Arc<io::Error>,
     },
     /// The journal failed; the log directory is offline until its next recovery.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// Stored bytes are corrupt.
     #[error("{} is damaged at byte {position}", path.display())]
     Corrupt {
-        /// The file.
         path: PathBuf,
         /// Where, in bytes.
         position: u64,
@@ -54,7 +48,6 @@ pub enum LogError {
     /// The offset is before the log start or after the log end.
     #[error("offset {offset} is outside {start} to {end}")]
     OutOfRange {
-        /// The requested offset.
         offset: Offset,
         /// The first offset that there is.
         start: Offset,
@@ -66,20 +59,10 @@ pub enum LogError {
     Sequence(#[from] SequenceError),
     /// A replicated batch doesn't follow the log's end.
     #[error("a batch at {found} doesn't follow the log's end at {expected}")]
-    Gap {
-        /// The log's end.
-        expected: Offset,
-        /// The batch's offset.
-        found: Offset,
-    },
+    Gap { expected: Offset, found: Offset },
     /// With `loggos.append.offsets=given`, a produced batch doesn't start at the log end.
     #[error("a batch for offset {given} can't go to {next}")]
-    NotNext {
-        /// The log's end.
-        next: Offset,
-        /// The batch's offset.
-        given: Offset,
-    },
+    NotNext { next: Offset, given: Offset },
     /// The log is being deleted or the broker stops.
     #[error("the log is closed")]
     Closed,
@@ -102,7 +85,6 @@ impl LogError {
         }
     }
 
-    /// The file or directory on which the disk failed.
     pub fn failed_path(&self) -> Option<&Path> {
         match self {
             Self::Io { path, .. } => Some(path),

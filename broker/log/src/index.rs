@@ -189,7 +189,6 @@ impl Index {
         self.sealed
     }
 
-    /// How many entries there are.
     pub(super) fn count(&self) -> usize {
         self.stored + self.tail.len()
     }

@@ -49,7 +49,6 @@ impl Integrity {
 /// What a suspect log must discard before it can be compared with its leader's by their last epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncertain {
-    /// Nothing.
     Nothing,
     /// The records from this offset on: a truncation among them may have been lost.
     From(Offset),
@@ -75,7 +74,6 @@ impl Log {
         self.integrity.lock().certain_end.is_some()
     }
 
-    /// Whether a segment waits for [`Log::survey`].
     #[inline]
     pub fn needs_survey(&self) -> bool {
         !self.integrity.lock().reported.is_empty()

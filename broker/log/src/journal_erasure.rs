@@ -7,7 +7,6 @@ use std::sync::Arc;
 use loggos_storage::journal::{Journal, Lsn};
 use parking_lot::Mutex;
 
-/// The erasure of one journal.
 #[derive(Default)]
 pub(super) struct JournalErasure(Arc<Mutex<State>>);
 

@@ -103,11 +103,8 @@ use segment::{Piece, Segment};
 /// Identifies a log: a topic partition, and the incarnation of its replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogId {
-    /// The topic's id.
     pub topic_id: TopicId,
-    /// The topic's name.
     pub topic: TopicName,
-    /// The partition.
     pub partition: PartitionId,
     /// Assigned when the replica is created.
     pub incarnation: u64,
@@ -133,10 +130,8 @@ pub trait LogListener: Send + Sync {
     fn failed(&self, error: &LogError);
 }
 
-/// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The first record's offset.
     pub base_offset: Offset,
     /// The offset after the last record: once the log is flushed up to it, so is the batch.
     pub end: Offset,
@@ -167,7 +162,6 @@ struct Writer {
     changes: u64,
 }
 
-/// A partition's log.
 pub struct Log {
     core: Arc<Core>,
     dir: PathBuf,
@@ -223,7 +217,6 @@ impl Log {
         })
     }
 
-    /// Which log this is.
     #[inline]
     pub fn id(&self) -> &LogId {
         &self.core.id
@@ -257,12 +250,10 @@ impl Log {
         self.core.failed.lock().clone()
     }
 
-    /// Sets the listener, once.
     pub fn listen(&self, listener: Arc<dyn LogListener>) {
         let _ = self.core.listener.set(listener);
     }
 
-    /// The current configs.
     #[inline]
     pub fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.config.read())
@@ -278,12 +269,10 @@ impl Log {
         self.writer.lock().epochs.end_of(epoch, self.log_end())
     }
 
-    /// The leader epoch of the record at `offset`.
     pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
         self.writer.lock().epochs.of(offset)
     }
 
-    /// The leader epoch of the last append.
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.writer.lock().epochs.latest()
     }

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 /// Runs work that waits for the disk, so that the other tasks of the calling thread don't wait with it.
 pub type RunBlocking = fn(&mut dyn FnMut());
 
-/// The files of a log directory that are open.
 pub(super) struct OpenFiles {
     disk: Arc<dyn Disk>,
     limit: AtomicUsize,
@@ -77,7 +76,6 @@ impl OpenFiles {
         done.expect("the work is run once")
     }
 
-    /// The disk that they are on.
     pub(super) const fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }

@@ -36,10 +36,8 @@ impl FlushPolicy for TopicConfig {
     }
 }
 
-/// The properties of a segment that the rules use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentFacts {
-    /// Its first offset.
     pub base: Offset,
     /// Its bytes.
     pub len: u64,
@@ -82,7 +80,6 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
 pub(super) struct BatchFacts {
     /// Its bytes.
     pub len: u64,
-    /// Its last record's offset.
     pub last_offset: Offset,
     /// The greatest time of its records, or `NONE`.
     pub timestamp: Timestamp,

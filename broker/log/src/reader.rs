@@ -107,7 +107,6 @@ impl Records for LogSlice {
 }
 
 impl LogSlice {
-    /// The file.
     #[inline]
     pub fn file(&self) -> &Arc<dyn DiskFile> {
         &self.file
@@ -125,7 +124,6 @@ impl LogSlice {
         self.len
     }
 
-    /// Whether it has no bytes.
     #[inline]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
@@ -149,9 +147,6 @@ impl LogSlice {
     }
 
     /// Reads the bytes, for callers that can't use `sendfile`.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn read(&self) -> io::Result<Bytes> {
         let mut bytes = vec![0; self.len];
         self.file.read_exact_at(&mut bytes, self.position)?;
@@ -249,7 +244,6 @@ impl LogSlice {
     }
 }
 
-/// The limits of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimit {
     /// Nothing at or after this offset.
@@ -403,7 +397,6 @@ impl Log {
         }
     }
 
-    /// The base offset of the next segment.
     pub(super) fn base_after(&self, segment: &Segment) -> Option<Offset> {
         let segments = self.segments.read();
         let at = segments.partition_point(|other| other.base <= segment.base);

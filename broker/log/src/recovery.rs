@@ -25,7 +25,6 @@ use crate::{Log, LogError, LogId, replay_fence};
 /// recovery changes anything that shows this, and stays until the broker has left the ISRs.
 pub(super) const SUSPECT_FILE: &str = "suspect";
 
-/// The state of the checkpoint file at start.
 pub(super) enum Found {
     /// There has never been one.
     Nothing,

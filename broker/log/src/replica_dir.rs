@@ -12,9 +12,7 @@ use crate::entry::Replica;
 use crate::producer_files::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX};
 
-/// The file that identifies a directory's replica.
 const REPLICA_FILE: &str = "replica.json";
-/// The suffix of a directory that is being deleted.
 pub(super) const DELETED_SUFFIX: &str = ".deleted";
 /// The suffix for a foreign file or directory that occupied a replica's path.
 const ASIDE_SUFFIX: &str = ".aside";
@@ -23,7 +21,6 @@ pub(super) const STRAYS: &str = "stray";
 /// The longest name that file systems take, in bytes. The longest topic name leaves no space for a suffix.
 const NAME_MAX: usize = 255;
 
-/// The content of `replica.json`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReplicaFile {
     pub topic: String,
@@ -57,7 +54,6 @@ impl ReplicaFile {
     }
 }
 
-/// The directory of a partition's replica.
 pub(super) fn path_of(dir: &Path, topic: &str, partition: PartitionId) -> PathBuf {
     dir.join(format!("{topic}-{partition}"))
 }

@@ -25,7 +25,6 @@ use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 
-/// One log being recovered.
 pub(super) struct Recovering {
     pub(super) id: LogId,
     pub(super) dir: PathBuf,

@@ -4,12 +4,10 @@ use loggos_protocol::ids::Offset;
 
 use crate::{Log, LogError};
 
-/// The result of scrubbing one piece of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
     /// So many bytes are intact; the next piece begins at this offset.
     Intact {
-        /// Where to continue.
         next: Offset,
         /// How much was read.
         bytes: usize,

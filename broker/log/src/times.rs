@@ -13,12 +13,9 @@ use crate::segment::BatchPosition;
 use crate::segment::Segment;
 use crate::{Log, LogError};
 
-/// A record found by its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedOffset {
-    /// Its offset.
     pub offset: Offset,
-    /// Its time.
     pub timestamp: Timestamp,
     /// The leader epoch that it was appended in.
     pub leader_epoch: LeaderEpoch,

@@ -45,7 +45,6 @@ impl Log {
         self.producers.lock()
     }
 
-    /// A copy of each producer's state.
     pub fn producer_states(&self) -> Vec<(ProducerId, ProducerState)> {
         self.producers().states().map(|(id, state)| (*id, state.clone())).collect()
     }

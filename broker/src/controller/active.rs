@@ -36,12 +36,10 @@ pub struct Controller {
     me: BrokerId,
     registry: Registry,
     metadata: Metadata,
-    /// The static configs of this process.
     start: Configs,
 }
 
 impl Controller {
-    /// A candidate.
     pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
         Self { me, registry, metadata, start }
     }
@@ -223,11 +221,9 @@ impl Controller {
     }
 }
 
-/// Why a pass ended early.
 enum Interrupted {
     /// Another broker is the controller.
     Deposed,
-    /// A registry request failed.
     Registry(RegistryError),
 }
 
@@ -333,7 +329,7 @@ mod tests {
             slow.mark_deleted(&name, Some(last)).await.expect("there is one");
             let mut deletion = Box::pin(slow.delete_topic(&name, &fence));
             if let Some(end) = part_of(&mut deletion, waits).await {
-                end.expect("nobody was in its way");
+                end.expect("no other controller competes");
                 assert!(waits > 4, "it was never stopped between two changes");
                 break;
             }

@@ -5,14 +5,10 @@ use loggos_protocol::registry::record::{Elr, PartitionState};
 
 use crate::metadata::PartitionView;
 
-/// A partition's new state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Elected {
-    /// The leader, or `NONE`.
     pub leader: BrokerId,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// The other replicas that have every committed record. They are recorded only if the ISR is too small.
     pub elr: Elr,
@@ -129,7 +125,6 @@ pub fn rejoined(partition: &PartitionView, returned: &[BrokerId]) -> PartitionVi
     PartitionView { isr, ..partition.clone() }
 }
 
-/// Why a requested election is not held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotElected {
     /// The partition has the requested leader already.
@@ -274,7 +269,7 @@ mod tests {
             (elected.leader.raw(), elected.elr)
         };
         assert_eq!(eligible(&[2, 3]), (3, elr(&[1])), "before any unclean election");
-        assert_eq!(eligible(&[2]), (2, Elr::NONE), "nobody has what an unclean leader commits");
+        assert_eq!(eligible(&[2]), (2, Elr::NONE), "no replica has what an unclean leader commits");
     }
 
     #[test]
@@ -314,7 +309,7 @@ mod tests {
     fn a_broker_on_another_directory_is_awaited_unless_a_leader_continues() {
         assert_eq!(disowned(2, &[2, 3], &[2, 3]), None);
         assert_eq!(disowned(2, &[1, 2], &[2]), Some((2, vec![2], vec![])));
-        assert_eq!(disowned(2, &[1, 2], &[]), Some((-1, vec![2], vec![1])), "whoever comes first has all");
+        assert_eq!(disowned(2, &[1, 2], &[]), Some((-1, vec![2], vec![1])), "the first to return has all");
         assert_eq!(disowned(1, &[1, 2], &[2]), Some((-1, vec![2], vec![1])));
         assert_eq!(disowned(1, &[1], &[2]), Some((-1, vec![], vec![1])));
     }

@@ -53,18 +53,14 @@ const PARTITIONS_MAX: i32 = 100_000;
 /// MiB.
 const ASSIGNMENT_BYTES_MAX: usize = 1_000_000;
 
-/// A failed admin request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct AdminError {
-    /// Kafka's code.
     pub code: ErrorCode,
-    /// The error message.
     pub message: String,
 }
 
 impl AdminError {
-    /// An error with its message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
@@ -102,20 +98,15 @@ pub enum Placement {
     Explicit(Vec<(PartitionId, Vec<BrokerId>)>),
 }
 
-/// A requested topic.
 #[derive(Clone, Debug)]
 pub struct TopicSpec {
-    /// Its name.
     pub name: TopicName,
-    /// Its replica assignment.
     pub placement: Placement,
-    /// Its configs.
     pub configs: Configs,
     /// Whether it is Loggos's own, and by default replicated as widely as any cluster allows.
     pub is_internal: bool,
 }
 
-/// Serves admin requests.
 #[derive(Clone)]
 pub struct Admin {
     me: BrokerId,
@@ -129,7 +120,6 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Serves them on broker `me`.
     pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
         let (start, started) = (Arc::new(start), Instant::now());
         Self {
@@ -144,9 +134,6 @@ impl Admin {
     }
 
     /// Validates a requested topic and fills in the defaults, without creating it.
-    ///
-    /// # Errors
-    /// The request is invalid.
     pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
         let view = self.metadata.view();
         let name = spec.name.as_str();
@@ -216,10 +203,6 @@ impl Admin {
     }
 
     /// Deletes the topic of this name, if it has this id or none is given.
-    ///
-    /// # Errors
-    ///
-    /// The registry's.
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
         self.registry.mark_deleted(name, id).await?;
         for _ in 0..ATTEMPTS {
@@ -235,9 +218,6 @@ impl Admin {
     }
 
     /// Adds partitions, so that the topic has `total`.
-    ///
-    /// # Errors
-    /// The request is invalid, or the registry fails.
     pub async fn create_partitions(
         &self,
         name: &TopicName,
@@ -335,10 +315,6 @@ impl Admin {
     }
 
     /// A producer id that was never assigned before.
-    ///
-    /// # Errors
-    ///
-    /// The registry's.
     pub async fn next_producer_id(&self) -> Result<ProducerId, AdminError> {
         let mut ids = self.producer_ids.lock().await;
         if ids.is_empty() {
@@ -350,17 +326,14 @@ impl Admin {
     }
 }
 
-/// A resource that has configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entity {
-    /// A topic.
     Topic(TopicName),
     /// A broker, or all of them.
     Broker(Option<BrokerId>),
 }
 
 impl Entity {
-    /// Its configs as a view has them.
     pub fn configs<'a>(&self, view: &'a View) -> Option<&'a Configs> {
         match self {
             Self::Topic(name) => view.topics.get(name).map(|topic| &topic.configs),
@@ -368,7 +341,6 @@ impl Entity {
         }
     }
 
-    /// Its kind.
     pub const fn of(&self) -> ConfigResourceType {
         match self {
             Self::Topic(_) => ConfigResourceType::Topic,

@@ -18,7 +18,6 @@ use crate::metadata::{PartitionView, TopicView, View};
 /// The most states in one registry write.
 const STATES_MAX: usize = 400;
 
-/// A topic partition.
 pub type TopicPartition = (TopicName, PartitionId);
 
 /// A reassignment's target replicas; `None` cancels the one in progress.
@@ -141,10 +140,6 @@ impl Admin {
     }
 
     /// Leaves the ISRs of `partitions`, and returns how many it left.
-    ///
-    /// # Errors
-    ///
-    /// The registry's.
     pub async fn leave(&self, partitions: &[TopicPartition]) -> Result<usize, AdminError> {
         let view = self.metadata.view();
         let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
@@ -208,10 +203,6 @@ impl Admin {
     /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
     /// and resigns as controller. So clients learn of the successors together with its departure, and other
     /// leaders shrink their ISRs while it still follows. Returns the new states.
-    ///
-    /// # Errors
-    ///
-    /// The registry's.
     pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
         let mut given: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
         for _ in 0..ATTEMPTS {

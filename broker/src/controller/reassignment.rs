@@ -8,12 +8,9 @@ use loggos_registry::Assignment;
 use super::election::{self, Elected, NotElected};
 use crate::metadata::PartitionView;
 
-/// A step of a reassignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The new assignment.
     pub assignment: Assignment,
-    /// The new partition state, if it changes.
     pub state: Option<Elected>,
 }
 

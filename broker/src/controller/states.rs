@@ -9,16 +9,13 @@ use crate::config::{BrokerConfig, TopicConfig};
 use crate::features;
 use crate::metadata::{PartitionView, TopicView, View};
 
-/// A state that is due.
 #[derive(Clone, Debug)]
 pub struct Due {
-    /// The state.
     pub state: NewState,
     /// Further preconditions of the write.
     pub checks: Vec<Op>,
 }
 
-/// The state that an election gives a partition.
 pub fn new_state(
     view: &View,
     topic: &TopicView,
@@ -71,9 +68,9 @@ fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elect
     };
     let returned = election::returned(partition, holds);
     // It may have gone since, and its id may belong to another data directory: then the write must fail.
-    let lives =
+    let incarnations =
         returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
-    let checks = lives.map(|(broker, lives)| Registry::check_life(broker, lives)).collect();
+    let checks = incarnations.map(|(broker, count)| Registry::check_life(broker, count)).collect();
     // An older broker does not leave the eligible replicas when its data directory is replaced.
     let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));
     let trusted = PartitionView { elr, ..election::rejoined(partition, &returned) };

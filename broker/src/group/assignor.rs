@@ -14,7 +14,6 @@ pub type PartitionSet = BTreeSet<TopicIdPartition>;
 /// The most balancing rounds when subscriptions differ; each shrinks some member's share.
 const BALANCE_ROUNDS: usize = 64;
 
-/// The cluster's topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topics {
     by_name: BTreeMap<TopicName, (TopicId, i32)>,
@@ -22,7 +21,6 @@ pub struct Topics {
 }
 
 impl Topics {
-    /// Takes each topic's name, id and partition count.
     pub fn new(topics: impl Iterator<Item = (TopicName, TopicId, i32)>) -> Self {
         let mut found = Self::default();
         for (name, id, partitions) in topics {
@@ -32,22 +30,18 @@ impl Topics {
         found
     }
 
-    /// A topic's id.
     pub fn id(&self, name: &TopicName) -> Option<TopicId> {
         self.by_name.get(name).map(|(id, _)| *id)
     }
 
-    /// A topic's name.
     pub fn name(&self, id: TopicId) -> Option<&TopicName> {
         self.names.get(&id)
     }
 
-    /// How many partitions a topic has.
     pub fn partitions(&self, id: TopicId) -> i32 {
         self.name(id).and_then(|name| self.by_name.get(name)).map_or(0, |(_, count)| *count)
     }
 
-    /// Each topic's name and id.
     pub fn names(&self) -> impl Iterator<Item = (&TopicName, TopicId)> {
         self.by_name.iter().map(|(name, (id, _))| (name, *id))
     }
@@ -64,7 +58,6 @@ pub enum Assignor {
 }
 
 impl Assignor {
-    /// The assignor of that name.
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
             "uniform" => Some(Self::Uniform),
@@ -73,7 +66,6 @@ impl Assignor {
         }
     }
 
-    /// Its name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -81,7 +73,6 @@ impl Assignor {
         }
     }
 
-    /// Computes the target assignment.
     pub fn assign(self, members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
         match self {
             Self::Uniform => uniform(members, topics),
@@ -93,11 +84,9 @@ impl Assignor {
 /// A member, as an assignor sees it.
 #[derive(Clone, Debug)]
 pub struct Subscriber {
-    /// Its id.
     pub id: MemberId,
     /// Its instance id: a static member keeps its rank across restarts.
     pub instance: Option<String>,
-    /// The topics that it subscribes to.
     pub topics: BTreeSet<TopicId>,
     /// Its previous target assignment.
     pub previous: PartitionSet,

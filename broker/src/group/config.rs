@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::assignor::Topics;
 use crate::config::{BrokerConfig, MigrationPolicy};
 
-/// The limits of classic groups.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// `group.min.session.timeout.ms`.
@@ -19,7 +18,6 @@ pub struct Limits {
     pub initial_delay: Duration,
 }
 
-/// The limits of consumer groups (KIP-848).
 #[derive(Clone, Debug)]
 pub struct ConsumerLimits {
     /// `group.consumer.session.timeout.ms`.
@@ -42,13 +40,9 @@ pub struct Migration {
 /// The broker's configs and topics, as the machines take them.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// Limits of the classic protocol.
     pub classic: Limits,
-    /// Limits of the consumer protocol.
     pub consumer: ConsumerLimits,
-    /// Conversions.
     pub migration: Migration,
-    /// Topics.
     pub topics: Arc<Topics>,
 }
 

@@ -22,7 +22,6 @@ use super::event::{
 use super::record::CONSUMER;
 
 impl ConsumerState {
-    /// Handles a classic member's JoinGroup.
     pub(super) fn classic_join(&mut self, now: Instant, join: Join, limits: &Limits) -> Reply {
         let requested_id = join.member.clone();
         let rejected = |code: ErrorCode| Reply::NotJoined(code, requested_id.clone());
@@ -86,7 +85,6 @@ impl ConsumerState {
         })
     }
 
-    /// Handles a classic member's SyncGroup.
     pub(super) fn classic_sync(&mut self, now: Instant, sync: &Sync) -> Reply {
         let code = self.check_classic(&sync.caller);
         if code != ErrorCode::NONE {

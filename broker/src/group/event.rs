@@ -19,7 +19,6 @@ pub const LEAVING: i32 = -1;
 /// The epoch with which a static member leaves temporarily.
 pub const LEAVING_STATIC: i32 = -2;
 
-/// Identifies a request that waits for its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -37,13 +36,11 @@ pub struct Protocol {
 pub struct MemberInfo {
     /// Its `group.instance.id`, if it is a static member (KIP-345).
     pub instance: Option<String>,
-    /// When it joined.
     pub since: Timestamp,
     /// Its `client.id`.
     pub client_id: String,
     /// Its address, as Kafka shows it: `/127.0.0.1`.
     pub client_host: String,
-    /// Its `session.timeout.ms`.
     pub session_timeout: Duration,
     /// How long a rebalance waits for the member to rejoin.
     pub rebalance_timeout: Duration,
@@ -90,7 +87,6 @@ impl MemberInfo {
     }
 }
 
-/// A JoinGroup request.
 #[derive(Clone, Debug)]
 pub struct Join {
     /// The member's id; `None` for one that has none yet.
@@ -107,10 +103,8 @@ pub struct Join {
     pub supports_skipping_assignment: bool,
 }
 
-/// A SyncGroup request.
 #[derive(Clone, Debug)]
 pub struct Sync {
-    /// The sender.
     pub caller: Caller,
     /// The protocol type and name that the member expects, if its version sends them (KIP-559).
     pub protocol: (Option<String>, Option<String>),
@@ -121,11 +115,9 @@ pub struct Sync {
 /// How a member identifies itself in every request after the first.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Its id.
     pub member: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// Its current generation.
     pub generation: Generation,
 }
 
@@ -134,7 +126,6 @@ pub struct Caller {
 pub struct MemberIdentity {
     /// Its member id; empty if only the instance id is known.
     pub member: String,
-    /// Its instance id.
     pub instance: Option<String>,
 }
 
@@ -150,18 +141,12 @@ impl MemberIdentity {
     }
 }
 
-/// An input of a group's machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A JoinGroup request.
     Join(Join, RequestId),
-    /// A SyncGroup request.
     Sync(Sync, RequestId),
-    /// A Heartbeat request.
     Heartbeat(Caller, RequestId),
-    /// A LeaveGroup request.
     Leave(Vec<MemberIdentity>, RequestId),
-    /// A ConsumerGroupHeartbeat request (KIP-848).
     ConsumerHeartbeat(ConsumerHeartbeat, RequestId),
     /// Topics were created, deleted or given more partitions.
     Topics(Arc<Topics>),
@@ -174,14 +159,11 @@ pub enum Event {
 pub enum Action {
     /// Write this to the registry before performing any later action.
     Persist(Change),
-    /// Respond to a request.
     Reply(RequestId, Reply),
 }
 
-/// A response.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To JoinGroup.
     Joined(Joined),
     /// To JoinGroup: an error, with the id that the member should use.
     NotJoined(ErrorCode, Option<MemberId>),
@@ -189,26 +171,20 @@ pub enum Reply {
     Synced(String, String, Bytes),
     /// To SyncGroup: an error.
     NotSynced(ErrorCode),
-    /// To Heartbeat.
     Heartbeat(ErrorCode),
     /// To LeaveGroup: an error code for each member.
     Left(Vec<(MemberIdentity, ErrorCode)>),
-    /// To ConsumerGroupHeartbeat.
     ConsumerHeartbeat(Result<HeartbeatReply, Rejection>),
 }
 
-/// A completed join.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Joined {
-    /// The new generation.
     pub generation: Generation,
     /// The recipient.
     pub member: MemberId,
     /// The member that assigns.
     pub leader: MemberId,
-    /// The group's protocol type.
     pub protocol_type: String,
-    /// The chosen assignment strategy.
     pub protocol: String,
     /// For the leader: each member's id, instance id and metadata.
     pub members: Vec<(MemberId, Option<String>, Bytes)>,
@@ -226,10 +202,8 @@ impl std::fmt::Debug for TopicFilter {
     }
 }
 
-/// A ConsumerGroupHeartbeat request.
 #[derive(Clone, Debug)]
 pub struct ConsumerHeartbeat {
-    /// The member's id.
     pub member: MemberId,
     /// Its current member epoch, or the one for joining or leaving.
     pub epoch: i32,
@@ -251,7 +225,6 @@ pub struct ConsumerHeartbeat {
     pub owned: Option<PartitionSet>,
     /// Its `client.id`.
     pub client_id: String,
-    /// Its address.
     pub client_host: String,
     /// When the request arrived.
     pub at: Timestamp,
@@ -267,23 +240,18 @@ impl ConsumerHeartbeat {
     }
 }
 
-/// A ConsumerGroupHeartbeat response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
     /// The recipient.
     pub member: MemberId,
-    /// Its new member epoch.
     pub epoch: i32,
-    /// The heartbeat interval.
     pub interval: Duration,
     /// Its assignment, if that changed or the request was a full one.
     pub assignment: Option<PartitionSet>,
 }
 
-/// An error code with its message.
 pub type Rejection = (ErrorCode, String);
 
-/// The error for a member that is not in the group.
 pub(super) fn unknown(member: &MemberId) -> Rejection {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))
 }

@@ -29,12 +29,10 @@ pub enum Machine {
 }
 
 impl Machine {
-    /// A group without members.
     pub fn new(config: &GroupConfig) -> Self {
         Self::Classic(State::new(config.classic.clone()))
     }
 
-    /// Restores a group from its stored records.
     pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
             Kind::Classic => Self::Classic(State::restore(config.classic.clone(), head, members, now)),
@@ -95,7 +93,6 @@ impl Machine {
         }
     }
 
-    /// When [`Event::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::Classic(state) => state.next_deadline(),
@@ -111,7 +108,6 @@ impl Machine {
         }
     }
 
-    /// Which protocol it follows.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Classic(_) => Kind::Classic,
@@ -135,7 +131,6 @@ impl Machine {
         }
     }
 
-    /// Whether it has no members.
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Classic(state) => state.members().next().is_none(),
@@ -151,7 +146,6 @@ impl Machine {
         }
     }
 
-    /// The group's own record for the registry.
     pub fn head(&self) -> HeadRecord {
         match self {
             Self::Classic(state) => state.head(),

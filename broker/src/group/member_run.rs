@@ -52,7 +52,6 @@ fn member(id: &MemberId, bytes: &[u8], owned: &Partitions) -> MemberRecord {
     }
 }
 
-/// The group's committed offsets.
 pub(super) fn offsets(stored: &SeenGroup) -> Offsets {
     let read = stored.offsets.iter();
     read.filter_map(|(partition, bytes)| Some((partition.clone(), OffsetRecord::read(bytes)?))).collect()

@@ -9,7 +9,6 @@ use loggos_protocol::registry::group::{ConsumerRecord, RunBy};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
-/// Which protocol a group follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -25,7 +24,6 @@ pub enum Kind {
 pub struct HeadRecord {
     version: i32,
     run_by: RunBy,
-    /// Which protocol it follows.
     #[serde(default)]
     pub kind: Kind,
     /// The generation, or the group epoch.
@@ -48,7 +46,6 @@ pub struct HeadRecord {
 }
 
 impl HeadRecord {
-    /// A group without members.
     pub fn new(kind: Kind, generation: Generation) -> Self {
         Self {
             version: 1,
@@ -68,24 +65,18 @@ impl Record for HeadRecord {
     const WHAT: &'static str = "a broker-run group";
 }
 
-/// One member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberRecord {
     /// The fields that tools of Kafka 0.8 read.
     #[serde(flatten)]
     pub consumer: ConsumerRecord,
-    /// Its id.
     pub id: MemberId,
-    /// Its instance id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
     /// Its `client.id`.
     pub client_id: String,
-    /// Its address.
     pub client_host: String,
-    /// Its session timeout.
     pub session_timeout_ms: u64,
-    /// Its rebalance timeout.
     pub rebalance_timeout_ms: u64,
     /// Strategies and subscriptions of the classic protocol, as base64.
     #[serde(default)]
@@ -108,7 +99,6 @@ pub(super) type StoredPartitions = BTreeMap<String, Vec<PartitionId>>;
 /// The fields that only members of a consumer group have.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerPart {
-    /// Its member epoch.
     pub(super) epoch: i32,
     pub(super) previous_epoch: i32,
     /// Whether it speaks the classic protocol.
@@ -120,10 +110,8 @@ pub struct ConsumerPart {
     pub(super) regex: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) assignor: Option<String>,
-    /// Its assigned partitions.
     #[serde(default)]
     pub(super) assigned: StoredPartitions,
-    /// The partitions that it is revoking.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) revoking: StoredPartitions,
     /// Its target assignment in the group's epoch.
@@ -139,13 +127,11 @@ pub struct Text(#[serde(with = "text_bytes")] pub Bytes);
 /// A change of a group, which must be durable before any later action.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// The group's new record.
     pub head: HeadRecord,
     /// Members that changed; `None` for those that were removed.
     pub members: BTreeMap<MemberId, Option<MemberRecord>>,
 }
 
-/// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
 
 mod text_bytes {

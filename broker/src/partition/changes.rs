@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use super::Partition;
 use crate::metadata::{PartitionView, TopicView, View};
 
-/// A set of partitions.
 pub type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
 
 /// Adds partitions to a set. Each replaces an earlier replica of itself.

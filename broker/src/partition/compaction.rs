@@ -23,7 +23,6 @@ loggos_metrics::declare! {
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// The cleaner's state for one replica.
 #[derive(Default)]
 pub(super) struct CleanerState {
     activity: Option<&'static str>,

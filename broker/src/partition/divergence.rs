@@ -16,7 +16,6 @@ pub trait Ends {
 /// The position in a fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchOffset {
-    /// The fetch offset.
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
@@ -42,7 +41,6 @@ pub enum Verdict {
 /// markers. A follower of an earlier version truncates to its log start instead.
 pub const COPY_ANEW: Offset = Offset::new(-1);
 
-/// Validates a fetch position on the leader.
 pub fn validate(requested: FetchOffset, log: &impl Ends) -> Verdict {
     if requested.last_epoch != LeaderEpoch::NONE {
         let Some((epoch, end)) = log.epoch_end(requested.last_epoch) else { return Verdict::OutOfRange };
@@ -60,7 +58,6 @@ pub fn validate(requested: FetchOffset, log: &impl Ends) -> Verdict {
 /// A follower's reaction to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerAction {
-    /// Append the records.
     Append,
     /// Ignore the response, because the log has changed since the request.
     Ignore,

@@ -24,7 +24,6 @@ pub struct Fencing {
 }
 
 impl Fencing {
-    /// The lease that the coordinator gives.
     pub const fn lease(&self) -> &Arc<Lease> {
         &self.lease
     }

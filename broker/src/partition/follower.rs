@@ -25,9 +25,7 @@ use crate::metadata::Metadata;
 
 /// How much longer than the fetch's maximum wait a response may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before the next connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// An unreachable leader is logged after this time, by which a dead one has lost its registration.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
@@ -42,7 +40,6 @@ const INLINE_PARTITIONS: usize = 256;
 /// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
 
-/// Why a fetch, or one partition of it, failed.
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error(transparent)]
@@ -100,7 +97,6 @@ impl Drop for FetcherTask {
     }
 }
 
-/// Fetches from one leader.
 struct ReplicaFetcher {
     me: BrokerId,
     leader: BrokerId,

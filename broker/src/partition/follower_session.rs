@@ -35,12 +35,9 @@ const JOINS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
 
-/// A partition in the session.
 #[derive(Clone)]
 pub struct Member {
-    /// The replica.
     pub partition: Arc<Partition>,
-    /// Its leader epoch.
     pub epoch: LeaderEpoch,
     /// The position last sent to the leader, while it is in the session.
     sent: Option<FetchPosition>,
@@ -58,7 +55,6 @@ impl Member {
     }
 }
 
-/// A partition's fields in a fetch request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct FetchPosition {
     offset: Offset,
@@ -69,7 +65,6 @@ struct FetchPosition {
     max_bytes: i32,
 }
 
-/// A partition's back-off after a failure.
 #[derive(Clone, Copy)]
 struct Backoff {
     until: Instant,

@@ -88,7 +88,6 @@ async fn check(
 /// An ISR change that is due.
 pub struct Due {
     partition: Arc<Partition>,
-    /// The new state.
     pub state: NewState,
     /// The current state, which is written instead if a check fails.
     pub unchanged: NewState,

@@ -68,7 +68,6 @@ pub use repair::{FetchFrom, RepairResponse};
 pub use table::Table;
 pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
-/// A producer's `acks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
     /// No response.
@@ -80,7 +79,6 @@ pub enum Acks {
 }
 
 impl Acks {
-    /// From the number on the wire.
     pub const fn from_wire(acks: i16) -> Option<Self> {
         match acks {
             0 => Some(Self::None),
@@ -94,7 +92,6 @@ impl Acks {
 /// An accepted append, which is acknowledged when enough replicas have flushed it.
 #[derive(Debug)]
 pub struct Ticket {
-    /// The log's result.
     pub appended: Appended,
     /// The log append time, on topics that use it.
     pub append_time: Timestamp,
@@ -204,7 +201,6 @@ impl LogListener for Progress {
 }
 
 impl Partition {
-    /// A partition whose log is open.
     pub fn new(me: BrokerId, log: Arc<Log>, config: Arc<TopicConfig>, fencing: Arc<Fencing>) -> Arc<Self> {
         let replication = Replication::new(me, log.flushed_end(), log.log_end());
         let progress = Arc::new(Progress {
@@ -236,32 +232,26 @@ impl Partition {
         Arc::new(partition)
     }
 
-    /// The topic's name.
     pub const fn topic(&self) -> &TopicName {
         &self.topic
     }
 
-    /// The topic id.
     pub const fn topic_id(&self) -> TopicId {
         self.topic_id
     }
 
-    /// The partition number.
     pub const fn id(&self) -> PartitionId {
         self.id
     }
 
-    /// Its log.
     pub const fn log(&self) -> &Arc<Log> {
         &self.log
     }
 
-    /// The topic's configs.
     pub fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.config.read())
     }
 
-    /// Sets the topic's configs.
     pub fn set_config(&self, config: Arc<TopicConfig>) {
         self.log.set_config(Arc::clone(&config));
         let policy =
@@ -271,7 +261,6 @@ impl Partition {
         self.progress.change(|replication| replication.set_policy(policy));
     }
 
-    /// Applies the role from the registry.
     pub fn set_role(&self, role: Role) {
         self.change_role(|_| Some(role));
     }
@@ -307,12 +296,10 @@ impl Partition {
         self.progress.replication.lock().progress().enough
     }
 
-    /// Whether this broker leads it.
     pub fn leads(&self) -> bool {
         self.progress.replication.lock().leads()
     }
 
-    /// The leader and its epoch.
     pub fn leader(&self) -> (BrokerId, LeaderEpoch) {
         let replication = self.progress.replication.lock();
         (replication.role().leader, replication.role().leader_epoch)
@@ -389,10 +376,6 @@ impl Partition {
     }
 
     /// Appends a producer's batch. The ticket completes when enough replicas have flushed it.
-    ///
-    /// # Errors
-    ///
-    /// Kafka's error code.
     pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
         self.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)
     }
@@ -513,17 +496,14 @@ impl Partition {
         names && !self.progress.replication.lock().role().isr.contains(&follower)
     }
 
-    /// Whether there are other replicas.
     pub fn is_replicated(&self) -> bool {
         self.progress.replication.lock().role().replicas.len() > 1
     }
 
-    /// The current role.
     pub fn role(&self) -> Role {
         self.progress.replication.lock().role().clone()
     }
 
-    /// Whether this replica is in the ISR.
     pub fn is_in_sync(&self) -> bool {
         self.progress.replication.lock().is_in_sync()
     }

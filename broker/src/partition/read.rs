@@ -16,10 +16,8 @@ loggos_metrics::declare! {
         "Consumers that were sent to a replica in their own rack";
 }
 
-/// The result of a read.
 #[derive(Debug)]
 pub struct Read {
-    /// The records, if there are any.
     pub slice: Option<LogSlice>,
     /// Consumers see only the offsets before it.
     pub high_watermark: Offset,
@@ -33,7 +31,6 @@ pub struct Read {
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }
 
-/// The sender of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchOrigin {
     /// A consumer that fetches from the leader.
@@ -46,10 +43,8 @@ pub enum FetchOrigin {
     Follower(BrokerId, loggos_protocol::ids::BrokerEpoch),
 }
 
-/// One partition of a fetch request.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
-    /// The fetch offset.
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
@@ -59,9 +54,7 @@ pub struct ReadRequest {
     pub max_bytes: usize,
     /// Whether the first batch is returned even if it exceeds the limit.
     pub at_least_one: bool,
-    /// The sender.
     pub origin: FetchOrigin,
-    /// Whether the isolation level is `read_committed`.
     pub read_committed: bool,
 }
 
@@ -81,9 +74,6 @@ impl Ends for Log {
 
 impl Partition {
     /// Reads for a consumer or a follower.
-    ///
-    /// # Errors
-    /// Kafka's error code.
     pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<Read, ErrorCode> {
         // The lock keeps role changes and truncations out until the result is complete.
         let _turn = self.turn.read();

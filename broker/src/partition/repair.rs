@@ -13,19 +13,16 @@ use loggos_registry::clock;
 use super::{Partition, code_of};
 use crate::log::{LogDir, LogError, LogSlice, Uncertain};
 
-/// Another replica's response to a fetch for a repair.
 #[derive(Clone, Debug)]
 pub struct RepairResponse {
     /// Its error; `BROKER_NOT_AVAILABLE` for a broker that isn't registered.
     pub error: ErrorCode,
     /// Its log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
     pub log_start: Offset,
-    /// Its batches.
     pub records: Bytes,
 }
 
 impl RepairResponse {
-    /// No records, for this reason.
     pub const fn failed(error: ErrorCode) -> Self {
         Self { error, log_start: Offset::new(-1), records: Bytes::new() }
     }
@@ -37,14 +34,11 @@ impl RepairResponse {
 }
 
 /// Fetches this partition from a replica, from an offset on, as
-/// [`FetchOrigin::Repairer`](super::Asker::Repairer).
+/// [`FetchOrigin::Repairer`](super::FetchOrigin::Repairer).
 pub type FetchFrom<'a> = dyn FnMut(BrokerId, Offset) -> RepairResponse + 'a;
 
 impl Partition {
     /// Checks a slice that [isn't checked](LogSlice::is_checked). Waits for the disk.
-    ///
-    /// # Errors
-    /// Kafka's error code.
     pub fn check(&self, slice: &mut LogSlice) -> Result<(), ErrorCode> {
         slice.check().map_err(|error| self.read_error(&error))
     }

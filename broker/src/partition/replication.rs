@@ -18,15 +18,10 @@ const ELR_WAIT_MS: i64 = 5_000;
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
-    /// The leader.
     pub leader: BrokerId,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replicas.
     pub isr: BTreeSet<BrokerId>,
-    /// The eligible leader replicas.
     pub elr: Elr,
-    /// All replicas.
     pub replicas: Vec<BrokerId>,
     /// The version of the partition state, by which late views are ignored.
     pub version: i32,
@@ -39,7 +34,6 @@ impl Role {
     }
 }
 
-/// A topic's replication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Whether appended counts as flushed.
@@ -65,10 +59,8 @@ pub struct Progress {
     pub is_resigning: bool,
 }
 
-/// A follower's fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// Its broker.
     pub broker: BrokerId,
     /// Its broker epoch, because an earlier incarnation's records may be gone (KIP-903).
     pub broker_epoch: BrokerEpoch,
@@ -76,26 +68,21 @@ pub struct Fetched {
     pub end: Offset,
 }
 
-/// A follower, as its leader knows it.
 #[derive(Clone, Copy, Debug)]
 struct Follower {
     broker_epoch: BrokerEpoch,
     /// Its flushed end offset.
     flushed: Offset,
-    /// Its log start offset.
     start: Offset,
     /// When it was last caught up.
     caught_up: Moment,
 }
 
-/// An ISR change to write to the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
     /// The leader: another broker if no follower can reach this one, or if that one has a longer log.
     pub leader: BrokerId,
-    /// The new ISR.
     pub isr: BTreeSet<BrokerId>,
-    /// The new eligible leader replicas.
     pub elr: Elr,
     /// The joining replicas, each with the broker epoch in which it caught up.
     pub joining: Vec<(BrokerId, BrokerEpoch)>,
@@ -164,12 +151,10 @@ impl Replication {
         }
     }
 
-    /// The current role.
     pub const fn role(&self) -> &Role {
         &self.role
     }
 
-    /// Whether this replica leads.
     pub fn leads(&self) -> bool {
         self.role.leader == self.me
     }
@@ -216,7 +201,6 @@ impl Replication {
         true
     }
 
-    /// Whether this replica is in the ISR.
     pub fn is_in_sync(&self) -> bool {
         self.role.isr.contains(&self.me)
     }
@@ -282,7 +266,6 @@ impl Replication {
         true
     }
 
-    /// Sets the topic's replication settings.
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
         self.advance_high_watermark();

@@ -7,10 +7,6 @@ use super::{Partition, code_of};
 
 impl Partition {
     /// Deletes the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
-    ///
-    /// # Errors
-    ///
-    /// Kafka's error code.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
         let policy = self.config().cleanup_policy;

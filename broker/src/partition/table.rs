@@ -29,9 +29,7 @@ const CREATED_AT_ONCE: usize = 1000;
 /// A timestamp further ahead than this is a mistake of its producer.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
-/// A partition that needs a log.
 type MissingLog = (TopicId, TopicName, PartitionId);
-/// The partitions of one topic.
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
 /// This broker's replicas, as in Kafka's `ReplicaManager`.
@@ -41,7 +39,6 @@ pub struct Table {
     topics: RwLock<HashMap<TopicId, OfTopic>>,
     names: RwLock<HashMap<TopicName, TopicId>>,
     configs: RwLock<Arc<BrokerConfig>>,
-    /// This broker's epoch.
     epoch: Mutex<BrokerEpoch>,
     fencing: Arc<Fencing>,
     /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
@@ -63,7 +60,6 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty table over a log directory.
     pub fn new(me: BrokerId, dir: Arc<LogDir>, configs: BrokerConfig, epoch: BrokerEpoch) -> Self {
         Self {
             me,
@@ -87,7 +83,6 @@ impl Table {
         }
     }
 
-    /// The partition, if this broker has a replica of it.
     pub fn get(&self, topic: &TopicName, partition: PartitionId) -> Option<Arc<Partition>> {
         self.get_by_id(self.topic_id(topic)?, partition)
     }
@@ -120,12 +115,10 @@ impl Table {
         self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// The broker's current configs.
     pub fn configs(&self) -> Arc<BrokerConfig> {
         Arc::clone(&self.configs.read())
     }
 
-    /// The log directory.
     pub fn dir(&self) -> &LogDir {
         &self.dir
     }
@@ -170,12 +163,10 @@ impl Table {
         (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.is_in_sync()
     }
 
-    /// This broker's id.
     pub const fn me(&self) -> BrokerId {
         self.me
     }
 
-    /// The disk's health.
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.disk_health.subscribe()
     }
@@ -201,7 +192,6 @@ impl Table {
         *last = Arc::new(View { version, ..View::default() });
     }
 
-    /// This broker's epoch.
     pub fn epoch(&self) -> BrokerEpoch {
         *self.epoch.lock()
     }
@@ -483,7 +473,6 @@ impl Table {
         deleted
     }
 
-    /// Removes a partition from the table.
     fn take(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
         let mut topics = self.topics.write();
         let partitions = topics.get_mut(&topic)?;

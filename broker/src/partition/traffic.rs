@@ -11,12 +11,9 @@ pub struct TrafficCounters {
     replication_bytes_out: AtomicU64,
 }
 
-/// An amount of traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Produced records.
     pub records_in: u64,
-    /// Produced bytes.
     pub bytes_in: u64,
     /// Bytes sent to consumers.
     pub bytes_out: u64,
@@ -34,7 +31,6 @@ impl std::ops::AddAssign for Traffic {
 }
 
 impl TrafficCounters {
-    /// Counts an appended batch.
     pub fn produced(&self, records: i32, bytes: usize) {
         self.records_in.fetch_add(records.unsigned_abs().into(), Relaxed);
         self.bytes_in.fetch_add(bytes as u64, Relaxed);
@@ -46,7 +42,6 @@ impl TrafficCounters {
         counter.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// Returns the counts and resets them.
     pub fn drain(&self) -> Traffic {
         Traffic {
             records_in: self.records_in.swap(0, Relaxed),

@@ -25,11 +25,8 @@ pub const RETRY_BATCH: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
 /// Verifies with the transaction coordinator that the partition is part of the producer's open transaction.
 pub type Verify = Box<dyn Fn() -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
 
-/// A transactional batch to append.
 pub struct TransactionalBatch {
-    /// The batch.
     pub batch: Batch,
-    /// Its producer's `acks`.
     pub acks: Acks,
     /// Whether the producer numbers each transaction's records from 0, as in transaction version 2.
     pub restarts_sequence: bool,
@@ -142,10 +139,6 @@ impl Partition {
 
     /// Appends a marker, unless it is there already. The ticket completes when the high watermark has passed
     /// it.
-    ///
-    /// # Errors
-    ///
-    /// Kafka's error code.
     pub fn append_marker(
         &self,
         marker: &Marker,

@@ -13,7 +13,6 @@ use tokio::sync::{Notify, oneshot};
 /// The outcome of a parked produce.
 pub type Acknowledgement = Result<(), ErrorCode>;
 
-/// The condition that a producer waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// The leader's own flush (`acks=1`).
@@ -106,7 +105,6 @@ impl Waiters {
         fetches.push(Registered { watch: Arc::downgrade(watch), token, follows });
     }
 
-    /// Unregisters a fetch.
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
         let watch = Arc::downgrade(watch);
         self.fetches.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));

@@ -22,7 +22,6 @@ use super::machine::{Delivery, Destination};
 use super::peers::wire_topics;
 use super::service::{Transactions, is_valid_name};
 
-/// The version of WriteTxnMarkers that is sent.
 const VERSION: i16 = 2;
 /// Partitions recognize a repeated marker by its number, so the epoch rule of transaction version 1 serves
 /// both protocols.

@@ -18,7 +18,6 @@ use super::peers::{Peers, wire_topics};
 
 /// The most participants in a request, and in the queue.
 const BATCH: usize = 4096;
-/// The version of AddPartitionsToTxn that is sent.
 const VERSION: i16 = 5;
 
 /// What a partition's leader or a group's coordinator requests before a transaction's first write.
@@ -30,7 +29,6 @@ pub enum Enlist {
     Verify,
 }
 
-/// One participant to add or verify.
 #[derive(Clone)]
 pub(super) struct Enlistment {
     pub id: TransactionalId,

@@ -42,11 +42,8 @@ enum Buckets {
     All,
 }
 
-/// A transaction that is open in a partition.
 pub struct OpenTransaction {
-    /// Its producer.
     pub producer: Producer,
-    /// The partition.
     pub participant: Participant,
     /// The number in that producer's last marker there.
     pub last_marker: Option<i32>,

@@ -29,7 +29,6 @@ pub(crate) struct FetchedOffsets {
     pub unstable: BTreeSet<TopicNamePartition>,
 }
 
-/// A TxnOffsetCommit request.
 pub(crate) struct TransactionalCommit {
     pub id: TransactionalId,
     pub producer: Producer,

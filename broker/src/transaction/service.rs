@@ -33,7 +33,6 @@ pub(super) const QUEUE: usize = 4096;
 /// The longest transactional id, and the longest id of a group in a transaction, in bytes.
 const NAME_BYTES_MAX: usize = 4096;
 
-/// A message to the driver.
 pub(crate) enum Command {
     Request(Request, oneshot::Sender<Reply>),
     /// Finish this id's transaction.
@@ -119,7 +118,6 @@ impl Transactions {
         self.is_enabled()
     }
 
-    /// The broker that coordinates an id.
     pub fn coordinator(&self, view: &View, id: &TransactionalId) -> Option<BrokerId> {
         routing::coordinator_of_bucket(view, &path::transaction_bucket(id)).filter(|_| self.is_enabled())
     }

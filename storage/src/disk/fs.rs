@@ -19,7 +19,6 @@ use crate::writeback;
 /// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).
 const PARTS_LIMIT: usize = 1024;
 
-/// The `statfs` magic number of btrfs.
 const BTRFS: i64 = 0x9123_683e;
 
 static DIRECT_WRITE_FALLBACKS: AtomicU64 = AtomicU64::new(0);

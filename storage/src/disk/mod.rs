@@ -12,12 +12,9 @@ use std::sync::Arc;
 
 pub use fs::{FsDisk, direct_write_fallbacks};
 
-/// How a file is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenMode {
-    /// Create it if it is absent.
     pub create: bool,
-    /// Open for reading only.
     pub read_only: bool,
     /// Truncate it first.
     pub truncate: bool,
@@ -29,12 +26,10 @@ pub struct OpenMode {
 /// The alignment of direct I/O in bytes: a page, which every disk accepts.
 pub const DIRECT_ALIGNMENT: usize = 4096;
 
-/// One entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirEntry {
     /// Its name without the path.
     pub name: String,
-    /// Whether it is a directory.
     pub is_dir: bool,
     /// Its length in bytes; 0 for a directory.
     pub len: u64,
@@ -100,7 +95,6 @@ pub trait Disk: Debug + Send + Sync {
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// Renames a file or directory, replacing a file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and all in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
@@ -120,9 +114,7 @@ pub trait Disk: Debug + Send + Sync {
 
 /// An open file; all positions and lengths in bytes. Methods may be called from several threads.
 pub trait DiskFile: Debug + Send + Sync {
-    /// Its length.
     fn len(&self) -> io::Result<u64>;
-    /// Whether it has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }

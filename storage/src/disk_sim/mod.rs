@@ -25,7 +25,6 @@ use rand::{RngExt, SeedableRng};
 use crate::disk::{DIRECT_ALIGNMENT, DirEntry, Disk, DiskFile, OpenMode};
 use inode::{Inode, SECTOR, sectors, write_into};
 
-/// The faults to inject.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     /// Crash at this step (each write, sync, rename and so on is one): it happens in part, and everything
@@ -67,7 +66,6 @@ struct State {
 }
 
 impl SimDisk {
-    /// An empty disk.
     pub fn new(seed: u64, faults: Faults) -> Self {
         let state = State {
             rng: SmallRng::seed_from_u64(seed),
@@ -94,7 +92,6 @@ impl SimDisk {
         self.state.lock().crashed
     }
 
-    /// Replaces the faults from now on.
     pub fn set_faults(&self, faults: Faults) {
         self.state.lock().faults = faults;
     }

@@ -15,10 +15,8 @@ use memmap2::MmapMut;
 use super::{JournalError, JournalOptions, Space, block, newest};
 use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full, is_unreadable, read_lossy};
 
-/// The name of the file with the journal's id.
 const ID_FILE: &str = "journal.id";
 const SUFFIX: &str = ".journal";
-/// The name of the file that is being prepared.
 const PREPARED: &str = "prepared";
 /// How many zeros are written at once to prepare a file. A pause follows, so that appends go first.
 const ZEROS: usize = 256 << 10;
@@ -33,7 +31,6 @@ const RING_FILES_MIN: u64 = 3;
 /// A file that is being written.
 #[derive(Clone, Debug)]
 pub(super) struct JournalFile {
-    /// Its sequence number.
     pub number: u64,
     pub file: Arc<dyn DiskFile>,
     /// Whether a write is durable when it returns; otherwise it needs a sync.
@@ -154,7 +151,6 @@ impl Files {
             .map_err(|source| self.failed("read", number, source))
     }
 
-    /// The files' disk, directory and options.
     pub(super) fn location(&self) -> (Arc<dyn Disk>, PathBuf, JournalOptions) {
         (Arc::clone(&self.disk), self.dir.clone(), self.options)
     }
@@ -224,7 +220,6 @@ impl Files {
         Ok(())
     }
 
-    /// Whether a prepared file is ready.
     pub(super) fn has_ready(&mut self) -> bool {
         self.poll_preparation();
         matches!(self.preparation, Preparation::Ready | Preparation::Named(_))
@@ -440,7 +435,6 @@ impl Files {
     }
 }
 
-/// How a file is prepared.
 #[derive(Clone, Copy)]
 struct Preparing {
     /// Its bytes.
@@ -483,12 +477,10 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
     file.sync_data()
 }
 
-/// The path of file `number`.
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}{SUFFIX}"))
 }
 
-/// The content of a file.
 pub(super) struct Content {
     pub bytes: Vec<u8>,
     /// Which of them the disk can't read; they are zero in `bytes`.

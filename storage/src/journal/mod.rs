@@ -71,7 +71,6 @@ impl Lsn {
         bytes
     }
 
-    /// The inverse of `to_bytes`.
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let (group, position) = bytes.split_at(8);
         let long = |part: &[u8]| part.iter().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
@@ -102,10 +101,8 @@ pub enum Space {
     Chain,
 }
 
-/// How a journal behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct JournalOptions {
-    /// How much disk it may take.
     pub space: Space,
     /// Bytes of each file, a multiple of 4096.
     pub file_bytes: u64,
@@ -140,11 +137,8 @@ pub enum JournalError {
     /// failure: appends wait for space.
     #[error("journal {}: can't {what}: {source}", path.display())]
     Io {
-        /// The operation that failed.
         what: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The operating system's error.
         #[source]
         source: Arc<io::Error>,
     },
@@ -162,7 +156,6 @@ pub enum JournalError {
         /// The id's file.
         path: PathBuf,
     },
-    /// It has been closed.
     #[error("the journal is closed")]
     Closed,
 }
@@ -182,7 +175,6 @@ impl JournalError {
         matches!(self, Self::Io { source, .. } if disk::is_out_of_descriptors(source))
     }
 
-    /// The file or directory on which the disk failed.
     pub fn path(&self) -> Option<&Path> {
         if let Self::Io { path, .. } = self { Some(path) } else { None }
     }
@@ -386,11 +378,6 @@ impl Journal {
         } else {
             queue.capacity_waiters.push(wake);
         }
-    }
-
-    /// The most bytes that one append may have.
-    pub const fn append_bytes_max(&self) -> usize {
-        self.limit
     }
 
     /// The end of what is durable.

@@ -16,14 +16,12 @@ use crate::disk::DIRECT_ALIGNMENT;
 pub enum Replayed {
     /// A group that was written: all its entries.
     Group {
-        /// Its end.
         end: Lsn,
         /// Head and body of each entry as one piece.
         entries: Vec<Bytes>,
     },
     /// Acknowledged entries that can't be read; which ones is unknown.
     Corruption {
-        /// The file.
         path: PathBuf,
         /// Where in the file it begins, in bytes.
         position: u64,

@@ -12,12 +12,9 @@ use super::replay::{Replayed, Scan};
 use super::{Journal, JournalError, JournalOptions, Lsn};
 use crate::disk::Disk;
 
-/// The result of scrubbing one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Where to continue; `None` at the end of the pass.
     pub next: Option<Lsn>,
-    /// How many bytes were read.
     pub bytes: u64,
     /// The first corruption: its file and position.
     pub corruption: Option<(PathBuf, u64)>,

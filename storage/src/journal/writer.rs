@@ -47,7 +47,6 @@ impl Writer {
         })
     }
 
-    /// The thread's main loop.
     pub(super) fn run(mut self, shared: &Shared) {
         loop {
             let mut queue = shared.queue.lock();

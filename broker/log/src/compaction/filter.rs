@@ -51,7 +51,6 @@ pub(super) struct Expiry {
     pub last_visible: Offset,
 }
 
-/// What becomes of a batch.
 pub(super) enum Verdict {
     Keep,
     Replace(Batch),

@@ -36,7 +36,6 @@ pub(super) use plan::Progress;
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 
-/// What a pass may use.
 pub struct CleanerResources<'a> {
     /// The size of the offset map.
     pub offset_map_bytes: usize,
@@ -46,7 +45,6 @@ pub struct CleanerResources<'a> {
     pub throttle: &'a mut dyn FnMut(usize),
 }
 
-/// A completed pass.
 #[derive(Clone, Copy, Debug)]
 pub struct Cleaned {
     /// The size of the replaced segments.
@@ -203,9 +201,6 @@ impl Log {
 
     /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it
     /// and returns its urgency; higher is more urgent. Waits for the disk.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn prepare_cleaning(&self, bounds: CleaningBounds) -> Result<Option<f64>, LogError> {
         self.core.check()?;
         drop(self.lock_segment_files()?);

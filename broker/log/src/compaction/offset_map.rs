@@ -85,7 +85,6 @@ impl OffsetMap {
         Digest(self.hasher.hash(key).as_bytes())
     }
 
-    /// Ends the additions.
     pub(super) fn finish(self) -> LatestOffsets {
         let mut sorted: Vec<u32> = self.latest.values().copied().collect();
         sorted.sort_unstable();

@@ -58,7 +58,6 @@ pub struct CleaningBounds {
     pub stable: Offset,
     /// Whether every replica has the tombstones and markers before `stable`, so that they may be removed.
     pub fully_replicated: bool,
-    /// The time.
     pub now: Timestamp,
 }
 

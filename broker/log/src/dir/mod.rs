@@ -46,7 +46,6 @@ loggos_metrics::declare! {
         "The duration of one flushed write of the commit journal";
 }
 
-/// The journal's directory.
 const JOURNAL: &str = "journal";
 /// A journal is written in so many files at least, so that a small ring has small ones.
 const RING_FILES: u64 = 8;
@@ -55,10 +54,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The journal's largest write, and so the size of its buffer.
 const GROUP_BYTES_MAX: usize = 2 << 20;
 
-/// How a log directory behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct LogDirOptions {
-    /// Whether appends go through the journal.
     pub journal: JournalMode,
     /// `loggos.journal.bytes`: the journal's size.
     pub journal_bytes: u64,
@@ -86,7 +83,6 @@ impl Default for LogDirOptions {
     }
 }
 
-/// A log directory in use.
 pub struct LogDir {
     inner: Arc<Inner>,
     maintenance: Mutex<Option<JoinHandle<()>>>,
@@ -219,12 +215,10 @@ impl LogDir {
             .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
     }
 
-    /// The logs that there are.
     pub fn logs(&self) -> Vec<Arc<Log>> {
         self.inner.logs.read().values().cloned().collect()
     }
 
-    /// How many segment files it keeps open.
     pub fn open_files_limit(&self) -> usize {
         self.inner.files.limit()
     }
@@ -240,7 +234,6 @@ impl LogDir {
         self.inner.files.run_blocking_with(run);
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.inner.path
     }

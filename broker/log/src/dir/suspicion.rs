@@ -26,9 +26,6 @@ impl LogDir {
 
     /// Notes that the broker has left every ISR that it could leave. Each log stays suspect until it is
     /// compared.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn clear_suspicion(&self) -> Result<(), LogError> {
         let (disk, path) = (&self.inner.disk, self.path().join(SUSPECT_FILE));
         match disk.remove_file(&path).and_then(|()| disk.sync_dir(self.path())) {

@@ -12,11 +12,8 @@ const FILE_ENTRIES: usize = if cfg!(test) { 4 } else { 2048 };
 /// The part of an aborted transaction that lies in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTransaction {
-    /// Its producer.
     pub producer_id: ProducerId,
-    /// The offset of its first record.
     pub first_offset: Offset,
-    /// The offset of its marker.
     pub last_offset: Offset,
 }
 

@@ -86,7 +86,6 @@ impl Producers {
     }
 }
 
-/// The content of a file of the aborted index.
 pub fn encode_aborted(entries: &[AbortedTransaction]) -> Vec<u8> {
     let mut out = ABORTED_MAGIC.to_vec();
     entries.to_vec().put(&mut out);

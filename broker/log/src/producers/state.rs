@@ -13,16 +13,11 @@ const BATCHES_KEPT: usize = 5;
 /// The next sequence of a producer of which the log has only markers: its batches may have been deleted.
 pub(super) const NO_SEQUENCE: Sequence = Sequence::new(-1);
 
-/// The sequences and offsets of one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchMetadata {
-    /// Its first record's sequence.
     pub first: Sequence,
-    /// Its last record's sequence.
     pub last: Sequence,
-    /// Its first record's offset.
     pub base_offset: Offset,
-    /// Its last record's offset.
     pub last_offset: Offset,
     /// Its greatest time.
     pub timestamp: Timestamp,
@@ -31,7 +26,6 @@ pub struct BatchMetadata {
 /// A transaction with records and without a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
-    /// The offset of its first record.
     pub first_offset: Offset,
     /// When this replica appended that record.
     pub since: Timestamp,
@@ -40,7 +34,6 @@ pub struct OpenTransaction {
 /// A producer's latest marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastMarker {
-    /// Its offset.
     pub offset: Offset,
     /// The number of the coordinator's decision.
     pub coordinator_epoch: i32,
@@ -48,7 +41,6 @@ pub struct LastMarker {
     pub ended_earlier_epoch: bool,
 }
 
-/// One producer in this partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerState {
     /// The epoch of its latest batch or marker.
@@ -59,9 +51,7 @@ pub struct ProducerState {
     pub batches: VecDeque<BatchMetadata>,
     /// When the latest batch or marker was appended.
     pub seen: Timestamp,
-    /// Its open transaction.
     pub transaction: Option<OpenTransaction>,
-    /// Its latest marker.
     pub last_marker: Option<LastMarker>,
 }
 
@@ -76,16 +66,13 @@ pub enum MarkerSource {
     CoordinatorV2,
 }
 
-/// The result of a marker's check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerVerdict {
-    /// It is new.
     Append,
     /// It is there already.
     Duplicate,
 }
 
-/// The result of a batch's sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It comes next.
@@ -94,19 +81,11 @@ pub enum Verdict {
     Duplicate(BatchMetadata),
 }
 
-/// Why a batch or marker is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceError {
     /// A batch before it is missing: the producer is to send that first.
     #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
-    OutOfOrder {
-        /// The batch's producer.
-        producer: ProducerId,
-        /// The expected sequence.
-        expected: Sequence,
-        /// The received sequence.
-        found: Sequence,
-    },
+    OutOfOrder { producer: ProducerId, expected: Sequence, found: Sequence },
     /// A batch before it was rejected, and its retry hasn't arrived yet.
     #[error("the batch of sequence {missing} is still to come")]
     Overtaking {
@@ -115,20 +94,10 @@ pub enum SequenceError {
     },
     /// The producer has appended with a newer epoch.
     #[error("epoch {found} of producer {producer} is older than {current}")]
-    Fenced {
-        /// The batch's producer.
-        producer: ProducerId,
-        /// The producer's current epoch.
-        current: ProducerEpoch,
-        /// The received epoch.
-        found: ProducerEpoch,
-    },
+    Fenced { producer: ProducerId, current: ProducerEpoch, found: ProducerEpoch },
     /// The batch is not transactional, or is of a later epoch than the open transaction.
     #[error("producer {producer} has an open transaction that the batch is not part of")]
-    TransactionOpen {
-        /// The batch's producer.
-        producer: ProducerId,
-    },
+    TransactionOpen { producer: ProducerId },
     /// The log has the marker of a later decision.
     #[error("coordinator epoch {found} is older than {current}")]
     CoordinatorFenced {
@@ -147,7 +116,6 @@ pub fn precedes(first: Sequence, later: Sequence) -> bool {
 }
 
 impl ProducerState {
-    /// The first offset of the open transaction.
     pub fn first_offset(&self) -> Option<Offset> {
         self.transaction.map(|open| open.first_offset)
     }

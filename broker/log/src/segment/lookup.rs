@@ -39,7 +39,6 @@ pub(crate) struct Indexed {
     pub retired: Option<Arc<dyn DiskFile>>,
 }
 
-/// A batch's header and its position in a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchPosition {
     pub position: u64,

@@ -27,9 +27,7 @@ pub(super) use holes::{Hole, Scanner};
 use lookup::Indexed;
 pub(super) use lookup::{BatchPosition, is_corruption};
 
-/// The suffix of a segment file.
 pub(super) const LOG_SUFFIX: &str = ".log";
-/// The suffix of its index file.
 pub(super) const INDEX_SUFFIX: &str = ".index";
 /// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows
 /// at the append and a small log stays small.
@@ -110,13 +108,11 @@ pub(super) struct Piece<'a> {
     pub time: Timestamp,
 }
 
-/// The name of the file of the segment with this base offset.
 pub(super) fn file_name(base: Offset, suffix: &str) -> String {
     format!("{:020}{suffix}", base.raw())
 }
 
 impl Segment {
-    /// Creates an empty segment and its file.
     pub(super) fn create(files: &Arc<OpenFiles>, dir: &Path, base: Offset) -> io::Result<Self> {
         let segment = Self::bare(files, dir, base, 0);
         segment.file.create()?;

@@ -17,7 +17,6 @@ use crate::group::config::Limits;
 use crate::group::event::{Action, Caller, Event, MemberIdentity, MemberInfo, Reply, RequestId, unknown};
 use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord};
 
-/// A classic group's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// No members; offsets may be kept.
@@ -42,7 +41,6 @@ impl Phase {
     }
 }
 
-/// One classic group.
 #[derive(Clone, Debug)]
 pub struct State {
     pub(crate) limits: Limits,
@@ -67,7 +65,6 @@ pub struct State {
 }
 
 impl State {
-    /// A group without members.
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -142,7 +139,6 @@ impl State {
         self.assert_invariants();
     }
 
-    /// When [`Event::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Instant> {
         let idle =
             self.members.values().filter(|member| member.joining.is_none() && member.syncing.is_none());
@@ -154,12 +150,10 @@ impl State {
             .min()
     }
 
-    /// The group's state.
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// The current generation.
     pub fn generation(&self) -> Generation {
         self.generation
     }
@@ -174,7 +168,6 @@ impl State {
         self.protocol.as_deref()
     }
 
-    /// Its members, by id.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
@@ -219,7 +212,6 @@ impl State {
         Some(topics)
     }
 
-    /// The group's own record for the registry.
     pub fn head(&self) -> HeadRecord {
         let mut head = HeadRecord::new(Kind::Classic, self.generation);
         head.rebalancing = matches!(self.phase, Phase::PreparingRebalance | Phase::CompletingRebalance);

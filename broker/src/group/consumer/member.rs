@@ -35,23 +35,17 @@ pub struct ClassicSide {
 pub struct Profile {
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// Its rack.
     pub rack: Option<String>,
-    /// When it joined.
     pub since: Timestamp,
     /// Its `client.id`.
     pub client_id: String,
     /// Its address.
     pub client_host: String,
-    /// Its session timeout.
     pub session_timeout: Duration,
     /// How long it may take to revoke partitions.
     pub rebalance_timeout: Duration,
-    /// The subscribed topic names.
     pub names: BTreeSet<TopicName>,
-    /// The subscribed pattern.
     pub regex: Option<String>,
-    /// Its preferred assignor.
     pub assignor: Option<Assignor>,
 }
 
@@ -86,18 +80,13 @@ impl Profile {
     }
 }
 
-/// A member.
 #[derive(Clone, Debug)]
 pub struct ConsumerMember {
-    /// Its id.
     pub id: MemberId,
-    /// Its details and subscription.
     pub profile: Profile,
-    /// Its member epoch.
     pub epoch: i32,
     /// The previous epoch, which is accepted if a response was lost.
     pub previous_epoch: i32,
-    /// Its reconciliation state.
     pub progress: Progress,
     /// The partitions that it owns and may keep.
     pub assigned: PartitionSet,
@@ -106,7 +95,6 @@ pub struct ConsumerMember {
     /// Partitions that it has owned continuously since an earlier epoch, with that epoch. Not persisted:
     /// after a takeover, all count as owned since `epoch`.
     owned_since: BTreeMap<TopicIdPartition, i32>,
-    /// When its session expires.
     pub deadline: Instant,
     /// When it is removed unless it has revoked `revoking`.
     pub revoke_deadline: Option<Instant>,
@@ -118,7 +106,6 @@ pub struct ConsumerMember {
 }
 
 impl ConsumerMember {
-    /// A member without partitions.
     pub fn new(id: MemberId, profile: Profile, now: Instant) -> Self {
         let deadline = now + profile.session_timeout;
         Self {

@@ -21,7 +21,6 @@ use crate::group::event::Caller;
 /// Memory that a pattern may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
 
-/// One consumer group.
 #[derive(Clone, Debug)]
 pub struct ConsumerState {
     pub(crate) limits: ConsumerLimits,
@@ -44,7 +43,6 @@ pub struct ConsumerState {
 }
 
 impl ConsumerState {
-    /// A group without members.
     pub fn new(limits: ConsumerLimits, epoch: i32, topics: Arc<Topics>) -> Self {
         Self {
             limits,
@@ -76,12 +74,10 @@ impl ConsumerState {
         self.members.insert(member.id.clone(), member);
     }
 
-    /// The group's epoch.
     pub fn epoch(&self) -> i32 {
         self.epoch
     }
 
-    /// Its members, by id.
     pub fn members(&self) -> impl Iterator<Item = &ConsumerMember> {
         self.members.values()
     }
@@ -91,7 +87,6 @@ impl ConsumerState {
         self.target.get(member)
     }
 
-    /// The topics that it knows.
     pub fn topics(&self) -> &Topics {
         &self.topics
     }
@@ -119,7 +114,6 @@ impl ConsumerState {
         most.map(|(assignor, _)| *assignor).unwrap_or_default()
     }
 
-    /// The earliest deadline of any member.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.members.values().map(ConsumerMember::first_deadline).chain(self.new_members.due()).min()
     }
@@ -271,7 +265,6 @@ impl ConsumerState {
     }
 }
 
-/// A client's pattern that doesn't compile.
 #[derive(Debug, thiserror::Error)]
 #[error("'{pattern}' is not a regular expression: {source}")]
 pub(crate) struct InvalidPattern {

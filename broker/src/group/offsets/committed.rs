@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 
 use crate::group::TopicNamePartition;
 
-/// Committed offsets by partition.
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
 
 #[derive(Debug)]
@@ -27,7 +26,6 @@ pub(crate) struct Committed {
     cache: Mutex<Cache>,
     /// Counts the offsets of all groups of this broker.
     offset_count: Arc<AtomicUsize>,
-    /// The number of offsets in flight.
     in_flight: AtomicUsize,
     /// Whether the registry may differ from this cache, so that the group must be reloaded.
     invalid: AtomicBool,
@@ -232,7 +230,6 @@ impl Committed {
         self.invalid.load(Ordering::Acquire)
     }
 
-    /// Whether no offset is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0
     }

@@ -35,7 +35,6 @@ pub(crate) struct Committer {
     finished: watch::Sender<u64>,
 }
 
-/// One offset in flight.
 type InFlight = Part<InFlightGuard>;
 
 impl Committer {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A client's connection. Clones are equal, and share its state.
 #[derive(Clone, Debug, Default)]
 pub struct ClientConnection {
     is_closed: Arc<AtomicBool>,
@@ -23,7 +22,6 @@ impl ClientConnection {
     /// client.
     pub const HOLD: Duration = Duration::from_millis(100);
 
-    /// Records that the connection has ended.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }

@@ -31,7 +31,6 @@ pub struct Part<S> {
     pub partition: TopicNamePartition,
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
-    /// The cache of committed offsets that accepted it.
     pub committed: S,
     /// The commits that wait for it.
     pub tickets: Vec<Ticket>,

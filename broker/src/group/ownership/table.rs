@@ -37,7 +37,6 @@ use crate::metadata::Metadata;
 /// The longest wait for a response: the longest rebalance timeout that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
 
-/// Returns the current configs.
 pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 
 /// A group that this broker has claimed.
@@ -52,7 +51,6 @@ pub(crate) struct Group {
     /// When the members that delay a rebalance are logged next.
     pub(crate) report_at: Option<Instant>,
     pub(crate) activity: Activity,
-    /// The session in which it was claimed.
     session: u64,
 }
 
@@ -117,15 +115,12 @@ impl Drop for Unconfirmed<'_> {
     }
 }
 
-/// A snapshot of a group.
 pub struct GroupSnapshot {
     /// Whether it has ever been used.
     pub exists: bool,
-    /// Its machine.
     pub machine: Machine,
 }
 
-/// This broker's group coordinator.
 pub struct Groups {
     me: BrokerId,
     pub(crate) store: GroupStore,
@@ -392,9 +387,6 @@ impl Groups {
     }
 
     /// The groups that this broker coordinates.
-    ///
-    /// # Errors
-    /// The registry's.
     pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
         let mut all: BTreeSet<GroupId> = self.slots.lock().keys().cloned().collect();

@@ -9,7 +9,6 @@ use loggos_registry::{StoredTransaction, TransactionWrite};
 
 use crate::group::ClientConnection;
 
-/// The time, on both clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// For deadlines.
@@ -34,7 +33,6 @@ pub enum Protocol {
 /// A producer's request for an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Init {
-    /// The timeout of its transactions.
     pub timeout_ms: i32,
     /// A running producer's current id and epoch (KIP-360); `None` for a new one.
     pub expected: Option<Producer>,
@@ -42,7 +40,6 @@ pub struct Init {
     pub may_create: bool,
 }
 
-/// An operation on a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Abort any ongoing transaction and bump the epoch.
@@ -53,16 +50,12 @@ pub enum Operation {
     Verify(Producer, Participant),
     /// Commit or abort.
     End(Producer, Outcome, Protocol),
-    /// Return the record.
     Describe,
 }
 
-/// An operation with its context.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The transactional id.
     pub id: TransactionalId,
-    /// The operation.
     pub operation: Operation,
     /// The connection, if the request comes straight from the producer.
     pub connection: Option<ClientConnection>,
@@ -70,7 +63,6 @@ pub struct Request {
     pub max_wait: Duration,
 }
 
-/// A successful operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
     /// The producer id and epoch to use from now on.
@@ -79,13 +71,11 @@ pub struct Granted {
     pub record: Option<Box<TransactionRecord>>,
 }
 
-/// The response to a request.
 pub type Reply = Result<Granted, ErrorCode>;
 
 /// The result of reading an id: `None` if it is unknown.
 pub type ReadResult = Result<Option<StoredTransaction>, ErrorCode>;
 
-/// The result of a round of writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteResult {
     /// The record is durable.
@@ -96,12 +86,9 @@ pub enum WriteResult {
     Unknown,
 }
 
-/// Where a marker is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Destination {
-    /// The leader of a partition.
     Leader(BrokerId),
-    /// The coordinator of a group.
     GroupCoordinator(BrokerId),
     /// The partition seems deleted. It needs no marker if the registry confirms that.
     Deleted,
@@ -110,18 +97,14 @@ pub enum Destination {
 /// A marker for one participant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// The transactional id.
     pub id: TransactionalId,
-    /// The marker.
     pub marker: Marker,
-    /// Its recipient.
     pub participant: Participant,
 }
 
 /// An input. Every action except `Reply` and `Report` must be followed by the event with its result.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A request has arrived.
     Request(Ticket, Request),
     /// A scan of the registry has found an unfinished transaction.
     Found(TransactionalId),
@@ -136,10 +119,8 @@ pub enum Event {
     Delivered(Destination, Vec<bool>),
 }
 
-/// An output.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Respond to a request.
     Reply(Ticket, Reply),
     /// Read these ids, linearizably.
     Read(Vec<TransactionalId>),
@@ -149,7 +130,6 @@ pub enum Action {
     AllocateProducerId(TransactionalId),
     /// Send these markers in one request.
     SendMarkers(Destination, Vec<Delivery>),
-    /// Count or log something.
     Report(TransactionalId, Report),
 }
 
@@ -158,7 +138,6 @@ pub enum Action {
 pub enum Report {
     /// The id is new.
     Created,
-    /// A transaction was decided.
     Decided(Outcome),
     /// A transaction was aborted after this many milliseconds.
     TimedOut(i32),

@@ -33,7 +33,6 @@ pub use event::{
 pub use markers::Route;
 pub use transition::verify;
 
-/// One broker's transaction coordinator.
 #[derive(Default)]
 pub struct Coordinator {
     entries: Entries,
@@ -86,7 +85,6 @@ impl Coordinator {
         first.into_iter().chain(self.outbox.markers.next_deadline()).min()
     }
 
-    /// The cached records.
     pub fn records(&self) -> impl Iterator<Item = &TransactionRecord> {
         self.entries.by_id.values().filter_map(|scheduled| scheduled.entry.record())
     }

@@ -20,7 +20,6 @@ const CONNECTIONS_MAX: usize = 32;
 pub(super) struct OngoingTransaction {
     producer: Producer,
     number: i32,
-    /// When it times out.
     pub expires: Instant,
     /// When this coordinator first saw it.
     seen: Instant,
@@ -29,7 +28,6 @@ pub(super) struct OngoingTransaction {
     connections: VecDeque<ClientConnection>,
 }
 
-/// What to do with a request.
 pub(super) enum Admission {
     Accept,
     HoldUntil(Instant),

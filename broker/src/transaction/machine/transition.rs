@@ -17,10 +17,8 @@ use super::event::{Granted, Init, Operation, Protocol};
 /// The most bytes that a transaction's participants may take in its record: about 80,000 partitions.
 const PARTICIPANTS_BYTES_MAX: usize = 480 << 10;
 
-/// Why an operation was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Denied {
-    /// It fails with this error.
     Error(ErrorCode),
     /// It must wait until the last transaction is complete.
     AwaitsMarkers,
