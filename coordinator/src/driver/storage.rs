@@ -146,15 +146,15 @@ impl Storage {
         // The clone is cheap: it shares its structure with the tree.
         let tree = tree.clone();
         self.spawn(move |ledger| match ledger.write_snapshot(slot, &head, &tree.snapshot()) {
-Ok(mark) => {
+            Ok(meta) => {
                 metrics::SNAPSHOTS.increment(1);
-Completion::Event(Event::SnapshotStored { slot: mark.slot, bytes: mark.bytes })
-}
-Err(error) => {
-tracing::error!(%error, %slot, "failed to write a snapshot; the log is kept until the next one");
-Completion::Event(Event::SnapshotNotStored { slot })
-}
-});
+                Completion::Event(Event::SnapshotStored { slot: meta.slot, bytes: meta.bytes })
+            }
+            Err(error) => {
+                tracing::error!(%error, %slot, "failed to write a snapshot; the log is kept until the next one");
+                Completion::Event(Event::SnapshotNotStored { slot })
+            }
+        });
     }
 
     /// Fills a `SnapChunk` message with its bytes, and has it sent.
