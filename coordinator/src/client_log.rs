@@ -24,11 +24,11 @@ const KEYS_MAX: usize = 4096;
 /// What is wrong with a client. Its text includes the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    TooLong {
-        bytes: usize,
-        most: usize,
-    },
+    /// A request exceeds the frame limit.
+    TooLong { bytes: usize, most: usize },
+    /// It speaks HTTP.
     Http,
+    /// It speaks TLS.
     Tls,
     /// Its TLS handshake has failed, with the cause and the remedy.
     Handshake(String),
@@ -36,9 +36,8 @@ pub(crate) enum Reason {
     Plaintext,
     /// It hasn't logged in as a registry user.
     NoLogin,
-    Forbidden {
-        user: String,
-    },
+    /// It requests a node outside its user's subtrees.
+    Forbidden { user: String },
     /// The mode, the secret or its user has changed.
     Revoked,
     /// It connects to a peer port without the cluster secret.
@@ -46,53 +45,37 @@ pub(crate) enum Reason {
     /// It connects to a peer port, and doesn't speak the protocol of this ensemble.
     NoPeer,
     /// Its first bytes aren't ZooKeeper's protocol.
-    UnknownProtocol {
-        begins: [u8; 4],
-    },
+    UnknownProtocol { begins: [u8; 4] },
+    /// Its first request is not a connect request.
     NoSession,
+    /// A request has no header.
     Unreadable,
-    Full {
-        most: usize,
-    },
-    FullOfAddress {
-        most: usize,
-    },
-    SessionGone {
-        session: i64,
-    },
-    WrongPassword {
-        session: i64,
-    },
+    /// The connection limit is reached.
+    Full { most: usize },
+    /// The connection limit of its address is reached.
+    FullOfAddress { most: usize },
+    /// Its session has expired, or is unknown.
+    SessionGone { session: i64 },
+    /// It doesn't know its session's password.
+    WrongPassword { session: i64 },
     /// It has seen a zxid that this server has not applied.
-    Ahead {
-        seen: i64,
-        here: i64,
-    },
+    Ahead { seen: i64, here: i64 },
     /// It has seen a zxid that this ensemble never issued.
-    OtherEnsemble {
-        seen: i64,
-    },
-    Credentials {
-        scheme: String,
-    },
+    OtherEnsemble { seen: i64 },
+    /// Its authentication has failed.
+    Credentials { scheme: String },
     /// Its password or certificate is not a registry user's.
-    LoginFailed {
-        mechanism: &'static str,
-        user: String,
-    },
-    Operation {
-        code: i32,
-    },
+    LoginFailed { mechanism: &'static str, user: String },
+    /// It requests an unsupported operation.
+    Operation { code: i32 },
+    /// It doesn't read its responses.
     Unread,
+    /// This server was removed from its ensemble.
     Removed,
     /// Its write exceeds a quota that is not enforced. The connection stays open.
-    OverQuota {
-        path: String,
-    },
+    OverQuota { path: String },
     /// A response exceeds the default limit of Java clients.
-    LongResponse {
-        bytes: usize,
-    },
+    LongResponse { bytes: usize },
 }
 
 /// The default of `jute.maxbuffer` in Java clients, in bytes.

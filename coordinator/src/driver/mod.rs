@@ -97,18 +97,12 @@ pub(crate) enum Input {
         outbox: Arc<Outbox>,
     },
     /// A later frame.
-    Request {
-        connection: ConnectionId,
-        arrival: Arrival,
-    },
+    Request { connection: ConnectionId, arrival: Arrival },
     /// The socket is closed.
-    Closed {
-        connection: ConnectionId,
-    },
-    Word {
-        word: Word,
-        response: oneshot::Sender<Report>,
-    },
+    Closed { connection: ConnectionId },
+    /// A four-letter word.
+    Word { word: Word, response: oneshot::Sender<Report> },
+    /// An operator's status request.
     Status(oneshot::Sender<EnsembleStatus>),
     /// A request from an operator or a peer, such as a membership change or a leadership transfer.
     Admin(PendingRequest),

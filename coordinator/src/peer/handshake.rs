@@ -54,15 +54,12 @@ pub(crate) enum PeerRequest {
     Change(Change),
     /// Transfers the leadership to this server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
+    /// A client's `reconfig`.
     Reconfig(ReconfigRequest),
     /// Requests the server's part of the secret exchange. It needs no authentication.
-    Announcement {
-        needs_secret: bool,
-    },
+    Announcement { needs_secret: bool },
     /// Requests the sealed policy.
-    Policy {
-        for_witness: bool,
-    },
+    Policy { for_witness: bool },
     /// Requests the clients that mode `required` would reject.
     Unauthenticated,
 }

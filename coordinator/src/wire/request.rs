@@ -73,27 +73,19 @@ pub(crate) enum Classified {
     /// Bypasses the order of requests.
     Ping,
     /// A command, as an entry to be proposed; `last` ends the connection.
-    Command {
-        entry: Bytes,
-        shape: Shape,
-        last: bool,
-    },
-    Auth {
-        scheme: String,
-        auth: Bytes,
-    },
+    Command { entry: Bytes, shape: Shape, last: bool },
+    /// An `addauth`.
+    Auth { scheme: String, auth: Bytes },
     /// A step of a SASL login.
     Sasl(Bytes),
+    /// A membership change.
     Reconfig(ReconfigRequest),
     /// Evaluated on the local tree.
     Read(Request),
     /// The connection ends without a response.
     Malformed,
     /// Fails with this code; `last` ends the connection.
-    Rejected {
-        code: ErrorCode,
-        last: bool,
-    },
+    Rejected { code: ErrorCode, last: bool },
 }
 
 /// The form of a write's reply, which depends on the requested operation.
