@@ -32,7 +32,7 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// The routes that `/` lists for every process.
 const PAGES: [(&str, &str); 3] = [
     ("/metrics", "numbers for Prometheus"),
-    ("/healthz", "whether the process lives"),
+    ("/healthz", "whether the process is alive"),
     ("/readyz", "whether it serves its clients, and what is wrong"),
 ];
 

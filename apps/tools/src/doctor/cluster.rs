@@ -113,7 +113,7 @@ impl Survey {
 
     fn server_checks(&self) -> Vec<Check> {
         let responding: Vec<_> = self.overview.brokers.iter().filter(|broker| broker.responds).collect();
-        let reached = format!("{} answered at the advertised address", count(responding.len(), "broker"));
+        let reached = format!("{} responded at the advertised address", count(responding.len(), "broker"));
         let advertise = "give each broker an --advertise that clients can reach";
         let mut checks = vec![Check::ok("addresses", reached).fail_if(responding.is_empty(), advertise)];
         let versions =
