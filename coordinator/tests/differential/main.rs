@@ -78,7 +78,7 @@ async fn compare(operations: &mut Operations, left: &mut World, right: &mut Worl
         }
         operations.learn(&mine);
         if is_verbose {
-            eprint!("{}", report(number, &step, &mine, &theirs));
+            eprintln!("{}", report(number, &step, &mine, &theirs).trim_end());
         }
     }
     Ok(())

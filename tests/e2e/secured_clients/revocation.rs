@@ -132,14 +132,15 @@ impl Site {
         let Fixture { dir, server } = &self.fixture;
         let create = |flags| {
             dir.ok(&format!("registry user create {user} --path /locks {flags}"));
-            RegistrySecurity::from_file(dir.path(&format!("{user}-registry/client.properties"))).unwrap()
+            RegistrySecurity::from_file(dir.path(&format!("{user}-registry/client.properties")))
+                .expect("a valid setup")
         };
         let security = match credential {
             Credential::RegistryPassword => create(""),
             Credential::RegistryCertificate => create("--certificate"),
             Credential::Server => {
                 let trust = Trust::fixed(loggos_trust::Mode::Required, server.credentials().secret().clone());
-                RegistrySecurity::of_server(&trust, false).unwrap()
+                RegistrySecurity::of_server(&trust, false).expect("a valid setup")
             }
             _ => return None,
         };
@@ -149,7 +150,7 @@ impl Site {
 
     /// A new session on the coordinator's port, if it is served.
     fn session(&self, security: &RegistrySecurity) -> Option<Session> {
-        let address = self.fixture.server.addresses().coordinator.unwrap().to_string();
+        let address = self.fixture.server.addresses().coordinator.expect("a valid setup").to_string();
         let options = SessionOptions::new(Duration::from_secs(4), security.clone());
         self.runtime
             .block_on(Session::connect_with(&address, options))
