@@ -67,6 +67,7 @@ async fn run(seed: u64, ours: &str, zookeeper: &str) -> Result<(), Difference> {
     result
 }
 
+#[expect(clippy::print_stderr, reason = "a replayed seed shows each step")]
 async fn compare(operations: &mut Operations, left: &mut World, right: &mut World) -> Result<(), Difference> {
     // A single seed prints every step.
     let is_verbose = std::env::var_os("LOGGOS_DIFFERENTIAL_SEED").is_some();
