@@ -341,6 +341,7 @@ impl World {
         let _ = log.survey();
         let view = Arc::clone(&self.registry.view);
         if partition.must_leave()
+            && self.bug != Some(Bug::TrustsCorruptLogs)
             && let Some(state) =
                 running_state(&self.registry.states[&id], broker, &|other| view.brokers.contains_key(&other))
         {
