@@ -222,7 +222,7 @@ impl Inspector {
         })
     }
 
-    /// The offset of each partition at a time, [`EARLIEST`] or [`LATEST`]; -1 where no record is that new.
+    /// The offset of each partition at a time, `EARLIEST` or `LATEST`; -1 where no record is that new.
     pub async fn offsets(
         &self,
         partitions: &[TopicPartition],
