@@ -275,11 +275,11 @@ impl Recovering {
         location: (Offset, u64),
         now: Timestamp,
     ) -> Result<(), LogError> {
-        self.truncate_files(location).map_err(self.failed("truncate"))?;
-        if let Some(active) = self.segment(location.0) {
-            // A killed process leaves its truncation in the page cache, so the next checkpoint has to sync it
-            // again.
-            active.truncate(active.len()).map_err(self.failed("truncate"))?;
+        let failed = self.failed("truncate");
+        if let Some(active) = self.remove_after(location.0).map_err(&failed)? {
+            // Even if it is short enough: a killed process leaves its truncation in the page cache, so the
+            // next checkpoint has to sync it again.
+            active.truncate(active.len().min(location.1)).map_err(&failed)?;
         }
         // A log that never flushes has no entries for the batches before the truncation, and may have lost
         // them.
@@ -396,7 +396,10 @@ impl Recovering {
         }
         let mut has_changed =
             self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
-        self.truncate_files(self.location).map_err(&failed)?;
+        let (base, len) = self.location;
+        if let Some(active) = self.remove_after(base).map_err(&failed)?.filter(|active| active.len() > len) {
+            active.truncate(len).map_err(&failed)?;
+        }
         self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
         has_changed |= self.replace_lost_files(files)?;
         self.compare_with_checkpoint().map_err(&failed)?;
@@ -513,18 +516,12 @@ impl Recovering {
         Ok(())
     }
 
-    /// Removes the files' bytes from this location on.
-    fn truncate_files(&mut self, (base, position): (Offset, u64)) -> io::Result<()> {
+    /// Removes the segments after the one with this base offset, and returns that one.
+    fn remove_after(&mut self, base: Offset) -> io::Result<Option<&Arc<Segment>>> {
         while let Some(removed) = self.segments.pop_if(|segment| segment.base > base) {
             removed.remove()?;
         }
-        if let Some(active) = self.segments.last()
-            && active.base == base
-            && active.len() > position
-        {
-            active.truncate(position)?;
-        }
-        Ok(())
+        Ok(self.segment(base))
     }
 
     pub(super) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {

@@ -183,7 +183,7 @@ impl Log {
     /// copied again.
     pub fn is_truncated_into_cleaned(&self) -> bool {
         let end = self.log_end();
-        self.log_start() < end && end < self.compaction.progress().cleaned_before
+        self.log_start() < end && self.has_cleaned_from(end)
     }
 
     /// Notes the leader's high watermark, which bounds its cleaning of the batches that were copied from it.
