@@ -203,18 +203,17 @@ impl ProducerState {
 
     pub(super) fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
         let ended_earlier_epoch = self.transaction.take().is_some() && self.epoch < marker.producer_epoch;
-        let has_sequence = self.has_sequence();
         self.seen_in(marker.producer_epoch, now);
-        if !has_sequence {
-            self.next_sequence = NO_SEQUENCE;
-        }
         self.last_marker =
             Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, ended_earlier_epoch });
     }
 
     fn seen_in(&mut self, epoch: ProducerEpoch, now: Timestamp) {
         if epoch != self.epoch {
-            (self.epoch, self.next_sequence, self.batches) = (epoch, Sequence::new(0), VecDeque::new());
+            (self.epoch, self.batches) = (epoch, VecDeque::new());
+            if self.has_sequence() {
+                self.next_sequence = Sequence::new(0);
+            }
         }
         self.seen = now;
     }
