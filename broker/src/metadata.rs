@@ -15,7 +15,7 @@ use loggos_protocol::registry::record::Elr;
 use loggos_registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
-use crate::config::Configs;
+use crate::config::{BrokerConfig, ConfigSources, Configs};
 
 const MIN_IN_SYNC: &str = crate::config::keys::topic::min_insync_replicas.name;
 /// The capacity of the queue of changes; a watcher waits when it is full.
@@ -151,6 +151,17 @@ impl PartitionView {
 impl View {
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
+    }
+
+    /// A broker's dynamic configs, or with `None` the cluster default.
+    pub fn dynamic_configs(&self, broker: Option<BrokerId>) -> Configs {
+        self.broker_configs.get(&broker).cloned().unwrap_or_default()
+    }
+
+    /// The configs of a broker that was started with `startup`.
+    pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
+        let (broker, cluster_default) = (self.dynamic_configs(Some(broker)), self.dynamic_configs(None));
+        BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default })
     }
 
     /// A topic's `min.insync.replicas`, unless its leader is configured unlike the other brokers.

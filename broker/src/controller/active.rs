@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::states::{Due, due_elections, new_state};
 use super::{balance, reassignment};
-use crate::config::{BrokerConfig, ConfigSources, Configs};
+use crate::config::{BrokerConfig, Configs};
 use crate::metadata::{Metadata, TopicView, View};
 
 loggos_metrics::declare! {
@@ -83,7 +83,7 @@ impl Controller {
             if view.controller != Some(self.me) {
                 return;
             }
-            let configs = self.configs(&view);
+            let configs = view.broker_config(self.me, &self.start);
             let mut done = self.process(&view, &configs, fence).await;
             let interval = configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
@@ -106,15 +106,6 @@ impl Controller {
                 () = tokio::time::sleep(RECHECK_INTERVAL) => {}
             }
         }
-    }
-
-    fn configs(&self, view: &View) -> BrokerConfig {
-        let of = |who| view.broker_configs.get(&who).cloned().unwrap_or_default();
-        BrokerConfig::new(ConfigSources {
-            broker: of(Some(self.me)),
-            cluster_default: of(None),
-            startup: self.start.clone(),
-        })
     }
 
     async fn process(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::durability::{ClusterSize, GROW, MIN_INSYNC_REPLICAS, REPLICAS, require_two_in_sync};
 use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, racks};
-use crate::config::{BrokerConfig, ConfigSources, Configs, keys};
+use crate::config::{Configs, keys};
 use crate::metadata::{TopicView, View};
 
 /// How long after its own start a broker holds creations for brokers that started with it.
@@ -27,7 +27,7 @@ impl Admin {
         let Placement::Automatic { partitions, factor } = spec.placement else {
             return Ok((spec.clone(), view));
         };
-        let brokers = self.broker_configs(&view);
+        let brokers = view.broker_config(self.me, &self.start);
         let partitions = match partitions {
             -1 => brokers.num_partitions,
             given => given,
@@ -53,15 +53,6 @@ impl Admin {
             TopicSpec { placement: Placement::Automatic { partitions, factor }, configs, ..spec.clone() },
             view,
         ))
-    }
-
-    fn broker_configs(&self, view: &View) -> BrokerConfig {
-        let of = |broker| view.broker_configs.get(&broker).cloned().unwrap_or_default();
-        BrokerConfig::new(ConfigSources {
-            broker: of(Some(self.me)),
-            cluster_default: of(None),
-            startup: Configs::clone(&self.start),
-        })
     }
 
     /// Whether a broker config gives `min.insync.replicas`, which a topic config would override.

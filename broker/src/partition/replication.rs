@@ -355,11 +355,18 @@ impl Replication {
             && now.since(self.led_since) <= ELR_WAIT_MS
             && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
         let mut joining = Vec::new();
-        for (broker, known) in self.followers.iter().filter(|_| !is_waiting) {
-            let is_current = broker_epoch_of(*broker) == Some(known.broker_epoch);
-            let is_replica = self.role.replicas.contains(broker);
-            if is_current && is_replica && known.flushed >= reached && !lags(broker) && isr.insert(*broker) {
-                joining.push((*broker, known.broker_epoch));
+        if !is_waiting {
+            for (broker, known) in &self.followers {
+                let is_current = broker_epoch_of(*broker) == Some(known.broker_epoch);
+                let is_replica = self.role.replicas.contains(broker);
+                if is_current
+                    && is_replica
+                    && known.flushed >= reached
+                    && !lags(broker)
+                    && isr.insert(*broker)
+                {
+                    joining.push((*broker, known.broker_epoch));
+                }
             }
         }
         joining.retain(|(broker, _)| !self.role.isr.contains(broker));

@@ -19,7 +19,7 @@ use super::Partition;
 use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
 use super::fencing::Fencing;
 use super::replication::Role;
-use crate::config::{BrokerConfig, ConfigSources, TopicConfig};
+use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{Log, LogDir, LogError};
 use crate::metadata::{PartitionView, View};
 
@@ -327,14 +327,12 @@ impl Table {
     }
 
     fn take_configs(&self, view: &View) -> bool {
-        let broker = view.broker_configs.get(&Some(self.me)).cloned().unwrap_or_default();
-        let cluster_default = view.broker_configs.get(&None).cloned().unwrap_or_default();
+        let (broker, cluster_default) = (view.dynamic_configs(Some(self.me)), view.dynamic_configs(None));
         let mut configs = self.configs.write();
         if configs.sources().broker == broker && configs.sources().cluster_default == cluster_default {
             return false;
         }
-        let startup = configs.sources().startup.clone();
-        *configs = Arc::new(BrokerConfig::new(ConfigSources { startup, broker, cluster_default }));
+        *configs = Arc::new(view.broker_config(self.me, &configs.sources().startup));
         true
     }
 
