@@ -9,7 +9,7 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::corruption::REPAIR_TAG;
 use loggos_protocol::kafka::fetch_response::{
-    FetchAnswer, FetchedPartition, FetchedTopic, Transactions, encode_fetch_with_transactions,
+    FetchAnswer, FetchedTopic, Transactions, encode_fetch_with_transactions,
 };
 use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
@@ -143,7 +143,7 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
         throttle.charge(QuotaType::Fetch, keep_whole_batches(&session, &mut results) as f64);
     }
     count_traffic(&session, &results);
-    let leaders = results.values().filter_map(|result| Some(result.leader?.0));
+    let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
     let endpoints = leader_hints::endpoints(context, leaders, |endpoint| {
         NodeEndpoint::default()
             .with_node_id(endpoint.id)
@@ -253,7 +253,7 @@ fn origin_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Fet
 }
 
 fn count_traffic(session: &Session, results: &BTreeMap<PartitionKey, FetchResult>) {
-    for (key, result) in results {
+    for (key, (result, _)) in results {
         if let Some(slice) = &result.records
             && let Some(CachedPartition { partition: Some(partition), .. }) = session.partitions.get(key)
         {
@@ -267,29 +267,8 @@ fn group_by_topic(
 ) -> (Vec<FetchedTopic<LogSlice>>, Vec<Transactions>) {
     let mut transactions = Vec::with_capacity(results.len());
     let mut topics: Vec<FetchedTopic<LogSlice>> = Vec::new();
-    for ((name, id, _), result) in results {
-        let FetchResult {
-            partition,
-            error,
-            high_watermark,
-            log_start,
-            diverging,
-            leader,
-            preferred,
-            records,
-            ..
-        } = result;
-        let partition = FetchedPartition {
-            partition,
-            error,
-            high_watermark,
-            log_start,
-            diverging,
-            leader,
-            preferred,
-            records,
-        };
-        transactions.push(result.transactions);
+    for ((name, id, _), (partition, of_partition)) in results {
+        transactions.push(of_partition);
         match topics.last_mut().filter(|last| last.name == name && last.id == id) {
             Some(last) => last.partitions.push(partition),
             None => topics.push(FetchedTopic { name, id, partitions: vec![partition] }),

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use loggos_protocol::acl::Operation::{ClusterAction, Read};
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{Offset, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::fetch_response::Transactions;
+use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
 use tokio::time::Instant;
 
 use super::fetch_session::{CachedPartition, FetchPartition, PartitionKey, Session};
@@ -16,17 +16,7 @@ use crate::log::LogSlice;
 use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::Access;
 
-pub(super) struct FetchResult {
-    pub partition: PartitionId,
-    pub error: ErrorCode,
-    pub high_watermark: Offset,
-    pub log_start: Offset,
-    pub transactions: Transactions,
-    pub diverging: Option<(LeaderEpoch, Offset)>,
-    pub leader: Option<(BrokerId, LeaderEpoch)>,
-    pub preferred: Option<BrokerId>,
-    pub records: Option<LogSlice>,
-}
+pub(super) type FetchResult = (FetchedPartition<LogSlice>, Transactions);
 
 /// What decides the content of a response.
 pub(super) struct Limits {
@@ -87,14 +77,14 @@ pub(super) async fn collect(
     }
     if !limits.is_full {
         // An incremental response omits unchanged partitions.
-        results.retain(|key, result| {
+        results.retain(|key, (result, _)| {
             let last_sent = session.partitions.get(key).and_then(|cached| cached.last_sent);
             let has_data =
                 result.records.is_some() || result.diverging.is_some() || result.preferred.is_some();
             has_data || !result.error.is_none() || last_sent != Some(offsets(result))
         });
     }
-    for (key, result) in &results {
+    for (key, (result, _)) in &results {
         if let Some(cached) = session.partitions.get_mut(key) {
             cached.last_sent = Some(offsets(result));
         }
@@ -103,7 +93,7 @@ pub(super) async fn collect(
 }
 
 /// The offsets that can change without new records. The last stable offset moves only with one of them.
-const fn offsets(result: &FetchResult) -> (Offset, Offset) {
+const fn offsets(result: &FetchedPartition<LogSlice>) -> (Offset, Offset) {
     (result.high_watermark, result.log_start)
 }
 
@@ -128,7 +118,7 @@ fn read_due(
             look_up(context, session, cached.requested.clone());
             cached = &session.partitions[&key];
         }
-        if let Some(FetchResult { records: Some(slice), high_watermark, .. }) = results.get(&key) {
+        if let Some((FetchedPartition { records: Some(slice), high_watermark, .. }, _)) = results.get(&key) {
             let end = cached.partition.as_deref().map(Partition::high_watermark);
             if !is_closed && end == Some(*high_watermark) {
                 session.due.insert(key);
@@ -151,7 +141,7 @@ fn read_due(
         let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
         let budget =
             if throttled && !context.table.may_send_throttled() { (0, false) } else { (left, at_least_one) };
-        let mut result = read(context, cached, budget, limits);
+        let (mut result, transactions) = read(context, cached, budget, limits);
         if throttled {
             context.table.sent_throttled(result.records.as_ref().map_or(0, LogSlice::len));
         }
@@ -180,7 +170,7 @@ fn read_due(
         if !result.error.is_none() {
             session.due.insert(key.clone());
         }
-        results.insert(key, result);
+        results.insert(key, (result, transactions));
     }
     must_respond
 }
@@ -192,12 +182,12 @@ fn read(
     limits: &Limits,
 ) -> FetchResult {
     let none = Offset::new(-1);
-    let mut result = FetchResult {
+    let mut transactions = Transactions { last_stable_offset: none, aborted: None };
+    let mut result = FetchedPartition {
         partition: requested.partition,
         error: ErrorCode::NONE,
         high_watermark: none,
         log_start: none,
-        transactions: Transactions { last_stable_offset: none, aborted: None },
         diverging: None,
         leader: None,
         preferred: None,
@@ -205,12 +195,12 @@ fn read(
     };
     if !may_read(context, requested, partition.as_deref(), limits) {
         result.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-        return result;
+        return (result, transactions);
     }
     let Some(partition) = partition else {
         let absent = context.absent(requested.topic(), requested.partition);
         (result.error, result.leader) = (absent.code, absent.leader);
-        return result;
+        return (result, transactions);
     };
     let read_request = partition::ReadRequest {
         offset: requested.offset,
@@ -233,14 +223,14 @@ fn read(
                 .filter(|_| limits.avoids_empty_pairs)
                 .for_each(LogSlice::avoid_empty_pairs);
             let aborted = read.aborted.iter().map(|aborted| (aborted.producer_id, aborted.first_offset));
-            result.transactions.aborted = limits.read_committed.then(|| aborted.collect());
-            result.transactions.last_stable_offset = read.last_stable_offset;
+            transactions.aborted = limits.read_committed.then(|| aborted.collect());
+            transactions.last_stable_offset = read.last_stable_offset;
         }
         Err(code) => {
             result.error = code;
             if code == ErrorCode::OFFSET_OUT_OF_RANGE {
                 result.log_start = partition.log().log_start();
-                result.transactions.last_stable_offset = partition.last_stable_offset();
+                transactions.last_stable_offset = partition.last_stable_offset();
                 result.high_watermark = partition.high_watermark();
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
                 result.leader = leader_hints::successor(partition, context.me);
@@ -250,7 +240,7 @@ fn read(
             }
         }
     }
-    result
+    (result, transactions)
 }
 
 /// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
@@ -259,7 +249,7 @@ pub(super) fn keep_whole_batches(
     results: &mut BTreeMap<PartitionKey, FetchResult>,
 ) -> usize {
     let mut bytes = 0;
-    for (key, result) in results {
+    for (key, (result, _)) in results {
         let Some(slice) = &mut result.records else { continue };
         if let Some(partition) = session.partitions.get(key).and_then(|cached| cached.partition.as_ref()) {
             partition.log().drop_partial_batch(slice);
@@ -295,7 +285,7 @@ pub(super) async fn verify_slices(
     results: &mut BTreeMap<PartitionKey, FetchResult>,
 ) -> Result<(), Outcome> {
     let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
-    for (key, result) in results {
+    for (key, (result, transactions)) in results {
         if result.error.is_none() && result.records.as_ref().is_none_or(LogSlice::is_checked) {
             continue;
         }
@@ -307,7 +297,7 @@ pub(super) async fn verify_slices(
             // The batch may be intact, after corruption that its lookup could not pass.
             let log = Arc::clone(partition.log());
             let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
-            *result = read(context, cached, (1, true), limits);
+            (*result, *transactions) = read(context, cached, (1, true), limits);
         }
         let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { continue };
         let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
