@@ -13,6 +13,7 @@
 //! | `rejections` | Rejected batches whose retry is expected (pure) |
 //! | `transactions`, `admission` | Transactional batches and markers; their verification (pure) |
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
+//! | `creation` | Opens or creates the logs of new replicas |
 //! | `follower`, `follower_session` | The replica fetchers and their fetch sessions |
 //! | `follower_log` | A follower's appends and truncations |
 //! | `repair` | Repair of a corrupt replica |
@@ -25,6 +26,7 @@ pub mod admission;
 mod admission_tests;
 pub mod changes;
 mod compaction;
+mod creation;
 pub mod divergence;
 pub mod fencing;
 pub mod follower;

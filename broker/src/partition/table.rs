@@ -1,5 +1,5 @@
-//! All partitions of this broker, kept in line with the metadata: it creates their logs, applies roles and
-//! configs, and deletes the replicas that are no longer assigned here.
+//! All partitions of this broker, kept in line with the metadata: it adds the replicas that are assigned here,
+//! applies roles and configs, and deletes the replicas that no longer are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,19 +17,16 @@ use tokio::sync::watch;
 
 use super::Partition;
 use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
+use super::creation::open_or_create;
 use super::fencing::Fencing;
 use super::replication::Role;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{Log, LogDir, LogError};
 use crate::metadata::{PartitionView, View};
 
-/// The most logs that one journal write creates.
-const CREATED_AT_ONCE: usize = 1000;
-
 /// A timestamp further ahead than this is a mistake of its producer.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
-type MissingLog = (TopicId, TopicName, PartitionId);
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
 /// This broker's replicas, as in Kafka's `ReplicaManager`.
@@ -366,20 +363,7 @@ impl Table {
         if missing.is_empty() {
             return Ok(());
         }
-        let (mut logs, absent) = self.find_logs(missing);
-        let mut failed = Vec::new();
-        for chunk in absent.chunks(CREATED_AT_ONCE) {
-            match self.dir.create(chunk, &TopicConfig::default()) {
-                Ok(made) => logs.extend(made),
-                // The failure is logged already, and the other partitions need their roles.
-                Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
-                    let (made, uncreated) = self.find_logs(chunk.to_vec());
-                    logs.extend(made);
-                    failed.extend(uncreated.into_iter().map(|(topic, ..)| topic));
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        let (logs, failed) = open_or_create(&self.dir, missing)?;
         self.uncreated.lock().extend(failed);
         let configs = self.configs();
         let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
@@ -395,26 +379,6 @@ impl Table {
             self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
         }
         Ok(())
-    }
-
-    /// The existing logs of these partitions, and the partitions that have none.
-    fn find_logs(&self, partitions: Vec<MissingLog>) -> (Vec<Arc<Log>>, Vec<MissingLog>) {
-        let topics: BTreeSet<TopicId> = partitions.iter().map(|(topic, ..)| *topic).collect();
-        let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = self
-            .dir
-            .logs()
-            .into_iter()
-            .filter(|log| topics.contains(&log.id().topic_id) && !log.is_closed())
-            .map(|log| ((log.id().topic_id, log.id().partition), log))
-            .collect();
-        let (mut logs, mut absent) = (Vec::new(), Vec::new());
-        for missing in partitions {
-            match found.remove(&(missing.0, missing.2)) {
-                Some(log) => logs.push(log),
-                None => absent.push(missing),
-            }
-        }
-        (logs, absent)
     }
 
     /// Applies a topic's configs and roles; returns how many leaderships this broker has gained and lost.

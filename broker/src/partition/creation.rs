@@ -1,0 +1,55 @@
+//! Opens or creates the logs of the replicas that are new to this broker's table.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+
+use crate::config::TopicConfig;
+use crate::log::{Log, LogDir, LogError};
+
+/// The most logs that one journal write creates.
+const CREATED_AT_ONCE: usize = 1000;
+
+type MissingLog = (TopicId, TopicName, PartitionId);
+
+/// The logs of these partitions, and the topics with one that could not be created. Waits for the disk.
+pub(super) fn open_or_create(
+    dir: &LogDir,
+    missing: Vec<MissingLog>,
+) -> Result<(Vec<Arc<Log>>, Vec<TopicId>), LogError> {
+    let (mut logs, absent) = find_logs(dir, missing);
+    let mut failed = Vec::new();
+    for chunk in absent.chunks(CREATED_AT_ONCE) {
+        match dir.create(chunk, &TopicConfig::default()) {
+            Ok(made) => logs.extend(made),
+            // The failure is logged already, and the other partitions need their roles.
+            Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
+                let (made, uncreated) = find_logs(dir, chunk.to_vec());
+                logs.extend(made);
+                failed.extend(uncreated.into_iter().map(|(topic, ..)| topic));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((logs, failed))
+}
+
+/// The existing logs of these partitions, and the partitions that have none.
+fn find_logs(dir: &LogDir, partitions: Vec<MissingLog>) -> (Vec<Arc<Log>>, Vec<MissingLog>) {
+    let topics: BTreeSet<TopicId> = partitions.iter().map(|(topic, ..)| *topic).collect();
+    let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = dir
+        .logs()
+        .into_iter()
+        .filter(|log| topics.contains(&log.id().topic_id) && !log.is_closed())
+        .map(|log| ((log.id().topic_id, log.id().partition), log))
+        .collect();
+    let (mut logs, mut absent) = (Vec::new(), Vec::new());
+    for missing in partitions {
+        match found.remove(&(missing.0, missing.2)) {
+            Some(log) => logs.push(log),
+            None => absent.push(missing),
+        }
+    }
+    (logs, absent)
+}
