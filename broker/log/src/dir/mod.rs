@@ -11,6 +11,7 @@
 mod checkpointing;
 mod maintenance;
 mod probing;
+mod replicas;
 mod rewrite;
 mod strays;
 mod suspicion;
@@ -23,19 +24,18 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use loggos_protocol::ids::{PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::Disk;
 use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::checkpoint::{self, Checkpoint};
 use crate::commit::{Backpressure, Commit, JournalMode};
-use crate::entry::{self, Change, Replica};
+use crate::entry::Replica;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::recovery::{Found, Recovered, Recovery};
-use crate::replica_dir;
 use crate::segment::is_corruption;
-use crate::{Log, LogError, LogId, Recorded, TopicConfig, replay_fence};
+use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 pub use probing::DiskStatus;
 pub use suspicion::ScrubPosition;
 
@@ -253,28 +253,6 @@ impl LogDir {
         self.inner.commit.failure()
     }
 
-    /// Creates empty logs, all with one write. If one's directory can't be created, the others still are, and
-    /// its error is returned. Waits for the disk.
-    ///
-    /// # Errors
-    /// `Full`, `Io` for a replica's directory, and errors that take the log directory offline.
-    pub fn create(
-        &self,
-        requested: &[(TopicId, TopicName, PartitionId)],
-        config: &TopicConfig,
-    ) -> Result<Vec<Arc<Log>>, LogError> {
-        self.inner.create(requested, config)
-    }
-
-    /// Deletes a log: durably in the journal first, then its files, with retries if necessary. Waits for the
-    /// disk.
-    ///
-    /// # Errors
-    /// An error that takes the directory offline.
-    pub fn delete(&self, log: &Log) -> Result<(), LogError> {
-        self.inner.delete(log)
-    }
-
     /// Syncs what has changed, and releases the journal before it. Waits for the disk.
     ///
     /// # Errors
@@ -363,99 +341,6 @@ fn open_journal(
     Ok(journal)
 }
 
-impl Inner {
-    fn create(
-        &self,
-        requested: &[(TopicId, TopicName, PartitionId)],
-        config: &TopicConfig,
-    ) -> Result<Vec<Arc<Log>>, LogError> {
-        let _structure = self.structure.lock();
-        let now = (self.clock)().raw().unsigned_abs();
-        let newest = self.logs.read().keys().map(|replica| replica.incarnation).max().unwrap_or(0).max(now);
-        let mut made = Vec::with_capacity(requested.len());
-        let mut entries = Vec::with_capacity(requested.len());
-        let mut failure = None;
-        for (incarnation, (topic_id, topic, partition)) in (newest + 1..).zip(requested) {
-            let id = LogId { topic_id: *topic_id, topic: topic.clone(), partition: *partition, incarnation };
-            // Before the journal has it, or replay would hit the same obstacle.
-            if let Err(error) = self.clear(&id) {
-                failure.get_or_insert(error);
-                continue;
-            }
-            entries.push(entry::change(&id, &Change::Create(topic.as_str().to_owned())));
-            made.push(id);
-        }
-        if !entries.is_empty() {
-            self.commit.changes(entries)?;
-        }
-        let mut logs = Vec::with_capacity(made.len());
-        for id in made {
-            let path = match replica_dir::create(self.disk.as_ref(), &self.path, &id) {
-                Ok(path) => path,
-                Err(error) => {
-                    failure.get_or_insert(self.creation_failed(&id, error));
-                    continue;
-                }
-            };
-            let replica = id.replica();
-            let log =
-                Log::assemble(id, path, Arc::clone(&self.files), Arc::clone(&self.commit), config.clone());
-            self.logs.write().insert(replica, Arc::clone(&log));
-            logs.push(log);
-        }
-        failure.map_or(Ok(logs), Err)
-    }
-
-    /// Removes what an older topic of this name left at a new log's path.
-    fn clear(&self, id: &LogId) -> Result<(), LogError> {
-        let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        let in_use = |replica: &Replica| self.logs.read().contains_key(replica);
-        let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
-        self.leftovers.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
-        Ok(())
-    }
-
-    fn creation_failed(&self, id: &LogId, error: io::Error) -> LogError {
-        let dir = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        let (topic, partition) = (&id.topic, id.partition);
-        tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
-        let error = LogError::io("make", &dir, error);
-        // Other errors may concern this name alone.
-        if matches!(error, LogError::Full { .. }) {
-            self.commit.note(&error);
-        }
-        error
-    }
-
-    fn delete(&self, log: &Log) -> Result<(), LogError> {
-        let _structure = self.structure.lock();
-        log.close();
-        // A swap in progress must not continue in the directory of a new topic of this name.
-        drop(log.lock_segment_files()?);
-        self.commit.change(entry::change(log.id(), &Change::Delete))?;
-        self.commit.erasure.request();
-        self.logs.write().remove(&log.id().replica());
-        self.recorded.lock().remove(&log.id().replica());
-        self.leftovers.lock().extend(replica_dir::remove(self.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
-            let (topic, partition) = (&log.id().topic, log.id().partition);
-            let dir = log.dir.display();
-            tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
-            Some(log.dir.clone())
-        }));
-        Ok(())
-    }
-
-    /// Tries again to remove what could not be removed.
-    fn remove_leftovers(&self) {
-        let _structure = self.structure.lock();
-        self.leftovers.lock().retain(|path| {
-            // A new topic of the name may lie there by now.
-            let in_use = self.logs.read().values().any(|log| log.dir == *path);
-            !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()
-        });
-    }
-}
-
 impl Drop for LogDir {
     fn drop(&mut self) {
         self.close();
@@ -465,8 +350,11 @@ impl Drop for LogDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{LogId, TopicConfig};
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
-    use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+    use loggos_protocol::ids::{
+        LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName,
+    };
     use loggos_storage::disk::FsDisk;
     use loggos_storage::disk_sim::{Faults, SimDisk};
 

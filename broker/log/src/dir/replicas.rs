@@ -1,0 +1,117 @@
+//! Creates and deletes the logs of a log directory: in the journal first, then their directories.
+
+use std::io;
+use std::sync::Arc;
+
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+
+use super::{Inner, LogDir};
+use crate::entry::{self, Change, Replica};
+use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
+
+impl LogDir {
+    /// Creates empty logs, all with one write. If one's directory can't be created, the others still are, and
+    /// its error is returned. Waits for the disk.
+    ///
+    /// # Errors
+    /// `Full`, `Io` for a replica's directory, and errors that take the log directory offline.
+    pub fn create(
+        &self,
+        requested: &[(TopicId, TopicName, PartitionId)],
+        config: &TopicConfig,
+    ) -> Result<Vec<Arc<Log>>, LogError> {
+        let inner = &self.inner;
+        let _structure = inner.structure.lock();
+        let now = (inner.clock)().raw().unsigned_abs();
+        let newest = inner.logs.read().keys().map(|replica| replica.incarnation).max().unwrap_or(0).max(now);
+        let mut made = Vec::with_capacity(requested.len());
+        let mut entries = Vec::with_capacity(requested.len());
+        let mut failure = None;
+        for (incarnation, (topic_id, topic, partition)) in (newest + 1..).zip(requested) {
+            let id = LogId { topic_id: *topic_id, topic: topic.clone(), partition: *partition, incarnation };
+            // Before the journal has it, or replay would hit the same obstacle.
+            if let Err(error) = inner.clear(&id) {
+                failure.get_or_insert(error);
+                continue;
+            }
+            entries.push(entry::change(&id, &Change::Create(topic.as_str().to_owned())));
+            made.push(id);
+        }
+        if !entries.is_empty() {
+            inner.commit.changes(entries)?;
+        }
+        let mut logs = Vec::with_capacity(made.len());
+        for id in made {
+            let path = match replica_dir::create(inner.disk.as_ref(), &inner.path, &id) {
+                Ok(path) => path,
+                Err(error) => {
+                    failure.get_or_insert(inner.creation_failed(&id, error));
+                    continue;
+                }
+            };
+            let replica = id.replica();
+            let log =
+                Log::assemble(id, path, Arc::clone(&inner.files), Arc::clone(&inner.commit), config.clone());
+            inner.logs.write().insert(replica, Arc::clone(&log));
+            logs.push(log);
+        }
+        failure.map_or(Ok(logs), Err)
+    }
+
+    /// Deletes a log: durably in the journal first, then its files, with retries if necessary. Waits for the
+    /// disk.
+    ///
+    /// # Errors
+    /// An error that takes the directory offline.
+    pub fn delete(&self, log: &Log) -> Result<(), LogError> {
+        let inner = &self.inner;
+        let _structure = inner.structure.lock();
+        log.close();
+        // A swap in progress must not continue in the directory of a new topic of this name.
+        drop(log.lock_segment_files()?);
+        inner.commit.change(entry::change(log.id(), &Change::Delete))?;
+        inner.commit.erasure.request();
+        inner.logs.write().remove(&log.id().replica());
+        inner.recorded.lock().remove(&log.id().replica());
+        inner.leftovers.lock().extend(replica_dir::remove(inner.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
+            let (topic, partition) = (&log.id().topic, log.id().partition);
+            let dir = log.dir.display();
+            tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
+            Some(log.dir.clone())
+        }));
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// Removes what an older topic of this name left at a new log's path.
+    fn clear(&self, id: &LogId) -> Result<(), LogError> {
+        let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
+        let in_use = |replica: &Replica| self.logs.read().contains_key(replica);
+        let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
+        self.leftovers.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
+        Ok(())
+    }
+
+    fn creation_failed(&self, id: &LogId, error: io::Error) -> LogError {
+        let dir = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
+        let (topic, partition) = (&id.topic, id.partition);
+        tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
+        let error = LogError::io("make", &dir, error);
+        // Other errors may concern this name alone.
+        if matches!(error, LogError::Full { .. }) {
+            self.commit.note(&error);
+        }
+        error
+    }
+
+    /// Tries again to remove what could not be removed.
+    pub(super) fn remove_leftovers(&self) {
+        let _structure = self.structure.lock();
+        self.leftovers.lock().retain(|path| {
+            // A new topic of the name may lie there by now.
+            let in_use = self.logs.read().values().any(|log| log.dir == *path);
+            !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()
+        });
+    }
+}
