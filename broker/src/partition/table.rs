@@ -1,5 +1,5 @@
-//! All partitions of this broker, kept in line with the metadata: it adds the replicas that are assigned here,
-//! applies roles and configs, and deletes the replicas that no longer are.
+//! All partitions of this broker, kept in line with the metadata: it adds the replicas that are assigned
+//! here, applies roles and configs, and deletes the replicas that no longer are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
