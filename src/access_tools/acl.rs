@@ -10,13 +10,13 @@ use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourcePattern, ResourceType, WILDCARD,
 };
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
 use serde_json::{Value, json};
 
 use super::Failure;
 use super::json::{self, Shown};
-use super::options::Bootstrap;
 
 pub const NOT_ENFORCED: &str = "ACLs are not enforced in this cluster until `loggos security required`";
 

@@ -10,11 +10,11 @@ use loggos_broker::security::audit::{TOPIC, Verifier};
 use loggos_client::admin::Admin;
 use loggos_client::{ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde_json::json;
 
 use super::json::{self, Shown};
-use super::options::Bootstrap;
 use super::{Failure, table};
 
 const FETCH_BYTES: usize = 1 << 20;

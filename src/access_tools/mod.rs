@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use loggos_runtime::exit::Failure;
-use loggos_tools::{json, options, table};
+use loggos_tools::{json, table};
 
 /// A command about access control.
 #[derive(Subcommand)]

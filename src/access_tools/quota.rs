@@ -6,11 +6,11 @@ use std::io::Write;
 use clap::{Args, Subcommand};
 use loggos_client::admin::Admin;
 use loggos_protocol::quota::{CLIENT_ID, ClientEntity, DEFAULT, IP, QuotaType, USER};
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde_json::{Map, Value, json};
 
 use super::json::{self, Shown};
-use super::options::Bootstrap;
 use super::{Failure, table};
 
 /// Units of bytes, the largest first.

@@ -9,6 +9,7 @@ use loggos_broker::security::audit;
 use loggos_broker::security::authorizer::{Action, Authorizer, Decision, allow_command, why_ineffective};
 use loggos_client::admin::Admin;
 use loggos_protocol::acl::{ANY_USER, Acl, AclFilter, Operation, Resource, ResourceType, WILDCARD};
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde::Serialize;
 use serde_json::json;
@@ -16,7 +17,6 @@ use serde_json::json;
 use super::Failure;
 use super::acl::{NOT_ENFORCED, Settings};
 use super::json::{self, Shown};
-use super::options::Bootstrap;
 
 /// Options of `loggos why`.
 #[derive(Args)]

@@ -199,7 +199,7 @@ impl Request {
     }
 
     pub fn topic(&self, name: &str) -> Result<TopicName> {
-        loggos_tools::options::topic_name(self.required(name)?.trim())
+        loggos_runtime::options::topic_name(self.required(name)?.trim())
             .map_err(|why| Error::invalid(name, why))
     }
 

@@ -9,8 +9,8 @@ use clap::Args;
 use loggos_client::Cluster;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::http::{self, Names};
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::{exit, signals, telemetry};
-use loggos_tools::options::Bootstrap;
 use loggos_trust::listen_address;
 
 use crate::routes::routes;

@@ -10,13 +10,16 @@
 //! | `probes` | the records and transactions at which groups stand |
 //! | `model` | the models, and the rules that find problems in them (pure) |
 //! | `records` | record search, for the console |
+//! | `reassignment`, `placement` | the plans of `reassign` and `drain`; their choice of brokers (pure) |
 
 mod brokers;
 mod groups;
 mod inspector;
 pub mod model;
 mod overview;
+pub mod placement;
 mod probes;
+pub mod reassignment;
 pub mod records;
 mod topics;
 

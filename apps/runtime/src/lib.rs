@@ -1,12 +1,14 @@
-//! What the commands of `loggos` share: logging, signals, exit codes, config files and the HTTP port.
+//! What the commands of `loggos` share: logging, signals, exit codes, options, config files and the HTTP port.
 
 pub mod client_config;
 pub mod config_file;
+pub mod credentials;
 pub mod data_dir;
 pub mod exit;
 pub mod exposition;
 pub mod http;
 pub mod instant;
+pub mod options;
 pub mod progress;
 pub mod share;
 pub mod signals;

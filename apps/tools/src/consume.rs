@@ -9,11 +9,11 @@ use loggos_client::{ClientError, ConsumerConfig, Isolation, OffsetSpec, Reader, 
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use loggos_runtime::instant::position;
+use loggos_runtime::options::{Bootstrap, topic_name};
 
 use crate::Failure;
 use crate::consume_group::{self, Member, Selection};
 use crate::ends::{self, Ends};
-use crate::options::{Bootstrap, topic_name};
 use crate::output::{Format, Output};
 
 const POLL: Duration = Duration::from_secs(1);

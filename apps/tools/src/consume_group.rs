@@ -14,10 +14,10 @@ use loggos_client::{
     OffsetSpec, Received, SimpleConsumer, StreamsConfig, Subscription,
 };
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::signals;
 use tokio::time::{Instant, timeout};
 
-use crate::options::Bootstrap;
 use crate::output::Output;
 use crate::{Failure, ends, registry_access};
 

@@ -12,11 +12,11 @@ use loggos_inspect::{Inspector, Scope};
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::instant::{duration, position};
+use loggos_runtime::options::{Bootstrap, topic_name};
 use loggos_runtime::terminal;
 use serde_json::json;
 
 use crate::json::{self, Shown};
-use crate::options::{Bootstrap, topic_name};
 use crate::{Failure, ends};
 
 /// The subcommands of `loggos group`.

@@ -9,13 +9,13 @@ use axum::http::header::{AUTHORIZATION, HOST};
 use clap::Args;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use loggos_runtime::credentials::{Access, Credentials};
 use loggos_trust::client::explain;
 use loggos_trust::password::Password;
 use loggos_trust::stream::Stream;
 use tokio::net::TcpStream;
 
 use crate::Failure;
-use crate::credentials::{Access, Credentials};
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9644";
 /// Long enough for a membership change; other requests complete at once.

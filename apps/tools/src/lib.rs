@@ -4,13 +4,12 @@
 //! |---|---|
 //! | `topic`, `reassign` | `loggos topic create, list, describe, alter, delete, reassign` |
 //! | `broker` | `loggos broker list, describe, drain` |
-//! | `placement` | the assignment of replicas to brokers, for `reassign` and `drain` (pure) |
 //! | `produce`, `input_lines` | `loggos produce`: lines to records |
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
 //! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
 //! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
-//! | `credentials`, `http` | a tool's identity; requests to the HTTP port |
+//! | `http` | requests to the HTTP port |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
@@ -20,16 +19,15 @@
 //! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
 //! | `ends` | independent offset lookups in many partitions |
-//! | `options`, `table`, `json` | shared options and output formats |
+//! | `table`, `json` | output formats |
 //!
 //! All but `dump-log`, `ensemble` and `recover` are clients like any other: they see Kafka's wire, or
 //! ZooKeeper's, and nothing else.
 
-pub mod broker;
+mod broker;
 mod compaction;
 mod consume;
 mod consume_group;
-mod credentials;
 mod doctor;
 mod dump_log;
 mod ends;
@@ -39,12 +37,10 @@ mod health;
 mod http;
 mod input_lines;
 pub mod json;
-pub mod options;
 mod output;
 mod perf;
-mod placement;
 mod produce;
-pub mod reassign;
+mod reassign;
 mod recover;
 mod registry;
 mod registry_access;

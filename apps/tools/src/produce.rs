@@ -14,11 +14,11 @@ use indicatif::ProgressBar;
 use loggos_client::{ClientError, Delivery, Message, Producer};
 use loggos_protocol::batch::RecordHeader;
 use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_runtime::options::{Bootstrap, ProducerOptions, pair, topic_name};
 use tokio::sync::mpsc;
 
 use crate::Failure;
 use crate::input_lines::{Line, Splitter};
-use crate::options::{Bootstrap, ProducerOptions, pair, topic_name};
 
 /// Chunks of input that wait to be sent.
 const CHUNKS_AHEAD: usize = 4;

@@ -1,22 +1,17 @@
-//! `loggos topic reassign`: plans a topic's reassignment with `placement`, and executes it.
+//! `loggos topic reassign`: prints a topic's reassignment, and executes, throttles or cancels it.
 
-use std::collections::BTreeMap;
 use std::io::Write;
-use std::time::Duration;
 
 use clap::Args;
-use indicatif::ProgressBar;
-use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, Outcome, Reassignment};
-use loggos_inspect::Inspector;
-use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
+use loggos_client::admin::{Admin, ConfigChange, ConfigOwner};
+use loggos_inspect::placement::Assignment;
+use loggos_inspect::reassignment::{Moves, ReassignPlan, moves_of, start, wait};
+use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_runtime::options::{Bootstrap, topic_name};
 use loggos_runtime::terminal;
-use tokio::time::sleep;
 
 use crate::Failure;
-use crate::options::{Bootstrap, topic_name};
-use crate::placement::{self, Assignment};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The configs that a throttled reassignment sets, and removes at its end.
 const REPLICAS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
@@ -53,60 +48,12 @@ pub struct Options {
     bootstrap: Bootstrap,
 }
 
-/// A topic's current and target replicas.
-pub struct ReassignPlan {
-    /// The replica lists that change.
-    pub moves: BTreeMap<TopicPartition, Option<Vec<BrokerId>>>,
-    current: Assignment,
-    target: Assignment,
-    moving: BTreeMap<TopicPartition, Reassignment>,
-    live: Vec<BrokerId>,
-}
-
-impl ReassignPlan {
-    /// Plans to spread a topic over `brokers`, or over all if none is named.
-    pub async fn new(
-        admin: &Admin,
-        name: &TopicName,
-        brokers: &[i32],
-        factor: Option<usize>,
-    ) -> Result<Self, Failure> {
-        // Read before the topic, so that a reassignment that completes in between does no harm.
-        let moving = moves_of(admin, name).await?;
-        let mut topic = admin.describe_topic(name).await?;
-        placement::complete_moves([(name, &mut topic)], &moving);
-        let current: Assignment =
-            topic.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
-        let nodes = admin.describe_cluster().await?.brokers;
-        let live: Vec<BrokerId> = nodes.iter().map(|node| node.id).collect();
-        let requested: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
-        if let Some(dead) = requested.iter().find(|broker| !live.contains(broker)) {
-            return Err(Failure::Usage(format!("--brokers: broker {dead} is not there")));
-        }
-        let targets = placement::racks(
-            nodes.iter().filter(|node| requested.is_empty() || requested.contains(&node.id)),
-        );
-        let target = placement::plan(&current, &targets, factor).ok_or_else(|| {
-            Failure::Usage(format!("{} brokers can't hold so many copies of each partition", targets.len()))
-        })?;
-        let moves = changes(name, &current, &target);
-        Ok(Self { moves, current, target, moving, live })
-    }
-}
-
-async fn moves_of(
-    admin: &Admin,
-    topic: &TopicName,
-) -> Result<BTreeMap<TopicPartition, Reassignment>, Failure> {
-    Ok(admin.reassignments().await?.into_iter().filter(|(partition, _)| partition.topic == *topic).collect())
-}
-
 /// Reassigns the topic, and waits until that has completed.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
     if options.cancel {
         admin.describe_topic(&options.topic).await?;
-        return cancel(&admin, &options.topic, moves_of(&admin, &options.topic).await?).await;
+        return cancel(&admin, &options.topic).await;
     }
     let plan = ReassignPlan::new(
         &admin,
@@ -125,7 +72,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     };
     let moved = async {
         if !moves.is_empty() {
-            check_outcomes(&admin.reassign(&moves).await?)?;
+            start(&admin, &moves).await?;
         }
         // Also wait for the moves that an earlier call began.
         wait(&admin, moves.keys().chain(moving.keys())).await
@@ -137,71 +84,12 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     moved
 }
 
-/// The reassignments to request; none of them is a cancellation.
-fn changes(
-    topic: &TopicName,
-    current: &Assignment,
-    target: &Assignment,
-) -> BTreeMap<TopicPartition, Option<Vec<BrokerId>>> {
-    let differs = target.iter().filter(|(id, replicas)| current.get(id) != Some(replicas));
-    differs
-        .map(|(id, replicas)| {
-            (TopicPartition { topic: topic.clone(), partition: *id }, Some(replicas.clone()))
-        })
-        .collect()
-}
-
-async fn cancel(
-    admin: &Admin,
-    topic: &TopicName,
-    moving: BTreeMap<TopicPartition, Reassignment>,
-) -> Result<(), Failure> {
-    if moving.is_empty() {
+async fn cancel(admin: &Admin, topic: &TopicName) -> Result<(), Failure> {
+    let moves: Moves = moves_of(admin, topic).await?.into_keys().map(|partition| (partition, None)).collect();
+    if moves.is_empty() {
         return Err(Failure::Usage(format!("nothing of '{topic}' is moving")));
     }
-    let moves = moving.into_keys().map(|partition| (partition, None)).collect();
-    check_outcomes(&admin.reassign(&moves).await?)
-}
-
-/// Fails with the error of the first partition that has one.
-pub fn check_outcomes(outcomes: &[Outcome]) -> Result<(), Failure> {
-    match outcomes.iter().find(|outcome| !outcome.code.is_none()) {
-        None => Ok(()),
-        Some(failed) => {
-            let why = failed.message.clone().unwrap_or_else(|| format!("{:?}", failed.code));
-            Err(Failure::Failed(format!("{}: {why}", failed.partition)))
-        }
-    }
-}
-
-/// Waits until none of `partitions` is being reassigned.
-pub(super) async fn wait(
-    admin: &Admin,
-    partitions: impl Iterator<Item = &TopicPartition> + Clone,
-) -> Result<(), Failure> {
-    let bar = loggos_runtime::progress::bytes(0);
-    loop {
-        let moving = admin.reassignments().await?;
-        if !partitions.clone().any(|partition| moving.contains_key(partition)) {
-            return Ok(());
-        }
-        if !bar.is_hidden() {
-            draw(&bar, admin).await;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Shows the progress of all moves, since they share the brokers. A finished one stays in the total.
-async fn draw(bar: &ProgressBar, admin: &Admin) {
-    let Ok(inspector) = Inspector::begin(admin.cluster(), POLL_INTERVAL, Default::default()).await else {
-        return;
-    };
-    let Some(moves) = inspector.moves().await else { return };
-    let total = bar.length().unwrap_or(0).max(moves.bytes.unsigned_abs());
-    bar.set_length(total);
-    bar.set_position(total.saturating_sub(moves.missing_bytes.unsigned_abs()));
-    bar.set_message(format!("({} moving)", moves.partitions));
+    start(admin, &moves).await
 }
 
 /// The configs set for a throttled move, to be removed afterwards.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_registry::{RegistryError, Session, Znode};
+use loggos_runtime::credentials::{Access, Credentials};
 use loggos_runtime::terminal;
 
-use crate::credentials::{Access, Credentials};
 use crate::{Failure, registry_access, registry_user};
 
 /// How long the ensemble keeps the session if this process dies.

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
+use loggos_runtime::credentials::Access;
 use loggos_trust::{Mode, Trust};
 
 use crate::Failure;
-use crate::credentials::Access;
 
 /// Opens a session. A guessed data directory may belong to another cluster, so its secret is tried last.
 pub async fn connect(

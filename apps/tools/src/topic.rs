@@ -10,12 +10,12 @@ use loggos_client::{ClientError, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_inspect::Inspector;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::options::{Bootstrap, pair, topic_name};
 use loggos_runtime::terminal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::json::{self, Shown};
-use crate::options::{Bootstrap, pair, topic_name};
 use crate::{Failure, compaction, ends, reassign, table};
 
 /// How long a command waits for its change to show in the metadata; the timeout is not an error.

@@ -6,11 +6,11 @@ use clap::{Args, Subcommand};
 use loggos_client::admin::{ActiveProducer, Admin, TransactionListing, UNFINISHED_STATES};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition, TransactionalId};
 use loggos_registry::clock;
+use loggos_runtime::options::{Bootstrap, topic_name};
 use loggos_runtime::terminal;
 use serde_json::{Value, json};
 
 use crate::json::{self, Shown};
-use crate::options::{Bootstrap, topic_name};
 use crate::{Failure, table};
 
 /// The subcommands of `loggos transaction`.

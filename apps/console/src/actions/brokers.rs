@@ -1,15 +1,11 @@
 //! Moving replicas and electing leaders. The plans are those of `loggos topic reassign` and `loggos broker
 //! drain`.
 
-use std::collections::BTreeMap;
-
-use loggos_client::Admin;
 use loggos_client::admin::Election;
 use loggos_inspect::model::health;
 use loggos_inspect::model::humanize::{count, joined};
+use loggos_inspect::reassignment::{self, DrainPlan, Moves, ReassignPlan, start};
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
-use loggos_tools::broker::{self, DrainPlan};
-use loggos_tools::reassign::{self, ReassignPlan};
 
 use super::plan::Plan;
 use crate::link::Link;
@@ -17,17 +13,11 @@ use crate::request::{Error, Request, Result};
 
 const COPYING: &str = "Replicas are copied in the background, without a throttle.";
 
-type Moves = BTreeMap<TopicPartition, Option<Vec<BrokerId>>>;
-
 fn steps(moves: &Moves) -> Vec<String> {
     moves
         .iter()
         .map(|(id, replicas)| format!("{id} → brokers {}", joined(replicas.as_deref().unwrap_or_default())))
         .collect()
-}
-
-async fn start(admin: &Admin, moves: &Moves) -> Result<()> {
-    Ok(reassign::check_outcomes(&admin.reassign(moves).await?)?)
 }
 
 pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
@@ -39,7 +29,7 @@ pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
     }
     let (title, steps) =
         (format!("Start moving {} of {topic}", count(moves.len(), "partition")), steps(&moves));
-    Ok(Plan::new(title, Link::topic(&topic), async move { start(&admin, &moves).await })
+    Ok(Plan::new(title, Link::topic(&topic), async move { Ok(start(&admin, &moves).await?) })
         .steps(steps)
         .warning(COPYING))
 }
@@ -55,7 +45,9 @@ pub async fn drain(request: &Request, id: BrokerId) -> Result<Plan> {
     let (steps, back) = (steps(&plan.moves), Link::to("brokers"));
     Ok(if with_replicas {
         let title = format!("Start moving {} off broker {id}", count(plan.moves.len(), "replica"));
-        Plan::new(title, back, async move { start(&admin, &plan.moves).await }).steps(steps).warning(COPYING)
+        Plan::new(title, back, async move { Ok(start(&admin, &plan.moves).await?) })
+            .steps(steps)
+            .warning(COPYING)
     } else {
         let title = format!("Move the leadership of {} off broker {id}", count(plan.led.len(), "partition"));
         Plan::new(title, back, async move { Ok(plan.run(&admin).await?) }).steps(steps)
@@ -89,6 +81,6 @@ fn elect(request: &Request, ids: Vec<TopicPartition>, election: Election) -> Res
     }
     let title = format!("Hold {kind} leader election for {}", count(ids.len(), "partition"));
     let steps = ids.iter().map(ToString::to_string).collect();
-    let run = async move { Ok(broker::elect(&admin, &ids, election).await?) };
+    let run = async move { Ok(reassignment::elect(&admin, &ids, election).await?) };
     Ok(Plan::new(title, Link::to("brokers"), run).steps(steps))
 }

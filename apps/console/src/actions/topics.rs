@@ -6,7 +6,7 @@ use loggos_client::admin::{ConfigChange, ConfigOwner, NewTopic};
 use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::{EARLIEST, LATEST};
 use loggos_protocol::ids::{Offset, TopicName};
-use loggos_tools::options::pair;
+use loggos_runtime::options::pair;
 
 use super::plan::Plan;
 use crate::link::Link;

@@ -17,10 +17,10 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_registry::clock;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::options::Bootstrap;
 use serde::Serialize;
 
 use super::check::Check;
-use crate::options::Bootstrap;
 
 /// A greater difference shows in timestamps, retention and lag.
 const CLOCK_SKEW_MAX_MS: i64 = 1000;

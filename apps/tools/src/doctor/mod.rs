@@ -17,13 +17,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::options::Bootstrap;
 use serde_json::json;
 
 use self::check::{Check, Status};
 use self::cluster::Survey;
 use self::machine::Machine;
 use super::http::Server;
-use super::options::Bootstrap;
 
 /// Options of `loggos doctor`.
 #[derive(Args)]

@@ -19,12 +19,12 @@ use loggos_client::{
     ClientError, ConsumerConfig, Delivery, Message, OffsetSpec, Producer, Reader, SimpleConsumer,
 };
 use loggos_protocol::ids::TopicName;
+use loggos_runtime::options::{Bootstrap, ProducerOptions, topic_name};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::Failure;
-use super::options::{Bootstrap, ProducerOptions, topic_name};
 
 /// Latencies are kept in microseconds with three digits, up to this one.
 const SLOWEST_MICROS: u64 = 600_000_000;

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
+use loggos_runtime::credentials::{self, Access};
 use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::{Credentials, Mode, Policy, Recipient, Trust, TrustOptions};
-
-use crate::credentials::{self, Access};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the servers may take to apply a policy.

@@ -10,8 +10,7 @@ use loggos_protocol::acl::{
     Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
 use loggos_runtime::exit::Failure;
-
-use crate::options::topic_name;
+use loggos_runtime::options::topic_name;
 
 /// What precedes its group in the transactional id of a Connect cluster's leader.
 const CONNECT_LEADER: &str = "connect-cluster-";

@@ -7,6 +7,7 @@ use clap::Args;
 use loggos_client::cluster::Node;
 use loggos_client::{Admin, Cluster, ClusterConfig, Security};
 use loggos_protocol::acl::Acl;
+use loggos_runtime::credentials::Access;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::client::ClientConfigFile;
@@ -14,7 +15,6 @@ use loggos_trust::password::Password;
 
 use super::grants;
 use super::profile::{Login, Profile};
-use crate::credentials::Access;
 
 const DEFAULT_HTTP_PORT: &str = "9644";
 const PASSWORD_FILE_LIMIT: u64 = 16 * 1024;

@@ -21,13 +21,13 @@ use clap::{Args, Subcommand};
 use loggos_client::{Admin, ClientError, ErrorCode};
 use loggos_protocol::acl::{Acl, AclFilter, Permission, WILDCARD};
 use loggos_protocol::printable;
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use loggos_trust::password::Password;
 use serde_json::{Value, json};
 
 use self::profile::{Format, Login, Profile};
 use super::json::{self, Shown};
-use super::options::Bootstrap;
 use super::{Failure, table};
 
 /// The subcommands of `loggos user`.

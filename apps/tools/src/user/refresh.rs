@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use loggos_client::Security;
+use loggos_runtime::credentials::Credentials;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::client::ClientConfigFile;
@@ -15,7 +16,6 @@ use tokio::net::TcpStream;
 use super::delivery::Delivery;
 use super::issue;
 use super::profile::{AUTHORITY, CERTIFICATE, File, JAVA_AUTHORITY, JAVA_CERTIFICATE, beside};
-use crate::credentials::Credentials;
 
 /// How long a file's broker has to show its certificate.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use loggos_client::Security;
-use loggos_runtime::{client_config, data_dir};
-use loggos_trust::SECRET_FILE;
-use loggos_trust::TrustError;
 use loggos_trust::client::ClientConfigFile;
+use loggos_trust::{SECRET_FILE, TrustError};
 use serde_json::Value;
 
-use crate::Failure;
+use crate::exit::Failure;
+use crate::{client_config, data_dir};
 
 /// Where `loggos serve` and the packaged service keep their data.
 const DEFAULT_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];

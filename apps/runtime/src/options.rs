@@ -6,10 +6,10 @@ use clap::{Args, ValueEnum};
 use loggos_client::{Acks, ClientError, Cluster, ProducerConfig};
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::TopicName;
-use loggos_runtime::client_config::Target;
 
-use crate::Failure;
+use crate::client_config::Target;
 use crate::credentials::{Access, Credentials};
+use crate::exit::Failure;
 
 /// How long `send` waits for metadata or buffer space; short, so that a tool reports problems soon.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
