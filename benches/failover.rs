@@ -5,6 +5,7 @@
 //!
 //! `cargo bench -p loggos-benches --bench failover -- --runs 30 --events killed,paused,stopped loggos kafka`
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -171,7 +172,7 @@ struct Run<'a> {
 impl Run<'_> {
     /// Waits until the cluster is healthy and `victim` leads its share, applies `event` to it, and waits
     /// until every partition is acknowledged again.
-    fn once(&mut self, event: &str, victim: usize) -> Result<(), String> {
+    fn once(&mut self, event: &str, victim: usize) -> io::Result<()> {
         let observer = (victim + 1) % SERVERS;
         let id = victim as i32 + 1;
         self.cluster.wait(observer, TOPIC, "whole again", |topic_state| {
@@ -183,12 +184,11 @@ impl Run<'_> {
             (known.gap, known.wait) = (Duration::ZERO, Duration::ZERO);
         }
         let (at, began) = (SystemTime::now(), Instant::now());
-        let failed = |error: std::io::Error| error.to_string();
         match event {
             "killed" => self.cluster.kill(victim),
             "paused" => self.cluster.pause(victim),
             "stopped" => {
-                self.cluster.stop(victim).map_err(failed)?;
+                self.cluster.stop(victim)?;
             }
             _ => {}
         }
@@ -196,7 +196,7 @@ impl Run<'_> {
             || self.lock().iter().all(|known| known.last.is_some_and(|last| last > began + CALM));
         while !calm_again() {
             if began.elapsed() > TIMEOUT {
-                return Err(format!("{event}: not every partition is acknowledged again"));
+                return Err(io::Error::other(format!("{event}: not every partition is acknowledged again")));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -208,11 +208,11 @@ impl Run<'_> {
             // fresh process.
             "paused" => {
                 self.cluster.resume(victim);
-                self.cluster.stop(victim).map_err(failed)?;
-                self.cluster.restart(victim).map_err(failed)?;
+                self.cluster.stop(victim)?;
+                self.cluster.restart(victim)?;
             }
             "killed" | "stopped" => {
-                self.cluster.restart(victim).map_err(failed)?;
+                self.cluster.restart(victim)?;
             }
             _ => {}
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use loggos_benches::broker::Kind;
-use loggos_benches::cluster::{Cluster, SERVERS};
+use loggos_benches::cluster::{Cluster, SERVERS, TopicState};
 use loggos_benches::load::{self, Shape};
 use loggos_benches::table::{Figures, in_turn};
 
@@ -54,11 +54,8 @@ fn shape(topic: &str, record_bytes: usize, linger_ms: u32) -> Shape {
 /// Makes the topic and waits until all of its replicas are in sync.
 fn create(cluster: &Cluster, shape: &Shape) -> Result<(), String> {
     load::create_replicated(&cluster.bootstrap(), shape, SERVERS as i32)?;
-    cluster
-        .wait(0, &shape.topic, "all in sync", |topic_state| {
-            topic_state.in_sync == SERVERS && !topic_state.led.contains_key(&0)
-        })
-        .map(|_| ())
+    let waited = cluster.wait(0, &shape.topic, "all in sync", TopicState::is_healthy);
+    waited.map(drop).map_err(|error| error.to_string())
 }
 
 /// The throughput of one producer.

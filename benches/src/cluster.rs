@@ -180,14 +180,13 @@ impl Cluster {
     }
 
     /// The state of `topic` in the metadata of `server`.
-    pub fn topic_state(&self, server: usize, topic: &str) -> Result<TopicState, String> {
+    pub fn topic_state(&self, server: usize, topic: &str) -> io::Result<TopicState> {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", self.servers[server].address().to_string())
             .create()
-            .map_err(|error| error.to_string())?;
-        let found =
-            consumer.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(|error| error.to_string())?;
-        let topic = found.topics().first().ok_or("no such topic")?;
+            .map_err(io::Error::other)?;
+        let found = consumer.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(io::Error::other)?;
+        let topic = found.topics().first().ok_or_else(|| io::Error::other("no such topic"))?;
         let mut topic_state = TopicState { in_sync: usize::MAX, ..TopicState::default() };
         topic_state.leaders = vec![0; topic.partitions().len()];
         for partition in topic.partitions() {
@@ -216,7 +215,7 @@ impl Cluster {
         topic: &str,
         what: &str,
         condition: impl Fn(&TopicState) -> bool,
-    ) -> Result<Duration, String> {
+    ) -> io::Result<Duration> {
         let began = Instant::now();
         let mut last = String::new();
         while began.elapsed() < TIMEOUT {
@@ -226,11 +225,11 @@ impl Cluster {
                 Ok(topic_state) => {
                     last = format!("led {:?}, in sync {}", topic_state.led, topic_state.in_sync)
                 }
-                Err(error) => last = error,
+                Err(error) => last = error.to_string(),
             }
             // The metadata of a large topic costs the servers CPU time.
             std::thread::sleep(polled.elapsed().clamp(Duration::from_millis(20), Duration::from_millis(200)));
         }
-        Err(format!("{what}: not within {TIMEOUT:?}: {last}"))
+        Err(io::Error::other(format!("{what}: not within {TIMEOUT:?}: {last}")))
     }
 }

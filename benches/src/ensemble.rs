@@ -143,12 +143,10 @@ impl Ensemble {
 
     /// Transfers Loggos' leadership to another server, as `loggos coordinator transfer` does.
     pub fn transfer(&self) -> io::Result<()> {
-        let request = "POST /commands/transfer HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
-        let output = four_letter(self.addresses[0].http, request);
-        if output.contains(" 200 ") {
-            Ok(())
-        } else {
-            Err(io::Error::other(format!("no transfer: {output}")))
+        let address = self.addresses[0].http;
+        match loggos_harness::http(address, "POST", "/commands/transfer", &[("Host", &address.to_string())]) {
+            (200, _) => Ok(()),
+            (status, body) => Err(io::Error::other(format!("no transfer: {status} {body}"))),
         }
     }
 

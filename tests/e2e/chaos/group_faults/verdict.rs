@@ -35,8 +35,8 @@ fn time(text: &str) -> Option<u64> {
 }
 
 /// Consecutive records that one member received from one partition, without a rebalance in between.
-#[derive(Clone, Debug)]
-struct Tenure {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tenure {
     member: usize,
     first: i64,
     next: i64,
@@ -55,35 +55,52 @@ pub struct Summary {
     pub tenures: usize,
 }
 
+/// What a group did wrong.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Violation {
+    #[error("{partition}: nobody had read {next} when member {member} read {first}")]
+    Skipped { partition: i32, next: i64, member: usize, first: i64 },
+    #[error("{partition} had two readers at a time: {before:?} {after:?}")]
+    TwoReaders { partition: i32, before: Tenure, after: Tenure },
+    #[error("{partition}: read up to {next} of {end}")]
+    Incomplete { partition: i32, next: i64, end: i64 },
+    #[error("{partition} {offset} was two different records: {before} {value}")]
+    TwoRecords { partition: i32, offset: i64, before: u64, value: u64 },
+    #[error("{position:?} is {read:?}, not {value}")]
+    Lost { position: (i32, i64), read: Option<u64>, value: u64 },
+    #[error("{partition}: {offset} came to member {member} in place of {next}")]
+    OutOfOrder { partition: i32, offset: i64, member: usize, next: i64 },
+}
+
 /// Checks the members' `reports`. `ends` has each partition's end offset, and `acknowledged` the value at
 /// each offset.
 pub fn judge(
     reports: &[Vec<Report>],
     ends: &BTreeMap<i32, i64>,
     acknowledged: &BTreeMap<(i32, i64), u64>,
-) -> Result<Summary, String> {
+) -> Result<Summary, Violation> {
     let mut summary = Summary::default();
     let tenures = tenures(reports)?;
-    for (partition, end) in ends {
+    for (&partition, &end) in ends {
         let none = Vec::new();
-        let mut of_it: Vec<&Tenure> = tenures.get(partition).unwrap_or(&none).iter().collect();
+        let mut of_it: Vec<&Tenure> = tenures.get(&partition).unwrap_or(&none).iter().collect();
         of_it.sort_by_key(|tenure| tenure.began);
         summary.tenures += of_it.len();
         let (mut next, mut handed, mut latest): (i64, i64, Option<&Tenure>) = (0, 0, None);
         for tenure in of_it {
             if tenure.first > next {
                 let (first, member) = (tenure.first, tenure.member);
-                return Err(format!("{partition}: nobody had read {next} when member {member} read {first}"));
+                return Err(Violation::Skipped { partition, next, member, first });
             }
             if let Some(before) = latest.filter(|before| before.ended > tenure.began) {
-                return Err(format!("{partition} had two readers at a time: {before:?} {tenure:?}"));
+                return Err(Violation::TwoReaders { partition, before: *before, after: *tenure });
             }
             handed += tenure.next - tenure.first;
             next = next.max(tenure.next);
             latest = Some(tenure);
         }
-        if next != *end {
-            return Err(format!("{partition}: read up to {next} of {end}"));
+        if next != end {
+            return Err(Violation::Incomplete { partition, next, end });
         }
         summary.records += usize::try_from(next).expect("offsets are positive");
         summary.again += usize::try_from(handed - next).expect("each was handed out once at least");
@@ -91,19 +108,20 @@ pub fn judge(
     let mut values: BTreeMap<(i32, i64), u64> = BTreeMap::new();
     for reports in reports.iter().flatten() {
         let Report::Record { partition, offset, value, .. } = *reports else { continue };
-        let before = values.insert((partition, offset), value);
-        if before.is_some_and(|before| before != value) {
-            return Err(format!("{partition} {offset} was two different records: {before:?} {value}"));
+        if let Some(before) = values.insert((partition, offset), value).filter(|before| *before != value) {
+            return Err(Violation::TwoRecords { partition, offset, before, value });
         }
     }
     match acknowledged.iter().find(|(position, value)| values.get(*position) != Some(*value)) {
-        Some((position, value)) => Err(format!("{position:?} is {:?}, not {value}", values.get(position))),
+        Some((&position, &value)) => {
+            Err(Violation::Lost { position, read: values.get(&position).copied(), value })
+        }
         None => Ok(summary),
     }
 }
 
 /// The tenures by partition. Within one, offsets follow one another.
-fn tenures(reports: &[Vec<Report>]) -> Result<BTreeMap<i32, Vec<Tenure>>, String> {
+fn tenures(reports: &[Vec<Report>]) -> Result<BTreeMap<i32, Vec<Tenure>>, Violation> {
     let mut all: BTreeMap<i32, Vec<Tenure>> = BTreeMap::new();
     for (member, reports) in reports.iter().enumerate() {
         let mut open: BTreeMap<i32, Tenure> = BTreeMap::new();
@@ -119,10 +137,7 @@ fn tenures(reports: &[Vec<Report>]) -> Result<BTreeMap<i32, Vec<Tenure>>, String
                     let new = Tenure { member, first: offset, next: offset, began: at, ended: at };
                     let tenure = open.entry(partition).or_insert(new);
                     if offset != tenure.next {
-                        let next = tenure.next;
-                        return Err(format!(
-                            "{partition}: {offset} came to member {member} in place of {next}"
-                        ));
+                        return Err(Violation::OutOfOrder { partition, offset, member, next: tenure.next });
                     }
                     (tenure.next, tenure.ended) = (offset + 1, at);
                 }
@@ -141,7 +156,7 @@ mod tests {
         Report::Record { partition: 0, offset, value: offset as u64, at }
     }
 
-    fn verdict(reports: &[Vec<Report>], end: i64) -> Result<Summary, String> {
+    fn verdict(reports: &[Vec<Report>], end: i64) -> Result<Summary, Violation> {
         let acknowledged = (0..end).map(|offset| ((0, offset), offset as u64)).collect();
         judge(reports, &BTreeMap::from([(0, end)]), &acknowledged)
     }
@@ -158,7 +173,7 @@ mod tests {
     #[test]
     fn every_violation_is_found() {
         let wrong = |reports: &[Vec<Report>], end: i64, what: &str| {
-            let output = verdict(reports, end).expect_err("wrong");
+            let output = verdict(reports, end).expect_err("wrong").to_string();
             assert!(output.contains(what), "{output}");
         };
         wrong(&[vec![record(0, 1)]], 2, "up to 1 of 2");
