@@ -225,7 +225,7 @@ impl Run<'_> {
 }
 
 /// Prints the time of an event, in the format of the servers' logs, and when the longest gaps ended after it.
-#[expect(clippy::print_stderr, reason = "a bench tells its progress on stderr")]
+#[expect(clippy::print_stderr, reason = "a bench reports its progress on stderr")]
 fn report_event(
     event: &str,
     victim: i32,
@@ -278,7 +278,7 @@ fn measure(kind: &Kind, options: &Options, rows: &mut Rows) -> Result<(), String
         let mut run = Run { cluster: &mut cluster, partitions: Arc::clone(&partitions), seen: Seen::new() };
         let mut runs = 0;
         while runs < options.runs && outcome.is_ok() {
-            outcome = run.once(event, runs % SERVERS);
+            outcome = run.once(event, runs % SERVERS).map_err(|error| error.to_string());
             runs += usize::from(outcome.is_ok());
         }
         rows.push((format!("{}, {event}, {runs} runs", kind.name()), cells(&run.seen)));
