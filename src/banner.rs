@@ -78,7 +78,7 @@ pub fn describe_advertised(given: &BrokerOptions, listeners: &[ListenerSpec]) ->
     };
     match listeners {
         [default] if default.protocol.is_none() => describe_default(given, default.listen),
-        _ => format!("are told {}", listeners.iter().map(named).collect::<Vec<_>>().join(", ")),
+        _ => format!("are given {}", listeners.iter().map(named).collect::<Vec<_>>().join(", ")),
     }
 }
 
@@ -87,16 +87,16 @@ fn describe_default(given: &BrokerOptions, bound: SocketAddr) -> String {
     let (host, port) = given.registered(bound);
     let address = shown(&host, port);
     if given.advertise.is_some() {
-        format!("are told {address}")
+        format!("are given {address}")
     } else if bound.ip().is_unspecified() {
         let mapped = if in_container() { ": through a mapped port only that helps" } else { "" };
         format!(
-            "are told the address by which they reach this server, by other brokers {address} (see --advertise{mapped})"
+            "are given the address by which they reach this server, by other brokers {address} (see --advertise{mapped})"
         )
     } else if bound.ip().is_loopback() {
-        format!("are told {address}, which only this machine can dial (see --listen)")
+        format!("are given {address}, which only this machine can dial (see --listen)")
     } else {
-        format!("are told {address}")
+        format!("are given {address}")
     }
 }
 
@@ -199,8 +199,8 @@ mod tests {
                 BrokerOptions { advertise, host: Some("10.0.0.5".to_owned()), ..BrokerOptions::default() };
             describe_default(&given, bound.parse().expect("an address"))
         };
-        assert_eq!(line(Some("b1.example"), "0.0.0.0:9000"), "are told b1.example:9092");
-        assert_eq!(line(None, "192.0.2.1:9000"), "are told 192.0.2.1:9000");
+        assert_eq!(line(Some("b1.example"), "0.0.0.0:9000"), "are given b1.example:9092");
+        assert_eq!(line(None, "192.0.2.1:9000"), "are given 192.0.2.1:9000");
         assert!(
             line(None, "0.0.0.0:9000")
                 .contains("by which they reach this server, by other brokers 10.0.0.5:9000")

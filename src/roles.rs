@@ -278,7 +278,7 @@ fn warn_if_loopback(given: &BrokerOptions, listener: &ListenerSpec) {
     let (host, port) = given.replication_advertise.clone().unwrap_or_else(|| given.advertised(listener));
     if is_loopback(&host) {
         tracing::warn!(
-            "brokers on other machines are told {}, which leads them to themselves: give --listen 0.0.0.0:{}, or \
+            "brokers on other machines are given {}, which leads them to themselves: give --listen 0.0.0.0:{}, or \
              --replication-advertise HOST:PORT",
             endpoints::shown(&host, port),
             listener.listen.port()

@@ -1,4 +1,4 @@
-//! The lower bound for any server: it answers pings and sets with the fewest system calls, and keeps no
+//! The lower bound for any server: it serves pings and sets with the fewest system calls, and keeps no
 //! state.
 
 use std::io::{self, Read, Write};

@@ -111,7 +111,7 @@ enum Measure {
     OneNode,
     /// Sessions that do nothing
     Idle,
-    /// The same sessions on servers that only answer pings
+    /// The same sessions on servers that only respond to pings
     IdleBound,
     /// Many sessions with ephemeral nodes that expire together
     Expiry,

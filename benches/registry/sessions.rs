@@ -122,7 +122,7 @@ pub async fn idle(ensemble: &Ensemble, sessions: usize, figures: &mut Figures) -
     part(ensemble, held).await
 }
 
-/// What the same sessions cost servers that only answer their pings.
+/// What the same sessions cost servers that only respond to their pings.
 pub async fn idle_bound(servers: usize, sessions: usize, figures: &mut Figures) -> Result<(), Failure> {
     let servers = (0..servers).map(|_| BareServer::start()).collect::<Result<Vec<_>, _>>()?;
     let addresses: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();

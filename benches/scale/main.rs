@@ -87,7 +87,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    #[expect(clippy::print_stderr, reason = "a bench tells its progress on stderr")]
+    #[expect(clippy::print_stderr, reason = "a bench reports its progress on stderr")]
     fn note(&mut self, name: &str, figure: f64) {
         eprintln!("{} ×: {name}: {figure:.2}", self.times);
         self.figures.note(name, figure);

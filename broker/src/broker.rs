@@ -442,7 +442,7 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
         }
     });
     if leased.await.is_err() {
-        tracing::warn!("the coordinator doesn't answer; this broker leads no partition until it does");
+        tracing::warn!("the coordinator doesn't respond; this broker leads no partition until it does");
     }
 }
 

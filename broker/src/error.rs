@@ -62,7 +62,7 @@ pub enum BrokerError {
     #[error(
         "--broker-id: another broker is registered as {id}, and {found}; give this one another --broker-id and a \
          --data-dir of its own, or stop that one first",
-        found = if *responds { format!("answers at {address}") } else { format!("its session goes on, though nobody answers at {address}") }
+        found = if *responds { format!("responds at {address}") } else { format!("its session goes on, though nobody responds at {address}") }
     )]
     DuplicateId {
         id: BrokerId,

@@ -1,4 +1,4 @@
-//! Any stream of bytes is cut into frames without harm.
+//! Any stream of bytes is split into frames without harm.
 #![no_main]
 
 use bytes::BytesMut;

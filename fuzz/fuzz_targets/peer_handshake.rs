@@ -1,4 +1,4 @@
-//! Any first frame on a peer port, and any answer to one, is decoded without harm.
+//! Any first frame on a peer port, and any response to one, is decoded without harm.
 #![no_main]
 
 use bytes::Bytes;

@@ -79,7 +79,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
-          # /healthz also answers during recovery, without a quorum and on a sick disk, when a restart would not help.
+          # /healthz also responds during recovery, without a quorum and on a sick disk, when a restart would not help.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             timeoutSeconds: 5

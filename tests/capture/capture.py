@@ -48,26 +48,26 @@ def frames(source, sink, seen):
 
 def serve(client):
     upstream = socket.create_connection(("127.0.0.1", server))
-    asked, first = {}, [True, True]
+    pending, first = {}, [True, True]
 
     def request(frame):
         if kind == "kafka":
             key, version, correlation = struct.unpack(">hhi", frame[:8])
-            asked[correlation] = (key, version)
+            pending[correlation] = (key, version)
             keep(f"kafka-{key:02}-v{version:02}-request", frame)
         elif first[0]:
             first[0] = False
             keep("zookeeper-connect-request", frame)
         else:
             xid, op = struct.unpack(">ii", frame[:8])
-            asked[xid] = op
+            pending[xid] = op
             keep(f"zookeeper-op{op}-request", frame)
 
     def response(frame):
         if kind == "kafka":
             (correlation,) = struct.unpack(">i", frame[:4])
-            if correlation in asked:
-                key, version = asked[correlation]
+            if correlation in pending:
+                key, version = pending[correlation]
                 keep(f"kafka-{key:02}-v{version:02}-response", frame)
         elif first[1]:
             first[1] = False
@@ -76,9 +76,9 @@ def serve(client):
             (xid, _, error) = struct.unpack(">iqi", frame[:16])
             if xid == -1:
                 keep("zookeeper-notification", frame)
-            elif xid in asked:
+            elif xid in pending:
                 tail = "response" if error == 0 else "error"
-                keep(f"zookeeper-op{asked[xid]}-{tail}", frame)
+                keep(f"zookeeper-op{pending[xid]}-{tail}", frame)
 
     threading.Thread(target=frames, args=(client, upstream, request), daemon=True).start()
     threading.Thread(target=frames, args=(upstream, client, response), daemon=True).start()

@@ -44,7 +44,7 @@ def live(exe):
         while not os.path.exists(addresses) and s.proc.poll() is None:
             time.sleep(0.02)
         http = json.load(open(addresses))["http"]
-        time.sleep(2)  # some are told once a second
+        time.sleep(2)  # some are logged once a second
 
         def get(route):
             return urllib.request.urlopen(f"http://{http}{route}", timeout=5)

@@ -60,22 +60,22 @@ pub fn plan(now: &Assignment, racks: &Racks, factor: Option<usize>) -> Option<As
         fill(&mut Vec::new(), copies(replicas), &mut fair, racks);
     }
     let mut counts = nothing;
-    let mut placed: Assignment = now
+    let mut assigned: Assignment = now
         .iter()
         .map(|(id, replicas)| (*id, stay(replicas, copies(replicas), &mut counts, &fair, racks)))
         .collect();
-    for (replicas, before) in placed.values_mut().zip(now.values()) {
+    for (replicas, before) in assigned.values_mut().zip(now.values()) {
         fill(replicas, copies(before), &mut counts, racks);
     }
-    while level(&mut placed, &mut counts, racks) {}
+    while level(&mut assigned, &mut counts, racks) {}
     let mut leads: ReplicaCounts = BTreeMap::new();
-    for replicas in placed.values_mut() {
+    for replicas in assigned.values_mut() {
         // The replica with the fewest leaderships; a tie goes to the previous leader.
         let best = (0..replicas.len()).min_by_key(|at| leads.get(&replicas[*at]).copied().unwrap_or(0))?;
         replicas[..=best].rotate_right(1);
         *leads.entry(replicas[0]).or_default() += 1;
     }
-    Some(placed)
+    Some(assigned)
 }
 
 /// The least loaded broker for one more replica beside `others`, preferring racks that have none.
@@ -128,10 +128,10 @@ fn doubled(replicas: &[BrokerId], racks: &Racks) -> usize {
 /// Moves single replicas to brokers that have at least two fewer, unless that loses a rack, and returns
 /// whether any moved. The last partitions may have found only full brokers. Each step brings two counts
 /// closer, so it terminates.
-fn level(placed: &mut Assignment, counts: &mut ReplicaCounts, racks: &Racks) -> bool {
+fn level(assigned: &mut Assignment, counts: &mut ReplicaCounts, racks: &Racks) -> bool {
     let mut has_moved = false;
     // From the end, where the newly added replicas are.
-    for replicas in placed.values_mut().rev() {
+    for replicas in assigned.values_mut().rev() {
         for at in (0..replicas.len()).rev() {
             let from = replicas[at];
             let count = counts.get(&from).copied().unwrap_or(0);
@@ -188,7 +188,7 @@ pub(super) mod tests {
         racks(&nodes)
     }
 
-    fn placed(replicas: &[&[i32]]) -> Assignment {
+    fn assigned(replicas: &[&[i32]]) -> Assignment {
         (0..).map(PartitionId::new).zip(replicas.iter().map(|raw| ids(raw))).collect()
     }
 
@@ -199,9 +199,9 @@ pub(super) mod tests {
         (0..partitions).map(|id| (PartitionId::new(id), replicas(id))).collect()
     }
 
-    fn counts(placed: &Assignment) -> ReplicaCounts {
+    fn counts(assigned: &Assignment) -> ReplicaCounts {
         let mut counts = ReplicaCounts::new();
-        placed.values().flatten().for_each(|broker| *counts.entry(*broker).or_default() += 1);
+        assigned.values().flatten().for_each(|broker| *counts.entry(*broker).or_default() += 1);
         counts
     }
 
@@ -270,7 +270,7 @@ pub(super) mod tests {
     #[test]
     fn only_what_shares_a_rack_moves() {
         let brokers = in_racks(&[Some("a"), Some("a"), Some("b"), Some("b")]);
-        let now = placed(&[&[1, 2], &[3, 4], &[1, 3], &[4, 2]]);
+        let now = assigned(&[&[1, 2], &[3, 4], &[1, 3], &[4, 2]]);
         let target = plan(&now, &brokers, None).expect("enough brokers");
         assert_eq!(copied(&now, &target), 2);
         assert!(target.values().all(|replicas| doubled(replicas, &brokers) == 0), "{target:?}");
@@ -280,7 +280,7 @@ pub(super) mod tests {
     #[test]
     fn a_small_rack_keeps_more_and_is_left_alone() {
         let brokers = in_racks(&[Some("a"), Some("a"), Some("b"), Some("b"), Some("b"), Some("b")]);
-        let now = placed(&[&[1, 3], &[1, 4], &[1, 5], &[1, 6], &[2, 3], &[2, 4], &[2, 5], &[2, 6]]);
+        let now = assigned(&[&[1, 3], &[1, 4], &[1, 5], &[1, 6], &[2, 3], &[2, 4], &[2, 5], &[2, 6]]);
         let target = plan(&now, &brokers, None).expect("enough brokers");
         assert_eq!(copied(&now, &target), 0);
     }
@@ -295,16 +295,16 @@ pub(super) mod tests {
         let topic_partition = TopicPartition { topic: name.clone(), partition: PartitionId::new(0) };
         complete_moves([(&name, &mut moving)], &BTreeMap::from([(topic_partition, reassignment)]));
         let now: Assignment = moving.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
-        assert_eq!(now, placed(&[&[2, 3], &[3, 2]]));
+        assert_eq!(now, assigned(&[&[2, 3], &[3, 2]]));
         let targets = racks(&[node(2, None), node(3, None)]);
         assert_eq!(plan(&now, &targets, None), Some(now));
     }
 
     #[test]
     fn too_few_brokers_are_rejected() {
-        let now = placed(&[&[1, 2]]);
+        let now = assigned(&[&[1, 2]]);
         let one = in_racks(&[None]);
         assert_eq!(plan(&now, &one, None), None);
-        assert_eq!(plan(&now, &one, Some(1)), Some(placed(&[&[1]])));
+        assert_eq!(plan(&now, &one, Some(1)), Some(assigned(&[&[1]])));
     }
 }

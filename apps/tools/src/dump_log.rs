@@ -31,8 +31,8 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     out.flush()?;
     match corruptions {
         0 => Ok(()),
-        1 => Err(Failure::Failed("one place is damaged".to_owned())),
-        several => Err(Failure::Failed(format!("{several} places are damaged"))),
+        1 => Err(Failure::Failed("found corruption at one position".to_owned())),
+        several => Err(Failure::Failed(format!("found corruption at {several} positions"))),
     }
 }
 

@@ -370,7 +370,11 @@ impl Replication {
             }
         }
         joining.retain(|(broker, _)| !self.role.isr.contains(broker));
-        assert_eq!(isr.contains(&self.me), self.is_in_sync(), "a leader changes its own place in the ISR");
+        assert_eq!(
+            isr.contains(&self.me),
+            self.is_in_sync(),
+            "a leader changes its own membership of the ISR"
+        );
         let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
         let mut leader = self.me;
         if isr == self.role.isr

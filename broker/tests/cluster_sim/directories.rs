@@ -17,36 +17,40 @@ use crate::world::{Event, PARTITIONS, World};
 /// A data directory, with what its identity file says.
 pub struct Directory {
     pub disk: SimDisk,
-    pub lives: Incarnations,
+    pub incarnations: Incarnations,
     /// Whether it has been copied since it was last used.
     is_copy: bool,
 }
 
 impl Directory {
     pub fn of_new_broker(seed: u64) -> Self {
-        Self { lives: Incarnations::of_new_id(), ..Self::empty(seed) }
+        Self { incarnations: Incarnations::of_new_id(), ..Self::empty(seed) }
     }
 
     fn empty(seed: u64) -> Self {
-        Self { disk: SimDisk::new(seed, Faults::default()), lives: Incarnations::none(), is_copy: false }
+        Self {
+            disk: SimDisk::new(seed, Faults::default()),
+            incarnations: Incarnations::none(),
+            is_copy: false,
+        }
     }
 
     fn copy(&self) -> Self {
-        Self { disk: self.disk.copy(), lives: self.lives.clone(), is_copy: true }
+        Self { disk: self.disk.copy(), incarnations: self.incarnations.clone(), is_copy: true }
     }
 
-    pub fn begin_life(&mut self, name: u64, trusts_copies: bool) {
+    pub fn begin_incarnation(&mut self, name: u64, trusts_copies: bool) {
         if std::mem::take(&mut self.is_copy) && !trusts_copies {
-            self.lives = self.lives.clone().in_copy();
+            self.incarnations = self.incarnations.clone().in_copy();
         }
-        self.lives.begin(name.to_string());
+        self.incarnations.begin(name.to_string());
     }
 
     fn holds(&self, incarnation: &str) -> bool {
         if self.is_copy {
-            self.lives.clone().in_copy().contains(incarnation)
+            self.incarnations.clone().in_copy().contains(incarnation)
         } else {
-            self.lives.contains(incarnation)
+            self.incarnations.contains(incarnation)
         }
     }
 }
@@ -83,7 +87,7 @@ impl World {
             self.spare_directories.iter().rposition(|(owner, _)| *owner == broker),
         ) {
             (0, _) => Directory::empty(self.rng.random()),
-            (1, _) => Directory { lives: Incarnations::none(), ..self.directories[&other].copy() },
+            (1, _) => Directory { incarnations: Incarnations::none(), ..self.directories[&other].copy() },
             (_, Some(at)) => self.spare_directories.remove(at).1,
             (_, None) => return self.back_up(broker),
         };
@@ -94,7 +98,7 @@ impl World {
     fn exchange(&mut self, broker: BrokerId, next: Directory) {
         let (is_power_cut, downtime) = (self.rng.random(), self.rng.random_range(20..400));
         self.crash(broker, is_power_cut, downtime);
-        self.trace(format_args!("broker {broker} gets the directory of {:?}", next.lives));
+        self.trace(format_args!("broker {broker} gets the directory of {:?}", next.incarnations));
         let before = self.directories.insert(broker, next).unwrap();
         self.spare_directories.insert(0, (broker, before));
         self.apply_disk_fault(broker);

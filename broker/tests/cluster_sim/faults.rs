@@ -285,7 +285,7 @@ impl World {
         let table = &self.running[&broker].table;
         table.dir().close();
         if table.dir().failure().is_none() {
-            self.directories.get_mut(&broker).unwrap().lives.complete();
+            self.directories.get_mut(&broker).unwrap().incarnations.complete();
         }
         self.crash(broker, false, downtime);
         if self.scenario == Scenario::Storm && self.rng.random() {

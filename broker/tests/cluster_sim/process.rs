@@ -86,7 +86,7 @@ impl World {
                 return self.start_failed(broker, &error);
             }
         };
-        directory.begin_life(address.incarnation, self.bug == Some(Bug::TrustsCopies));
+        directory.begin_incarnation(address.incarnation, self.bug == Some(Bug::TrustsCopies));
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
         let process = Process {
@@ -232,7 +232,8 @@ impl World {
             return;
         }
         let process = self.running.get_mut(&broker).unwrap();
-        let epoch = self.registry.register(broker, process.session, self.directories[&broker].lives.names());
+        let epoch =
+            self.registry.register(broker, process.session, self.directories[&broker].incarnations.names());
         (process.is_registered, process.corrupt) = (true, Distrusted::default());
         let _ = process.table.dir().clear_suspicion();
         process.table.set_epoch(epoch);
@@ -243,9 +244,9 @@ impl World {
     /// Takes the next step out of the ISRs if the directory is corrupt or not the last incarnation's; true
     /// once there is none.
     fn has_disowned(&mut self, broker: BrokerId) -> bool {
-        let (version, incarnation) = self.registry.lives(broker);
+        let (version, incarnation) = self.registry.last_incarnation(broker);
         let process = self.running.get_mut(&broker).unwrap();
-        let is_trusted = self.directories[&broker].lives.contains(&incarnation)
+        let is_trusted = self.directories[&broker].incarnations.contains(&incarnation)
             || self.bug == Some(Bug::TrustsAnyDirectory);
         let is_sound = process.corrupt.is_empty() || self.bug == Some(Bug::TrustsCorruptLogs);
         if (is_trusted && is_sound) || process.disowned == Some(version) {
@@ -263,7 +264,7 @@ impl World {
                 }
             });
         } else {
-            process.fenced = Some(self.registry.fence_lives(broker));
+            process.fenced = Some(self.registry.fence_incarnations(broker));
         }
         false
     }

@@ -36,7 +36,7 @@ pub struct Registry {
     /// The session of each registration.
     owners: BTreeMap<BrokerId, u64>,
     /// The version of each broker's incarnations node, and their names.
-    lives: BTreeMap<BrokerId, (i32, Vec<String>)>,
+    incarnations: BTreeMap<BrokerId, (i32, Vec<String>)>,
     leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     zxid: i64,
     bug: Option<Bug>,
@@ -68,7 +68,7 @@ impl Registry {
             changed_at: 0,
             sessions: BTreeMap::new(),
             owners: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             leaders: BTreeMap::new(),
             zxid: 0,
             bug,
@@ -135,24 +135,24 @@ impl Registry {
     }
 
     /// The version of a broker's incarnations node, and the name of its last one.
-    pub fn lives(&self, broker: BrokerId) -> (i32, String) {
-        let lives = self.lives.get(&broker);
-        lives.map_or_else(Default::default, |(version, names)| {
+    pub fn last_incarnation(&self, broker: BrokerId) -> (i32, String) {
+        let incarnations = self.incarnations.get(&broker);
+        incarnations.map_or_else(Default::default, |(version, names)| {
             (*version, names.last().cloned().unwrap_or_default())
         })
     }
 
     /// As `Registry::fence_lives`; returns the new version.
-    pub fn fence_lives(&mut self, broker: BrokerId) -> i32 {
-        let (version, _) = self.lives.entry(broker).or_default();
+    pub fn fence_incarnations(&mut self, broker: BrokerId) -> i32 {
+        let (version, _) = self.incarnations.entry(broker).or_default();
         *version += 1;
         *version
     }
 
     /// Registers a broker whose directory holds the incarnations `held`.
     pub fn register(&mut self, broker: BrokerId, session: u64, held: &[String]) -> BrokerEpoch {
-        let lives = self.fence_lives(broker);
-        let (_, names) = self.lives.get_mut(&broker).unwrap();
+        let count = self.fence_incarnations(broker);
+        let (_, names) = self.incarnations.get_mut(&broker).unwrap();
         names.extend(held.last().cloned());
         let held = if self.bug == Some(Bug::ElectsOnAnyDirectory) { names.clone() } else { held.to_vec() };
         assert!(self.owners.insert(broker, session).is_none(), "broker {broker} is registered twice");
@@ -165,7 +165,7 @@ impl Registry {
             rack: None,
             features: features::SUPPORTED.iter().map(|(name, _)| (*name).to_owned()).collect(),
             epoch,
-            incarnation_count: lives,
+            incarnation_count: count,
             incarnations: held,
         };
         self.edit().brokers.insert(broker, registration);
@@ -189,9 +189,9 @@ impl Registry {
         match write {
             Write::State(Due { state, checks }, _) => {
                 let holding = || {
-                    self.lives
+                    self.incarnations
                         .iter()
-                        .map(|(id, (lives, _))| loggos_registry::Registry::check_life(*id, *lives))
+                        .map(|(id, (count, _))| loggos_registry::Registry::check_life(*id, *count))
                 };
                 if !is_current(state) {
                     return Fate::Overtaken;

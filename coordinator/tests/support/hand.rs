@@ -271,8 +271,8 @@ impl Ensemble {
             }
             Action::Apply { slot, value } => node.applied.push((slot, value)),
             Action::Leader(view) => node.view = view,
-            Action::ReadReady(read) => assert!(node.reads.insert(read, true).is_none(), "answered twice"),
-            Action::ReadRejected(read) => assert!(node.reads.insert(read, false).is_none(), "answered twice"),
+            Action::ReadReady(read) => assert!(node.reads.insert(read, true).is_none(), "two responses"),
+            Action::ReadRejected(read) => assert!(node.reads.insert(read, false).is_none(), "two responses"),
             Action::TakeSnapshot { slot, head } => {
                 assert_eq!(node.applied.last().unwrap().0, slot);
                 let bytes = size(&node.applied);

@@ -16,7 +16,7 @@ fn a_full_broker_rejects_clients_but_not_its_followers() {
     let _second = second_broker(&first, &set(&[]));
     replicate(&mut only);
     drop(only);
-    eventually("there is room again", || is_served(&mut Client::connect(&first)));
+    eventually("there is capacity again", || is_served(&mut Client::connect(&first)));
 }
 
 #[test]

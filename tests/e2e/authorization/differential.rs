@@ -134,7 +134,7 @@ fn apache_kafka_authorizers_decide_as_recorded() {
     let text: String = letters.chunks(QUESTIONS).flat_map(|line| line.iter().chain(&['\n'])).collect();
     match fs::read_to_string(recording()) {
         Ok(recorded) => {
-            assert!(recorded == text, "Kafka answers differently; delete the recording to renew it")
+            assert!(recorded == text, "Kafka decides differently; delete the recording to renew it")
         }
         Err(_) => fs::write(recording(), text).expect("writable"),
     }

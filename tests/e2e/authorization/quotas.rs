@@ -81,7 +81,11 @@ async fn a_consumer_gets_a_batch_above_its_quota_and_then_empty_responses() {
     fixture.output("quota set a --consume 80KB/s");
     call(&client, 9, &write_50_kb()).await;
     let records = call(&client, 12, &fetch("t")).await.responses.remove(0).partitions.remove(0).records;
-    assert_eq!(records.map(|records| records.len() / 1000), Some(50), "no quota is spent on a cut batch");
+    assert_eq!(
+        records.map(|records| records.len() / 1000),
+        Some(50),
+        "no quota is spent on a truncated batch"
+    );
 }
 
 #[tokio::test]

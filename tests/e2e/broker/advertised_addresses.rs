@@ -23,7 +23,7 @@ fn server(network: &Network, host: usize, dir: &TempDir, ports: [u16; 2], extra:
 
 /// The addresses that the broker at `address` advertises to a client.
 fn advertised(address: SocketAddr) -> Vec<String> {
-    let mut client = Client::try_connect(address, DEADLINE).expect("the broker answers");
+    let mut client = Client::try_connect(address, DEADLINE).expect("the broker listens");
     let metadata = client.try_call(4, &MetadataRequest::default().with_topics(None)).expect("a response");
     let requested = FindCoordinatorRequest::default().with_key("group".into());
     let found = client.try_call(2, &requested).expect("a response");
@@ -31,7 +31,7 @@ fn advertised(address: SocketAddr) -> Vec<String> {
         metadata.brokers.iter().map(|broker| format!("{}:{}", broker.host.as_str(), broker.port)).collect();
     assert!(
         advertised.contains(&format!("{}:{}", found.host.as_str(), found.port)),
-        "one answer says the other"
+        "one response says the other"
     );
     advertised.sort();
     advertised

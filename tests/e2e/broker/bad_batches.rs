@@ -40,7 +40,7 @@ fn each_invalid_batch_gets_its_own_code_and_valid_ones_are_accepted() {
     let two = [&whole[..], &whole].concat();
     let cases: Vec<(&str, Bytes, ErrorCode)> = vec![
         ("a wrong CRC", rotten.into(), ErrorCode::CORRUPT_MESSAGE),
-        ("a cut batch", whole.slice(..whole.len() - 1), ErrorCode::CORRUPT_MESSAGE),
+        ("a truncated batch", whole.slice(..whole.len() - 1), ErrorCode::CORRUPT_MESSAGE),
         ("message format 1", old.into(), ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT),
         ("nothing", Bytes::new(), ErrorCode::INVALID_RECORD),
         ("two batches", two.into(), ErrorCode::INVALID_RECORD),

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
 
 fn connect(server: &Server) -> TcpStream {
-    let socket = TcpStream::connect(server.addresses().kafka).expect("the broker answers");
+    let socket = TcpStream::connect(server.addresses().kafka).expect("the broker listens");
     socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     socket
 }

@@ -543,7 +543,7 @@ fn shown(config: &DescribeConfigsResourceResult) -> String {
 }
 
 fn transcript(address: SocketAddr, apply_time: Duration) -> String {
-    let client = Client::try_connect(address, DEADLINE).expect("the broker answers");
+    let client = Client::try_connect(address, DEADLINE).expect("the broker listens");
     let mut probe = Probe { client, apply_time, transcript: String::new() };
     probe.values();
     probe.defaults();
@@ -612,7 +612,7 @@ fn configs_are_accepted_described_and_rejected_as_by_kafka() {
             None => differing.push(format!("{question}\n    Kafka: {theirs}\n    ours:  {response}")),
         }
     }
-    assert!(differing.is_empty(), "{} answers differ:\n{}", differing.len(), differing.join("\n"));
+    assert!(differing.is_empty(), "{} responses differ:\n{}", differing.len(), differing.join("\n"));
     let unused: Vec<_> = DIFFERENT.iter().filter(|(beginning, _)| !used.contains(beginning)).collect();
     assert!(unused.is_empty(), "these don't differ any more: {unused:?}");
 }

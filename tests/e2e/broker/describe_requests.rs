@@ -73,7 +73,7 @@ fn the_quorum_is_the_ensemble_with_its_leader_and_its_lost_server() {
     let dir = TempDir::with_prefix("loggos-quorum-").expect("a temporary directory");
     let mut servers = cluster(&dir, &[]);
     servers[0].kill();
-    eventually("two of three voters answer, and one of them leads", || {
+    eventually("two of three voters respond, and one of them leads", || {
         let response = Client::connect(&servers[1]).call(2, &describe_quorum());
         let Some(quorum) = response.topics.first().map(|topic| &topic.partitions[0]) else { return false };
         let Some(leader) = response.nodes.iter().find(|node| node.node_id == quorum.leader_id) else {

@@ -32,7 +32,7 @@ fn send(producer: &ThreadedProducer<DefaultProducerContext>, topic: &str, count:
         let payload = n.to_string();
         producer
             .send(BaseRecord::<(), _>::to(topic).partition(0).payload(&payload))
-            .expect("a place in the queue");
+            .expect("capacity in the queue");
     }
 }
 

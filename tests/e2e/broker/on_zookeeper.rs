@@ -45,7 +45,7 @@ fn a_broker_runs_on_a_real_zookeeper_as_on_our_own_coordinator() {
         let row = text.lines().find(|line| line.starts_with('0')).expect("partition 0").to_owned();
         row.split_whitespace().nth(2).and_then(|epoch| epoch.parse().ok()).expect("an epoch")
     };
-    assert!(epoch(described()) >= 3, "each life leads in an epoch of its own: {}", described());
+    assert!(epoch(described()) >= 3, "each incarnation leads in an epoch of its own: {}", described());
     loggos_ok(&["topic", "alter", "storm", "--config", "retention.ms=200000000", "--bootstrap", &bootstrap]);
     assert_eq!(server.stop(), Some(0));
     server.restart();

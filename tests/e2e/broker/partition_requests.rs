@@ -102,7 +102,7 @@ fn a_fetch_waits_only_while_waiting_can_bring_more() {
     assert_eq!(
         fetched(&client.call(12, &greedy.clone().with_max_bytes(3 * size))).1,
         3,
-        "the answer is full"
+        "the response is full"
     );
     greedy.topics[0].partitions[0].partition_max_bytes = size;
     assert_eq!(fetched(&client.call(12, &greedy)).1, 1, "the partition's share is full");

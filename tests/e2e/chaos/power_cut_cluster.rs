@@ -229,7 +229,7 @@ fn offsets_lost_on_older_disks_are_detected() {
     powered.come_back(&ALL, old);
     eventually("somebody misses them", || marks.thread.is_finished());
     let missed = marks.thread.join().expect_err("old offsets must be noticed, or the marks prove nothing");
-    let output = missed.downcast_ref::<String>().expect("a sentence");
+    let output = missed.downcast_ref::<String>().expect("a message");
     assert!(output.contains("was acknowledged"), "{output}");
 }
 

@@ -136,7 +136,7 @@ impl World {
         eprintln!("chaos: {step}");
         let mut log =
             File::options().create(true).append(true).open(self.logs().join("events.log")).expect("a file");
-        writeln!(log, "{} {step}", time_of_day()).expect("room for logs");
+        writeln!(log, "{} {step}", time_of_day()).expect("space for logs");
     }
 
     /// Creates a topic that the faults must not harm.

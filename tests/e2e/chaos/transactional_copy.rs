@@ -114,7 +114,7 @@ impl Workload {
                 let number = self.fed.fetch_add(1, SeqCst).to_string();
                 producer
                     .send(BaseRecord::to(input).key(&number).payload(&number))
-                    .expect("room in the queue");
+                    .expect("capacity in the queue");
             }
             thread::sleep(Duration::from_millis(10));
         }
@@ -348,7 +348,7 @@ fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
     (0..PARTITIONS).for_each(|index| {
         producer
             .send(BaseRecord::to(OUTPUT).partition(index).key("").payload(END))
-            .expect("room in the queue")
+            .expect("capacity in the queue")
     });
     eventually("no transaction holds the verifier back", || verifier.is_finished());
     verifier.join().expect("the copy is exact");

@@ -250,5 +250,5 @@ fn a_consumer_that_lags_behind_retention_resumes_at_the_log_start() {
     let strict = consumer(&bootstrap);
     assign(&strict, "short", 0, Offset::Offset(3));
     let rejected = strict.poll(Duration::from_secs(30)).expect("in time");
-    assert!(rejected.is_err(), "out of range is an error where no reset is asked for: {rejected:?}");
+    assert!(rejected.is_err(), "out of range is an error where no reset is requested: {rejected:?}");
 }

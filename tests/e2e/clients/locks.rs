@@ -146,12 +146,12 @@ async fn sequencers(one: &LockService, two: &LockService) {
 
 async fn semaphores(one: &LockService, two: &LockService) {
     let (mine, theirs) =
-        (one.semaphore("/places", 2).expect("one"), two.semaphore("/places", 2).expect("one"));
-    let first = mine.acquire(b"one", DEADLINE).await.expect("a place");
+        (one.semaphore("/permits", 2).expect("one"), two.semaphore("/permits", 2).expect("one"));
+    let first = mine.acquire(b"one", DEADLINE).await.expect("a permit");
     let second = theirs.acquire(b"two", DEADLINE).await.expect("another");
     assert!(first.is_held() && second.is_held());
     assert!(matches!(mine.acquire(b"one", IMPATIENT).await, Err(LockError::Timeout)));
-    let other = two.semaphore("/places", 3).expect("one").acquire(b"", IMPATIENT).await;
+    let other = two.semaphore("/permits", 3).expect("one").acquire(b"", IMPATIENT).await;
     assert!(matches!(other, Err(LockError::Places { found: 2, wanted: 3 })));
     let waiting = tokio::spawn(async move { theirs.acquire(b"two", DEADLINE).await });
     first.release().await.expect("given back");
@@ -209,12 +209,12 @@ fn kazoo_contends_for_the_same_locks() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     };
-    let all = ["WriteLock", "/shared/lock", "ReadLock", "/shared/lock", "Semaphore", "/shared/places"];
+    let all = ["WriteLock", "/shared/lock", "ReadLock", "/shared/lock", "Semaphore", "/shared/permits"];
     let runtime = runtime();
     runtime.block_on(async {
         let service = service(&coordinator.address()).await;
         let lock = service.lock("/shared/lock").expect("a lock");
-        let semaphore = service.semaphore("/shared/places", 2).expect("one");
+        let semaphore = service.semaphore("/shared/permits", 2).expect("one");
         let held = lock.acquire(Mode::Exclusive, b"ours", DEADLINE).await.expect("free");
         let permits = (
             semaphore.acquire(b"", DEADLINE).await.expect("one"),
@@ -223,7 +223,7 @@ fn kazoo_contends_for_the_same_locks() {
         let printed = tokio::task::block_in_place(|| kazoo(&all));
         assert_eq!(
             printed,
-            "busy WriteLock /shared/lock\nbusy ReadLock /shared/lock\nbusy Semaphore /shared/places\n"
+            "busy WriteLock /shared/lock\nbusy ReadLock /shared/lock\nbusy Semaphore /shared/permits\n"
         );
         held.release().await;
         permits.0.release().await.expect("given back");
@@ -234,16 +234,16 @@ fn kazoo_contends_for_the_same_locks() {
             "{printed}"
         );
         assert!(printed.contains("contenders ours kazoo\n"), "{printed}");
-        assert!(printed.ends_with("taken Semaphore /shared/places\n"), "{printed}");
+        assert!(printed.ends_with("taken Semaphore /shared/permits\n"), "{printed}");
         reader.release().await;
         assert!(tokio::task::block_in_place(|| kazoo(&all)).starts_with("taken WriteLock /shared/lock\n"));
     });
 }
 
 /// Waits until the lease of `service` is in this state.
-async fn lease(service: &LockService, wanted: LeaseState) {
+async fn lease(service: &LockService, expected: LeaseState) {
     let mut lease = service.lease();
-    within("the lease", lease.wait_for(|view| view.state == wanted)).await.expect("a keeper");
+    within("the lease", lease.wait_for(|view| view.state == expected)).await.expect("a keeper");
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn corpus(path: &Path) -> (usize, usize) {
         }
     }
     out.flush().expect("written");
-    assert!(lines > 0, "there are no sources in Cargo's registry folder");
+    assert!(lines > 0, "there are no sources in Cargo's registry directory");
     (lines, bytes)
 }
 
@@ -100,7 +100,7 @@ fn by_librdkafka(bootstrap: &str, topic: &str, partitions: i32, lines: usize, ou
         .expect("a consumer");
     let mut list = TopicPartitionList::new();
     for partition in 0..partitions {
-        list.add_partition_offset(topic, partition, Offset::Beginning).expect("a place");
+        list.add_partition_offset(topic, partition, Offset::Beginning).expect("a position");
     }
     consumer.assign(&list).expect("assigned");
     let mut out = BufWriter::new(fs::File::create(output).expect("a file"));

@@ -55,17 +55,19 @@ fn a_pass_that_fills_the_disk_is_reported_and_retried() {
         write(&server, &format!("{key}={}", "x".repeat(500_000)));
     }
     // Space for a checkpoint and for a part of the cleaned segment.
-    let ballast = image.path().join("room");
+    let ballast = image.path().join("ballast");
     std::fs::write(&ballast, vec![1; 600_000]).expect("space");
     alter(&server, TOPIC, &[("segment.bytes", "1000")]);
     write(&server, "last=1");
     image.fill();
     std::fs::remove_file(ballast).expect("removable");
     alter(&server, TOPIC, &COMPACT);
-    wait_until("describe tells", || cli(&server, "topic describe table").contains("failed: no space left"));
+    wait_until("describe shows it", || {
+        cli(&server, "topic describe table").contains("failed: no space left")
+    });
     server.logs(&["can't compact a log"]);
     let metrics = || http_get(server.addresses().http, "/metrics").1;
-    wait_until("a metric tells", || metrics().contains("loggos_compaction_failed_partitions 1"));
+    wait_until("a metric shows it", || metrics().contains("loggos_compaction_failed_partitions 1"));
     assert_eq!(records(&server.bootstrap(), TOPIC, 0).len(), 7);
     image.free();
     wait_until_clean(&server, TOPIC);

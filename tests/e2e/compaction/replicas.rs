@@ -21,7 +21,7 @@ fn an_absent_replica_misses_no_tombstone_and_a_corrupt_one_is_repaired() {
         write(leader, words);
         wait_for_records(leader, left);
     }
-    wait_until("describe tells", || cli(leader, "topic describe table").contains("keeping tombstones"));
+    wait_until("describe shows it", || cli(leader, "topic describe table").contains("keeping tombstones"));
 
     // The follower's end lies inside the leader's placeholder for the offsets 0 to 2.
     cluster.brokers[1].restart();

@@ -132,7 +132,7 @@ async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
     }
     for history in &histories {
         let responded = history.iter().filter(|entry| entry.observed != Observed::Unknown).count();
-        eprintln!("{} calls, {responded} of them answered", history.len());
+        eprintln!("{} calls, {responded} of them with a response", history.len());
         assert!(responded > 50, "the registers were hardly used");
         assert_eq!(search(history), Verdict::Linearizable, "{history:#?}");
     }

@@ -46,7 +46,8 @@ async fn what_is_held_is_kept_when_the_leader_is_killed_and_goes_on_in_order() {
     let states = recorded(&one);
     let (mine, theirs) = (one.lock("/locks/a").expect("a lock"), two.lock("/locks/a").expect("a lock"));
     let held = mine.acquire(Mode::Exclusive, b"one", DEADLINE).await.expect("free");
-    let permit = one.semaphore("/places", 1).expect("one").acquire(b"one", DEADLINE).await.expect("a place");
+    let permit =
+        one.semaphore("/permits", 1).expect("one").acquire(b"one", DEADLINE).await.expect("a permit");
     let chair = one.election("/chair").expect("one").lead(b"host-1", DEADLINE).await.expect("elected");
     let sequencer = held.sequencer().clone();
     let mut highest = Highest::default();

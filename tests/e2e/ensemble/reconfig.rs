@@ -121,7 +121,7 @@ async fn a_server_that_was_removed_while_down_is_notified() {
     assert!(text.ends_with(&format!("version={:x}", stat.mzxid)), "{text}");
     for _ in 0..2 {
         ensemble.nodes[away].start();
-        eventually("it is told", || ensemble.nodes[away].mode() == "removed");
+        eventually("it is notified", || ensemble.nodes[away].mode() == "removed");
         assert_eq!(ensemble.nodes[away].four_letter("isro"), "null");
         let status = loggos_ok(&["coordinator", "status", "--http", &ensemble.nodes[away].http]);
         assert!(status.contains("removed"), "{status}");

@@ -74,7 +74,7 @@ fn the_log_names_a_rejected_client_and_the_reason() {
     for _ in 0..20 {
         coordinator.closes(&[]);
     }
-    eventually("the limit is told", || coordinator.log_lines("--connections-per-address") == 1);
+    eventually("the limit is logged", || coordinator.log_lines("--connections-per-address") == 1);
     drop(held);
 }
 
@@ -88,6 +88,6 @@ fn port_probes_are_not_logged_and_health_checks_rarely() {
     while Instant::now() < until {
         coordinator.closes(b"GET /healthz HTTP/1.0\r\n\r\n");
     }
-    eventually("the first is told", || coordinator.log_lines("speaks HTTP") == 1);
+    eventually("the first is logged", || coordinator.log_lines("speaks HTTP") == 1);
     assert_eq!(coordinator.log_lines("a client's connection"), 1);
 }

@@ -70,7 +70,7 @@ async fn pipelined_writes_and_syncs_all_get_responses() {
                     assert_eq!(got.expect("its own node").1.version, version);
                 };
                 let responded = tokio::time::timeout(CLIENT_DEADLINE / 6, several).await;
-                assert!(responded.is_ok(), "round {round}: a request was forgotten");
+                assert!(responded.is_ok(), "round {round}: a request got no response");
             }
         })
     });

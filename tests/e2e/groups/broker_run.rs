@@ -143,7 +143,7 @@ fn survive_a_kill(mut server: Server) {
         (400..420).collect::<BTreeSet<u32>>(),
         "an heir goes on where it was"
     );
-    let committed = successor.committed(DEADLINE).expect("told");
+    let committed = successor.committed(DEADLINE).expect("the offsets");
     let sum: i64 = committed.elements().iter().filter_map(|position| position.offset().to_raw()).sum();
     assert_eq!(sum, 400, "what was committed last");
 }
@@ -236,7 +236,7 @@ impl Tree {
     fn connect(coordinator: &str) -> Self {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let connecting = Registry::connect(coordinator, Duration::from_secs(10));
-        let registry = runtime.block_on(connecting).expect("the coordinator answers");
+        let registry = runtime.block_on(connecting).expect("the coordinator responds");
         Self { runtime, registry }
     }
 
@@ -311,7 +311,7 @@ fn the_first_member_decides_the_kind_of_a_group() {
     let rejected = consumer(&bootstrap, "theirs");
     let deadline = Instant::now() + DEADLINE;
     loop {
-        assert!(Instant::now() < deadline, "the consumer is told");
+        assert!(Instant::now() < deadline, "the consumer is notified");
         if let Some(Err(error)) = rejected.poll(Duration::from_millis(50)) {
             let code = error.rdkafka_error_code();
             if code == Some(rdkafka::types::RDKafkaErrorCode::InconsistentGroupProtocol) {
@@ -321,7 +321,7 @@ fn the_first_member_decides_the_kind_of_a_group() {
     }
     let member = consumer(&bootstrap, "ours");
     wait_for_assignment(&[&member], &[1]);
-    assert_eq!(mark("ours"), RunBy::Broker, "its members are told that a broker runs it");
+    assert_eq!(mark("ours"), RunBy::Broker, "its members learn that a broker runs it");
     // Their partitions and offsets are shown like any group's.
     for (path, data) in [
         ("ids", ""),
@@ -363,7 +363,7 @@ fn old_offsets_expire_and_what_groups_hold_is_bounded() {
     assert_eq!(client.commit("small", &[0, 1]), vec![0, 0]);
     assert_eq!(client.commit("large", &[0, 1]), vec![28, 28], "one too many");
     assert_eq!(client.commit("small", &[1]), vec![0], "what there is may go on");
-    assert_eq!(client.commit("large", &[2]), vec![0], "as long as there is room");
+    assert_eq!(client.commit("large", &[2]), vec![0], "as long as there is capacity");
     assert_eq!(client.commit("small", &[7]), vec![3], "there is no such partition");
     let tree = Tree::connect(&server.addresses().coordinator.expect("built in").to_string());
     assert_eq!(tree.children("/consumers"), vec!["large", "small"]);
@@ -424,14 +424,14 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
         rows.map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()
     };
     loggos_ok(&["topic", "create", "shared", "--partitions", "2", "--bootstrap", &bootstrap]);
-    let member = consumer(&bootstrap, "told");
+    let member = consumer(&bootstrap, "managed");
     wait_for_assignment(&[&member], &[2]);
     produce(&bootstrap, 2, 0..20);
     read(&[&member], 20);
     member.commit_consumer_state(CommitMode::Sync).expect("committed");
     produce(&bootstrap, 2, 20..26);
-    assert_eq!(words(&printed(&["list"]), "told"), [["told", "classic", "Stable"]]);
-    let described = printed(&["describe", "told"]);
+    assert_eq!(words(&printed(&["list"]), "managed"), [["managed", "classic", "Stable"]]);
+    let described = printed(&["describe", "managed"]);
     let rows = words(&described, "shared");
     assert_eq!(rows.len(), 2, "{described}");
     for row in &rows {
@@ -439,12 +439,12 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
         assert_eq!(row[6], "/127.0.0.1", "{described}");
     }
     assert!(described.contains("state Stable\n") && described.contains("members 1\n"), "{described}");
-    assert!(rejected(&["delete", "told"]).contains("has members"));
-    assert!(rejected(&["reset-offsets", "told", "--to-earliest", "--execute"]).contains("has members"));
+    assert!(rejected(&["delete", "managed"]).contains("has members"));
+    assert!(rejected(&["reset-offsets", "managed", "--to-earliest", "--execute"]).contains("has members"));
     drop(member);
-    eventually("it has left", || printed(&["describe", "told"]).contains("state Empty"));
+    eventually("it has left", || printed(&["describe", "managed"]).contains("state Empty"));
     let news = |arguments: &[&str]| -> Vec<String> {
-        let all = [&["reset-offsets", "told"], arguments].concat();
+        let all = [&["reset-offsets", "managed"], arguments].concat();
         words(&printed(&all), "shared").iter().map(|row| row[3].clone()).collect()
     };
     assert_eq!(news(&["--to-earliest"]), ["0", "0"]);
@@ -453,14 +453,14 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
     assert_eq!(news(&["--to-offset", "99"]), ["13", "13"], "as near as there are records");
     assert_eq!(news(&["--by-duration", "1h"]), ["0", "0"]);
     assert_eq!(news(&["--to-time", "2200-01-01T00:00:00Z"]), ["13", "13"]);
-    assert_eq!(words(&printed(&["describe", "told"]), "shared")[0][2], "10", "nothing was changed so far");
+    assert_eq!(words(&printed(&["describe", "managed"]), "shared")[0][2], "10", "nothing was changed so far");
     assert_eq!(news(&["--to-offset", "4", "--execute"]), ["4", "4"]);
-    assert_eq!(words(&printed(&["describe", "told"]), "shared")[0][2], "4");
-    let successor = consumer(&bootstrap, "told");
+    assert_eq!(words(&printed(&["describe", "managed"]), "shared")[0][2], "4");
+    let successor = consumer(&bootstrap, "managed");
     assert_eq!(read(&[&successor], 18)[0], (8..26).collect::<BTreeSet<u32>>(), "from there on");
     drop(successor);
-    eventually("it has left", || printed(&["describe", "told"]).contains("state Empty"));
-    printed(&["delete", "told"]);
-    assert!(rejected(&["describe", "told"]).contains("GROUP_ID_NOT_FOUND"));
-    assert!(words(&printed(&["list"]), "told").is_empty());
+    eventually("it has left", || printed(&["describe", "managed"]).contains("state Empty"));
+    printed(&["delete", "managed"]);
+    assert!(rejected(&["describe", "managed"]).contains("GROUP_ID_NOT_FOUND"));
+    assert!(words(&printed(&["list"]), "managed").is_empty());
 }

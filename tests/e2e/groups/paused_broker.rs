@@ -11,7 +11,7 @@ use loggos_harness::cluster::Cluster;
 use loggos_harness::{DEADLINE, eventually};
 use tokio::time::{Instant, timeout};
 
-const TOPIC: &str = "doubted";
+const TOPIC: &str = "paused";
 const RECORDS: usize = 60;
 
 /// A request timeout that never passes in this test.

@@ -52,7 +52,7 @@ async fn wait_for_assignment(members: &mut [GroupConsumer]) -> Vec<Received> {
         );
         for member in members.iter_mut() {
             read.extend(member.poll(100, Duration::from_millis(20)).await.expect("a poll"));
-            member.commit_soon().await.expect("told");
+            member.commit_soon().await.expect("a commit");
         }
     }
     read

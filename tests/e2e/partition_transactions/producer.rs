@@ -114,7 +114,7 @@ pub fn retried(mut request: impl FnMut() -> ErrorCode) -> ErrorCode {
     let passing =
         [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
     let mut code = ErrorCode::NONE;
-    eventually("a final answer", || {
+    eventually("a final response", || {
         code = request();
         !passing.contains(&code)
     });

@@ -110,7 +110,7 @@ fn a_corrupt_batch_is_found_and_repaired_from_a_peer() {
     bytes[middle] ^= 0x40;
     std::fs::write(&path, &bytes).expect("rot");
     cluster.brokers[0].restart();
-    eventually("the damage is repaired", || {
+    eventually("the corruption is repaired", || {
         let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
         metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
     });

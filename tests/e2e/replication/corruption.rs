@@ -60,7 +60,7 @@ fn read_past_corruption(topic: &str, segment: impl Fn(usize) -> usize, byte: usi
     let partition = led.parse().expect("a number");
     let read = read_unchecked(&cluster.bootstrap(), topic, partition, acknowledged[&partition].len());
     assert!(read == acknowledged[&partition], "what was written, and nothing else");
-    eventually("the damage is repaired", || {
+    eventually("the corruption is repaired", || {
         let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
         metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
     });

@@ -14,7 +14,7 @@ use crate::support::produce_load::{Plan, ProduceLoad, check as check_load};
 /// Whether this broker's metadata names `id`, as a leader or as a broker.
 fn names(server: &Server, topic: &str, id: i32) -> bool {
     let mut client = Client::connect(server);
-    let output = metadata(&mut client, topic).expect("a living broker answers");
+    let output = metadata(&mut client, topic).expect("a live broker responds");
     let cluster = client.call(1, &DescribeClusterRequest::default().with_endpoint_type(1));
     let leads = output.topics[0].partitions.iter().any(|partition| partition.leader_id.0 == id);
     leads || cluster.brokers.iter().any(|broker| broker.broker_id.0 == id)
@@ -55,7 +55,7 @@ fn a_lost_broker_leaves_the_metadata_which_stays_consistent() {
     }
     check_load(&Plan::on(&cluster, "named", 6), &load.end());
     let responses = truth.end();
-    assert!(responses > 20, "{responses} answers: too few to say anything");
+    assert!(responses > 20, "{responses} responses: too few to say anything");
     let Cluster { first, brokers } = cluster;
     let servers: Vec<Server> = first.into_iter().chain(brokers).collect();
     log_dirs_agree(&servers, "named", 6);

@@ -18,7 +18,7 @@ const WAITING: usize = 5;
 const LEADER_ONLY: i16 = 10;
 
 fn client(server: &Server) -> Client {
-    Client::try_connect(server.addresses().kafka, DEADLINE).expect("it answers")
+    Client::try_connect(server.addresses().kafka, DEADLINE).expect("it listens")
 }
 
 /// A group that broker 11 coordinates.
@@ -142,7 +142,7 @@ fn a_deposed_leader_acknowledges_no_request_that_queued_during_its_pause() {
                 servers.into_iter().filter_map(|server| committed(server, &group)).collect();
             assert!(
                 found.iter().all(|offset| *offset == later),
-                "{found:?} is committed, answered was {later}"
+                "{found:?} is committed, the response was {later}"
             );
             !found.is_empty()
         });

@@ -170,7 +170,7 @@ fn batches_larger_than_what_one_fetch_may_take_are_copied_beside_busy_partitions
             .expect("a producer");
         for _ in 0..30 {
             let record = rdkafka::producer::BaseRecord::<(), _>::to(topic).payload(&[7; 50_000]);
-            producer.send(record).expect("room for it");
+            producer.send(record).expect("capacity in the queue");
         }
         rdkafka::producer::Producer::flush(&producer, DEADLINE).expect("all is acknowledged");
     }

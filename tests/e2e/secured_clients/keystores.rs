@@ -68,7 +68,7 @@ fn truststores_read_alike(dir: &Scratch) {
 fn faults_are_named(dir: &Scratch) {
     for kind in ["pem", "p12", "jks"] {
         dir.write(
-            &format!("cut.{kind}"),
+            &format!("short.{kind}"),
             &std::fs::read(dir.path(&format!("app.{kind}"))).expect("made")[..500],
         );
     }
@@ -85,9 +85,9 @@ fn faults_are_named(dir: &Scratch) {
         ("expired.pem", RIGHT, "CN=app expired on"),
         ("app.key", RIGHT, "no certificate"),
         ("ca.p12", RIGHT, "is it a truststore"),
-        ("cut.pem", RIGHT, "no END line"),
-        ("cut.p12", RIGHT, "can't be read as PKCS12"),
-        ("cut.jks", RIGHT, "truncated"),
+        ("short.pem", RIGHT, "no END line"),
+        ("short.p12", RIGHT, "can't be read as PKCS12"),
+        ("short.jks", RIGHT, "truncated"),
         ("empty", RIGHT, "it is empty"),
     ] {
         let error = load(dir, file, passwords).expect_err(file).to_string();

@@ -11,7 +11,7 @@ use crate::support::scratch::Scratch;
 
 const OK: &str = ": ok";
 const PASSWORDS: [(&str, &str); 3] = [("app", OK), ("scram-256", OK), ("plain", OK)];
-/// How long a script may take beyond the time that it is told to produce for.
+/// How long a script may take beyond the time for which it produces.
 const SCRIPT_DEADLINE_SECONDS: u64 = 300;
 
 /// A script that makes rounds.

@@ -88,9 +88,13 @@ fn rotate(dir: &Path, directives: &str) {
 }
 
 fn number(line: &str) -> u64 {
-    let (number, rest) = line.split_once(' ').unwrap_or_else(|| panic!("a cut line: {line:?}"));
-    let number: u64 = number.parse().unwrap_or_else(|_| panic!("a cut line: {line:?}"));
-    assert_eq!(rest, format!("a line of the writer {}", "x".repeat((number % 61) as usize)), "a cut line");
+    let (number, rest) = line.split_once(' ').unwrap_or_else(|| panic!("a truncated line: {line:?}"));
+    let number: u64 = number.parse().unwrap_or_else(|_| panic!("a truncated line: {line:?}"));
+    assert_eq!(
+        rest,
+        format!("a line of the writer {}", "x".repeat((number % 61) as usize)),
+        "a truncated line"
+    );
     number
 }
 

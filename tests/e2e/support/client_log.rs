@@ -25,7 +25,9 @@ impl ClientLog {
         self.before.push_back(format!("{} {facility} {message}\n", time_of_day()));
         self.after = if is_routine { self.after.saturating_sub(1) } else { CONTEXT };
         if self.after > 0 {
-            self.file.write_all(self.before.drain(..).collect::<String>().as_bytes()).expect("room for logs");
+            self.file
+                .write_all(self.before.drain(..).collect::<String>().as_bytes())
+                .expect("space for logs");
         } else if self.before.len() > CONTEXT {
             self.before.pop_front();
         }

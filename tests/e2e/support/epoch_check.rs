@@ -48,7 +48,7 @@ pub fn epochs_agree(servers: &[Server], topic: &str, partitions: usize) -> usize
     assert_eq!(kept.len(), partitions, "partitions of {topic}");
     let counts = kept.values().map(|replicas| {
         assert_eq!(replicas.len(), 3, "{replicas:?}");
-        common(replicas).unwrap_or_else(|| panic!("replicas tell other epochs: {replicas:?}")).len()
+        common(replicas).unwrap_or_else(|| panic!("replicas report different epochs: {replicas:?}")).len()
     });
     counts.min().expect("a partition")
 }

@@ -112,7 +112,10 @@ fn a_server_that_waits_for_others_serves_health_accepts_no_clients_and_handles_s
     assert_eq!(http_get(address, "/healthz").0, 200);
     let (status, why) = http_get(address, "/readyz");
     assert!(status == 503 && why.contains("--servers"), "{status} {why}");
-    assert!(std::net::TcpStream::connect(at(kafka)).is_err(), "nobody is taken in before there is an answer");
+    assert!(
+        std::net::TcpStream::connect(at(kafka)).is_err(),
+        "no client is accepted before it can be served"
+    );
     // unshare forwards no signals, so signal its child.
     let children = format!("/proc/{0}/task/{0}/children", child.id());
     let server = std::fs::read_to_string(children).expect("its children");

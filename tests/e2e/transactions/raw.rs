@@ -192,7 +192,7 @@ impl RawProducer {
 pub fn abandon<T: KafkaRequest>(server: &Server, version: i16, request: &T) -> T::Response {
     server.pause();
     let mut client = Client::connect(server);
-    client.send(version, request).expect("room in the socket");
+    client.send(version, request).expect("the request is sent");
     client.hang_up();
     server.resume();
     client.receive::<T>(version).expect("a response")
@@ -201,7 +201,7 @@ pub fn abandon<T: KafkaRequest>(server: &Server, version: i16, request: &T) -> T
 /// Repeats a call as long as a client would.
 fn retried(mut call: impl FnMut() -> i16) -> ErrorCode {
     let mut code = OK;
-    eventually("a final answer", || {
+    eventually("a final response", || {
         code = call().into();
         !code.retriable() && code != ErrorCode::CONCURRENT_TRANSACTIONS
     });

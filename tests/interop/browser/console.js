@@ -15,8 +15,8 @@ let base, browser;
 const proxy = http.createServer((request, response) => {
   if (!request.url.startsWith("/a/b/")) return response.writeHead(404).end();
   const options = { method: request.method, headers: request.headers };
-  const forwarded = http.request(upstream + request.url.slice("/a/b".length), options, (answer) =>
-    answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
+  const forwarded = http.request(upstream + request.url.slice("/a/b".length), options, (reply) =>
+    reply.pipe(response.writeHead(reply.statusCode, reply.headers)));
   request.pipe(forwarded.on("error", () => response.destroy()));
   response.on("close", () => forwarded.destroy());
 });

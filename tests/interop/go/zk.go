@@ -155,18 +155,18 @@ func fresh(conn *zk.Conn, path string) *zk.Conn {
 	return conn
 }
 
-func happened(events <-chan zk.Event, wanted zk.EventType) {
+func happened(events <-chan zk.Event, expected zk.EventType) {
 	select {
 	case event := <-events:
-		check(event.Err, event.Type == wanted)
+		check(event.Err, event.Type == expected)
 	case <-time.After(30 * time.Second):
-		log.Fatalf("no event %v", wanted)
+		log.Fatalf("no event %v", expected)
 	}
 }
 
-func refused(err, wanted error) {
-	if !errors.Is(err, wanted) {
-		log.Panicf("%v instead of %v", err, wanted)
+func refused(err, expected error) {
+	if !errors.Is(err, expected) {
+		log.Panicf("%v instead of %v", err, expected)
 	}
 }
 

@@ -5,7 +5,7 @@ const { Kafka, logLevel } = require("kafkajs");
 
 const [bootstrap, groupId, topic] = process.argv.slice(2);
 const kafka = new Kafka({ brokers: [bootstrap], logLevel: logLevel.ERROR, retry: { retries: 20 } });
-// It reads what one answer holds of a partition to its end before it turns to the next: small answers let it read all of its
+// It reads what one response holds of a partition to its end before it turns to the next: small responses let it read all of its
 // partitions, even where it lags behind.
 const consumer = kafka.consumer({ groupId, sessionTimeout: 30000, heartbeatInterval: 300, maxBytesPerPartition: 2048 });
 

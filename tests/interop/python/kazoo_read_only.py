@@ -1,4 +1,4 @@
-"""kazoo with read_only against a cell that loses its majority and gets it back. What happens to the cell is told on
+"""kazoo with read_only against a cell that loses its majority and gets it back. What happens to the cell is announced on
 standard input, what was seen on standard output, a word a line each."""
 
 import sys
@@ -20,7 +20,7 @@ def wait_for(what, state):
         time.sleep(0.02)
 
 
-def told(word):
+def await_word(word):
     line = sys.stdin.readline().strip()
     assert line == word, line
 
@@ -45,7 +45,7 @@ zk.create("/kept", b"before", ephemeral=True)
 session = zk.client_id[0]
 print("written", flush=True)
 
-told("lost")
+await_word("lost")
 wait_for("it may read", KeeperState.CONNECTED_RO)
 data, stat = zk.retry(zk.get, "/kept")
 assert (data, stat.ephemeralOwner) == (b"before", session), (data, stat)
@@ -56,7 +56,7 @@ refused(zk.delete, "/kept")
 refused(zk.reconfig, None, "1", None)
 print("read", flush=True)
 
-told("back")
+await_word("back")
 wait_for("it may write again", KeeperState.CONNECTED)
 deadline = time.monotonic() + TIMEOUT
 while True:

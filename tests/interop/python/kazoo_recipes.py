@@ -154,15 +154,15 @@ def shared_locks(zk, other):
     assert not fresh(zk).ReadLock(root + "/rw").acquire(blocking=False)
     writer.release()
 
-    places = [each.Semaphore(root + "/semaphore", max_leases=2) for each in (zk, other)]
-    for place in places:
-        assert place.acquire(timeout=TIMEOUT)
+    semaphores = [each.Semaphore(root + "/semaphore", max_leases=2) for each in (zk, other)]
+    for semaphore in semaphores:
+        assert semaphore.acquire(timeout=TIMEOUT)
     refused(LockTimeout, other.Semaphore(root + "/semaphore", max_leases=2).acquire, timeout=0.2)
-    places[0].release()
+    semaphores[0].release()
     third = other.Semaphore(root + "/semaphore", max_leases=2)
     assert third.acquire(timeout=TIMEOUT)
     third.release()
-    places[1].release()
+    semaphores[1].release()
 
 
 def together(zk, other):

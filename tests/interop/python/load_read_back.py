@@ -17,7 +17,7 @@ def unhex(text):
 
 
 with open(expected_file) as file:
-    wanted = sorted(
+    expected = sorted(
         (
             record["partition"],
             record["offset"],
@@ -44,16 +44,16 @@ for name in glob.glob(f"{root}/partition=*/*.parquet"):
     assert table.metadata.num_rows > 0, f"{name} is empty"
     for row in table.read().to_pylist():
         found.append(row_of(partition, row, round(row["timestamp"].timestamp() * 1000)))
-assert sorted(found) == wanted, "pyarrow, file by file"
+assert sorted(found) == expected, "pyarrow, file by file"
 
 rows = dataset.dataset(root, format="parquet", partitioning="hive").to_table().to_pylist()
 found = [row_of(int(row["partition"]), row, round(row["timestamp"].timestamp() * 1000)) for row in rows]
-assert sorted(found) == wanted, "pyarrow, as a dataset"
+assert sorted(found) == expected, "pyarrow, as a dataset"
 
 query = f"""select "partition", "offset", epoch_ms("timestamp"), key, value, headers
             from read_parquet('{root}/*/*.parquet', hive_partitioning = true)"""
 columns = ["partition", "offset", "millis", "key", "value", "headers"]
 rows = [dict(zip(columns, row)) for row in duckdb.sql(query).fetchall()]
 found = [row_of(int(row["partition"]), row, row["millis"]) for row in rows]
-assert sorted(found) == wanted, "duckdb"
+assert sorted(found) == expected, "duckdb"
 print("ok")

@@ -21,7 +21,7 @@ def wait_for_the_end():
 threading.Thread(target=wait_for_the_end, daemon=True).start()
 
 
-def told(partition, offset, value):
+def report(partition, offset, value):
     print(partition, offset, value.decode(), flush=True)
 
 
@@ -35,7 +35,7 @@ def confluent():
     while not over.is_set():
         messages = [message for message in consumer.consume(100, 0.1) if not message.error()]
         for message in messages:
-            told(message.partition(), message.offset(), message.value())
+            report(message.partition(), message.offset(), message.value())
         if messages:
             consumer.commit(asynchronous=True)
     consumer.close()
@@ -50,7 +50,7 @@ def kafka_python():
         records = consumer.poll(timeout_ms=100)
         for batch in records.values():
             for record in batch:
-                told(record.partition, record.offset, record.value)
+                report(record.partition, record.offset, record.value)
         if records:
             try:
                 consumer.commit()
@@ -69,7 +69,7 @@ async def aiokafka():
         records = await consumer.getmany(timeout_ms=100)
         for batch in records.values():
             for record in batch:
-                told(record.partition, record.offset, record.value)
+                report(record.partition, record.offset, record.value)
         if records:
             try:
                 await consumer.commit()

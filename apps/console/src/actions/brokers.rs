@@ -25,7 +25,7 @@ pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
     let moves =
         ReassignPlan::new(&admin, &topic, &brokers, request.number("replication_factor")?).await?.moves;
     if moves.is_empty() {
-        return Err(Error::conflict(format_args!("the replicas of {topic} are placed like that already")));
+        return Err(Error::conflict(format_args!("the replicas of {topic} are assigned like that already")));
     }
     let (title, steps) =
         (format!("Start moving {} of {topic}", count(moves.len(), "partition")), steps(&moves));

@@ -87,7 +87,7 @@ impl Traffic {
         self.over.store(true, Ordering::Release);
         let sent = self.thread.join().expect("the producer ends well");
         let acknowledged = std::mem::take(&mut *self.acknowledged.lock().expect("unharmed"));
-        assert_eq!(acknowledged.len() as u64, sent, "every record was acknowledged, in a place of its own");
+        assert_eq!(acknowledged.len() as u64, sent, "every record was acknowledged, at an offset of its own");
         acknowledged
     }
 }

@@ -36,7 +36,7 @@ import org.apache.zookeeper.data.Stat;
 
 /** Apache Curator's framework and recipes against a running coordinator; the last line says that all went well. */
 public final class Recipes {
-  private static final Duration PATIENCE = Duration.ofSeconds(60);
+  private static final Duration TIMEOUT = Duration.ofSeconds(60);
   private static final String ROOT = "/curator-" + UUID.randomUUID();
 
   private static CuratorFramework connect(String servers) throws Exception {
@@ -140,7 +140,7 @@ public final class Recipes {
       all.add(threads.submit(() -> {
         InterProcessMutex mutex = new InterProcessMutex(client, path);
         for (int round = 0; round < 10; round++) {
-          check(mutex.acquire(PATIENCE.toSeconds(), TimeUnit.SECONDS), "the mutex");
+          check(mutex.acquire(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "the mutex");
           check(inside.incrementAndGet() == 1, "alone inside");
           rounds.incrementAndGet();
           inside.decrementAndGet();
@@ -150,7 +150,7 @@ public final class Recipes {
       }));
     }
     for (Future<?> each : all) {
-      each.get(PATIENCE.toSeconds() * 4, TimeUnit.SECONDS);
+      each.get(TIMEOUT.toSeconds() * 4, TimeUnit.SECONDS);
     }
     threads.shutdown();
     check(rounds.get() == 40, "forty rounds");
@@ -160,23 +160,23 @@ public final class Recipes {
     InterProcessReadWriteLock mine = new InterProcessReadWriteLock(one, ROOT + "/rw");
     InterProcessReadWriteLock theirs = new InterProcessReadWriteLock(two, ROOT + "/rw");
     mine.readLock().acquire();
-    check(theirs.readLock().acquire(PATIENCE.toSeconds(), TimeUnit.SECONDS), "two readers");
+    check(theirs.readLock().acquire(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "two readers");
     theirs.readLock().release();
     check(!theirs.writeLock().acquire(200, TimeUnit.MILLISECONDS), "no writer beside a reader");
     mine.readLock().release();
-    check(theirs.writeLock().acquire(PATIENCE.toSeconds(), TimeUnit.SECONDS), "a writer alone");
+    check(theirs.writeLock().acquire(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "a writer alone");
     theirs.writeLock().release();
   }
 
   private static void semaphore(CuratorFramework one, CuratorFramework two) throws Exception {
     InterProcessSemaphoreV2 mine = new InterProcessSemaphoreV2(one, ROOT + "/semaphore", 2);
     InterProcessSemaphoreV2 theirs = new InterProcessSemaphoreV2(two, ROOT + "/semaphore", 2);
-    var first = mine.acquire(PATIENCE.toSeconds(), TimeUnit.SECONDS);
-    var second = theirs.acquire(PATIENCE.toSeconds(), TimeUnit.SECONDS);
+    var first = mine.acquire(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
+    var second = theirs.acquire(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
     check(first != null && second != null, "two leases");
     check(theirs.acquire(200, TimeUnit.MILLISECONDS) == null, "no third");
     mine.returnLease(first);
-    var third = theirs.acquire(PATIENCE.toSeconds(), TimeUnit.SECONDS);
+    var third = theirs.acquire(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
     check(third != null, "a third in the first's place");
     theirs.returnLease(second);
     theirs.returnLease(third);
@@ -186,12 +186,12 @@ public final class Recipes {
     LeaderLatch first = new LeaderLatch(one, ROOT + "/latch", "one");
     LeaderLatch second = new LeaderLatch(two, ROOT + "/latch", "two");
     first.start();
-    check(first.await(PATIENCE.toSeconds(), TimeUnit.SECONDS), "the first leads");
+    check(first.await(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "the first leads");
     second.start();
     eventually("both take part", () -> participants(second) == 2);
     check(!second.hasLeadership() && "one".equals(second.getLeader().getId()), "the second follows");
     first.close();
-    check(second.await(PATIENCE.toSeconds(), TimeUnit.SECONDS), "the second leads");
+    check(second.await(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "the second leads");
     second.close();
   }
 
@@ -228,8 +228,8 @@ public final class Recipes {
       new Thread(() -> {
         try {
           DistributedDoubleBarrier barrier = new DistributedDoubleBarrier(client, ROOT + "/barrier", 2);
-          check(barrier.enter(PATIENCE.toSeconds(), TimeUnit.SECONDS), "in together");
-          check(barrier.leave(PATIENCE.toSeconds(), TimeUnit.SECONDS), "out together");
+          check(barrier.enter(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "in together");
+          check(barrier.leave(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "out together");
         } catch (Throwable failure) {
           failures.add(failure);
         } finally {
@@ -237,14 +237,14 @@ public final class Recipes {
         }
       }).start();
     }
-    check(both.await(PATIENCE.toSeconds() * 2, TimeUnit.SECONDS) && failures.isEmpty(), "the barrier: " + failures);
+    check(both.await(TIMEOUT.toSeconds() * 2, TimeUnit.SECONDS) && failures.isEmpty(), "the barrier: " + failures);
   }
 
   private static void persistent(CuratorFramework one, CuratorFramework two) throws Exception {
     String path = ROOT + "/persistent";
     try (PersistentNode node = new PersistentNode(one, CreateMode.EPHEMERAL, false, path, bytes("here"))) {
       node.start();
-      check(node.waitForInitialCreate(PATIENCE.toSeconds(), TimeUnit.SECONDS), "made");
+      check(node.waitForInitialCreate(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "made");
       two.delete().forPath(path);
       eventually("made again", () -> exists(two, path));
     }
@@ -257,7 +257,7 @@ public final class Recipes {
     eventually("past its time", () -> !exists(client, short_));
     try (PersistentTtlNode node = new PersistentTtlNode(client, ROOT + "/kept", 60_000, bytes("x"))) {
       node.start();
-      check(node.waitForInitialCreate(PATIENCE.toSeconds(), TimeUnit.SECONDS), "made");
+      check(node.waitForInitialCreate(TIMEOUT.toSeconds(), TimeUnit.SECONDS), "made");
     }
     String container = ROOT + "/container";
     client.create().withMode(CreateMode.CONTAINER).forPath(container);
@@ -275,7 +275,7 @@ public final class Recipes {
   }
 
   private static void eventually(String what, BooleanSupplier condition) throws InterruptedException {
-    long deadline = System.nanoTime() + PATIENCE.toNanos();
+    long deadline = System.nanoTime() + TIMEOUT.toNanos();
     while (!condition.getAsBoolean()) {
       check(System.nanoTime() < deadline, "not in time: " + what);
       Thread.sleep(10);

@@ -31,7 +31,7 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** Groups of both protocols: static members, seek and rewind, commits of each kind, administration, live upgrade. */
 public final class GroupRound {
     private static final Duration SHORT = Duration.ofMillis(50);
-    private static final long PATIENCE_MS = 60_000;
+    private static final long TIMEOUT_MS = 60_000;
     private static final int RECORDS = 40;
 
     public static void main(String[] arguments) throws Exception {
@@ -83,7 +83,7 @@ public final class GroupRound {
 
     /** Polls all consumers until the condition holds; what they read goes to nobody. */
     private static void until(String what, List<KafkaConsumer<String, String>> consumers, BooleanSupplier done) {
-        long end = System.currentTimeMillis() + PATIENCE_MS;
+        long end = System.currentTimeMillis() + TIMEOUT_MS;
         while (!done.getAsBoolean()) {
             check(System.currentTimeMillis() < end, what);
             for (KafkaConsumer<String, String> consumer : consumers) {
@@ -94,7 +94,7 @@ public final class GroupRound {
 
     private static List<ConsumerRecord<String, String>> read(KafkaConsumer<String, String> consumer, int count) {
         List<ConsumerRecord<String, String>> found = new ArrayList<>();
-        long end = System.currentTimeMillis() + PATIENCE_MS;
+        long end = System.currentTimeMillis() + TIMEOUT_MS;
         while (found.size() < count) {
             check(System.currentTimeMillis() < end, "read " + found.size() + " of " + count);
             consumer.poll(SHORT).forEach(found::add);
@@ -115,13 +115,13 @@ public final class GroupRound {
             check(found.offset() == 5 && found.timestamp() == 1_020, "the first record at that time: " + found);
             consumer.seek(zero, 5);
             check(read(consumer, 5).get(0).value().equals("20"), "from that record on");
-            boolean[] told = {false};
-            Map<TopicPartition, OffsetAndMetadata> place = Map.of(zero, new OffsetAndMetadata(7, "a note"));
-            consumer.commitAsync(place, (offsets, error) -> {
+            boolean[] completed = {false};
+            Map<TopicPartition, OffsetAndMetadata> position = Map.of(zero, new OffsetAndMetadata(7, "a note"));
+            consumer.commitAsync(position, (offsets, error) -> {
                 check(error == null, "" + error);
-                told[0] = true;
+                completed[0] = true;
             });
-            until("the commit is answered", List.of(consumer), () -> told[0]);
+            until("the commit completes", List.of(consumer), () -> completed[0]);
             OffsetAndMetadata kept = consumer.committed(Set.of(zero)).get(zero);
             check(kept.offset() == 7 && kept.metadata().equals("a note"), "" + kept);
         }
@@ -164,12 +164,12 @@ public final class GroupRound {
             consumer.subscribe(List.of("grouped"));
             read(consumer, RECORDS);
             consumer.commitSync();
-            ConsumerGroupDescription told =
+            ConsumerGroupDescription description =
                     admin.describeConsumerGroups(List.of(group)).all().get(30, TimeUnit.SECONDS).get(group);
-            check(told.members().size() == 1, "" + told);
-            check(told.members().iterator().next().assignment().topicPartitions().size() == 4, "" + told);
-            check(told.type() == GroupType.parse(protocol), "" + told);
-            check(told.members().iterator().next().host().equals("/127.0.0.1"), "" + told);
+            check(description.members().size() == 1, "" + description);
+            check(description.members().iterator().next().assignment().topicPartitions().size() == 4, "" + description);
+            check(description.type() == GroupType.parse(protocol), "" + description);
+            check(description.members().iterator().next().host().equals("/127.0.0.1"), "" + description);
             expect(GroupNotEmptyException.class, () -> admin.deleteConsumerGroups(List.of(group)).all());
         }
         GroupListing listed = admin.listGroups().all().get(30, TimeUnit.SECONDS).stream()
@@ -210,9 +210,9 @@ public final class GroupRound {
                     () -> before.assignment().size() == 2 && next.assignment().size() == 2);
             before.close();
             until("the new one has it all", List.of(next), () -> next.assignment().size() == 4);
-            ConsumerGroupDescription told =
+            ConsumerGroupDescription description =
                     admin.describeConsumerGroups(List.of(group)).all().get(30, TimeUnit.SECONDS).get(group);
-            check(told.type() == GroupType.parse(protocol), "" + told);
+            check(description.type() == GroupType.parse(protocol), "" + description);
             last = next;
         }
         check(last.committed(last.assignment()).values().stream().mapToLong(OffsetAndMetadata::offset).sum() == RECORDS,
@@ -220,13 +220,13 @@ public final class GroupRound {
         last.close();
     }
 
-    private interface Asked {
-        org.apache.kafka.common.KafkaFuture<Void> ask();
+    private interface AdminCall {
+        org.apache.kafka.common.KafkaFuture<Void> send();
     }
 
-    private static void expect(Class<? extends Exception> error, Asked asked) throws Exception {
+    private static void expect(Class<? extends Exception> error, AdminCall adminCall) throws Exception {
         try {
-            asked.ask().get(30, TimeUnit.SECONDS);
+            adminCall.send().get(30, TimeUnit.SECONDS);
         } catch (ExecutionException refused) {
             check(error.isInstance(refused.getCause()), "" + refused.getCause());
             return;

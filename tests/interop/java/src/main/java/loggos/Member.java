@@ -44,12 +44,12 @@ public final class Member {
             consumer.subscribe(List.of(arguments[3]));
             while (!over.get()) {
                 ConsumerRecords<String, String> records = consumer.poll(Duration.ofMillis(100));
-                StringBuilder told = new StringBuilder();
+                StringBuilder report = new StringBuilder();
                 for (ConsumerRecord<String, String> record : records) {
-                    told.append(record.partition()).append(' ').append(record.offset()).append(' ');
-                    told.append(record.value()).append('\n');
+                    report.append(record.partition()).append(' ').append(record.offset()).append(' ');
+                    report.append(record.value()).append('\n');
                 }
-                System.out.print(told);
+                System.out.print(report);
                 System.out.flush();
                 if (!records.isEmpty()) {
                     try {

@@ -30,7 +30,7 @@ import org.apache.kafka.common.serialization.StringSerializer;
 
 /** Admin, produce with every codec, consume by offset and by time, delete records: as a Java user does. */
 public final class Round {
-    private static final Duration PATIENCE = Duration.ofSeconds(30);
+    private static final Duration TIMEOUT = Duration.ofSeconds(30);
     private static final int RECORDS = 1_000;
 
     public static void main(String[] arguments) throws Exception {
@@ -108,7 +108,7 @@ public final class Round {
             consumer.seekToBeginning(List.of(partition));
             int next = 0;
             while (next < RECORDS) {
-                for (ConsumerRecord<String, String> record : consumer.poll(PATIENCE)) {
+                for (ConsumerRecord<String, String> record : consumer.poll(TIMEOUT)) {
                     check(record.offset() == next, "in order");
                     check(record.value().equals(codec + next), "the same bytes");
                     check(record.timestamp() == 10_000L + next, "the same time");
@@ -118,7 +118,7 @@ public final class Round {
             OffsetAndTimestamp found = consumer.offsetsForTimes(Map.of(partition, 10_250L)).get(partition);
             check(found.offset() == 250, "the consumer's offset for a time");
             consumer.seek(partition, 42);
-            check(consumer.poll(PATIENCE).iterator().next().offset() == 42, "a rewind");
+            check(consumer.poll(TIMEOUT).iterator().next().offset() == 42, "a rewind");
         }
     }
 
