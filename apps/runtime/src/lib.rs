@@ -1,4 +1,4 @@
-//! What the commands of `loggos` share: logging, signals, exit codes, options, config files and the HTTP port.
+//! What the commands of `loggos` share: logging, signals, exit codes, options, config files, the HTTP port.
 
 pub mod client_config;
 pub mod config_file;
