@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::config::ClusterConfig;
 use crate::connection::Connection;
-use crate::error::ClientError;
+use crate::error::{Boxed, ClientError};
 use crate::metadata::LeaderHint;
 use crate::wire::{check, wire_name};
 
@@ -285,29 +285,31 @@ impl Cluster {
         self.fetch_metadata(None, false).await
     }
 
-    async fn fetch_metadata(
-        &self,
-        topics: Option<&[TopicName]>,
+    fn fetch_metadata<'a>(
+        &'a self,
+        topics: Option<&'a [TopicName]>,
         may_create: bool,
-    ) -> Result<Arc<Metadata>, ClientError> {
-        let named = |topic: &TopicName| MetadataRequestTopic::default().with_name(Some(wire_name(topic)));
-        let request = MetadataRequest::default()
-            .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
-            .with_allow_auto_topic_creation(may_create);
-        let response = self.call_any(&request, None).await?;
-        check(response.error_code, "fetching metadata")?;
-        if is_withheld(&response) {
-            return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
-        }
-        let mut current = self.inner.metadata.lock();
-        let mut updated = current.updated(&response, topics);
-        if let Some(redirect) = self.inner.redirect.get() {
-            for node in updated.brokers.values_mut() {
-                redirect.apply(node);
+    ) -> Boxed<'a, Arc<Metadata>> {
+        Box::pin(async move {
+            let named = |topic: &TopicName| MetadataRequestTopic::default().with_name(Some(wire_name(topic)));
+            let request = MetadataRequest::default()
+                .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
+                .with_allow_auto_topic_creation(may_create);
+            let response = self.call_any(&request, None).await?;
+            check(response.error_code, "fetching metadata")?;
+            if is_withheld(&response) {
+                return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
             }
-        }
-        *current = Arc::new(updated);
-        Ok(Arc::clone(&current))
+            let mut current = self.inner.metadata.lock();
+            let mut updated = current.updated(&response, topics);
+            if let Some(redirect) = self.inner.redirect.get() {
+                for node in updated.brokers.values_mut() {
+                    redirect.apply(node);
+                }
+            }
+            *current = Arc::new(updated);
+            Ok(Arc::clone(&current))
+        })
     }
 
     /// Sends a request that any broker can serve at once, in `version` or the highest. While no response
@@ -440,44 +442,46 @@ impl Cluster {
         state.connection.clone().filter(|connection| !connection.is_broken())
     }
 
-    async fn connect(&self, address: &str, lane: Lane) -> Result<Arc<Connection>, ClientError> {
-        if let Some(open) = self.open_connection(address, lane) {
-            return Ok(open);
-        }
-        let slot = {
-            let mut slots = self.inner.slots.lock();
-            let slot = slots
-                .entry((address.to_owned(), lane))
-                .or_insert_with(|| Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() }));
-            Arc::clone(slot)
-        };
-        let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
-        // The previous holder of the permit may have connected.
-        if let Some(open) = self.open_connection(address, lane) {
-            return Ok(open);
-        }
-        let not_before = slot.state.lock().not_before;
-        if let Some(at) = not_before {
-            sleep_until(at).await;
-        }
-        let config = &self.inner.config;
-        let deadline = Instant::now() + config.connect_timeout;
-        let opened =
-            Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
-        let opened = opened.map_err(|error| self.retry_later_logins(address, error));
-        let mut state = slot.state.lock();
-        match opened {
-            Ok(connection) => {
-                let connection = Arc::new(connection);
-                *state = SlotState { connection: Some(Arc::clone(&connection)), ..SlotState::default() };
-                Ok(connection)
+    fn connect<'a>(&'a self, address: &'a str, lane: Lane) -> Boxed<'a, Arc<Connection>> {
+        Box::pin(async move {
+            if let Some(open) = self.open_connection(address, lane) {
+                return Ok(open);
             }
-            Err(error) => {
-                state.failures += 1;
-                state.not_before = Some(Instant::now() + self.backoff(state.failures));
-                Err(error)
+            let slot = {
+                let mut slots = self.inner.slots.lock();
+                let slot = slots.entry((address.to_owned(), lane)).or_insert_with(|| {
+                    Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() })
+                });
+                Arc::clone(slot)
+            };
+            let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
+            // The previous holder of the permit may have connected.
+            if let Some(open) = self.open_connection(address, lane) {
+                return Ok(open);
             }
-        }
+            let not_before = slot.state.lock().not_before;
+            if let Some(at) = not_before {
+                sleep_until(at).await;
+            }
+            let config = &self.inner.config;
+            let deadline = Instant::now() + config.connect_timeout;
+            let opened =
+                Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
+            let opened = opened.map_err(|error| self.retry_later_logins(address, error));
+            let mut state = slot.state.lock();
+            match opened {
+                Ok(connection) => {
+                    let connection = Arc::new(connection);
+                    *state = SlotState { connection: Some(Arc::clone(&connection)), ..SlotState::default() };
+                    Ok(connection)
+                }
+                Err(error) => {
+                    state.failures += 1;
+                    state.not_before = Some(Instant::now() + self.backoff(state.failures));
+                    Err(error)
+                }
+            }
+        })
     }
 
     /// Once the cluster has responded, a failed login is retriable, so that queued records outlast a change

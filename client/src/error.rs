@@ -9,6 +9,9 @@ use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use thiserror::Error;
 
+/// The result of a boxed call. It is compiled once, whereas an `async fn` is compiled in each calling crate.
+pub(crate) type Boxed<'a, T> = futures::future::BoxFuture<'a, Result<T, ClientError>>;
+
 /// A failed client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ClientError {

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use super::Connection;
-use crate::error::ClientError;
+use crate::error::{Boxed, ClientError};
 
 /// The share of its lifetime after which a session is renewed; random, so that connections don't renew
 /// together.
@@ -71,7 +71,7 @@ impl Connection {
                 .sasl
                 .ok_or_else(|| self.disconnect("the client config has changed"))?;
             let mut renewal = Renewal(Some(self));
-            let renewed = Box::pin(self.authenticate(&sasl, deadline)).await;
+            let renewed = self.authenticate(&sasl, deadline).await;
             *renew_at =
                 renewed.map_err(|error| self.disconnect(&format!("re-authentication failed: {error}")))?;
             renewal.0.take();
@@ -80,25 +80,33 @@ impl Connection {
     }
 
     /// Runs one exchange. Returns when to run the next, if the session expires.
-    async fn authenticate(&self, sasl: &Sasl, deadline: Instant) -> Result<Option<Instant>, ClientError> {
-        let begun = timeout_at(deadline, sasl.begin()).await;
-        let (mut exchange, mut message) = begun
-            .unwrap_or_else(|_| Err("no token from the issuer in time".to_owned()))
-            .map_err(|reason| ClientError::Connect { address: self.address().to_owned(), reason })?;
-        self.select_mechanism(sasl, deadline).await?;
-        loop {
-            let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-            let response = self.call_in_login(&request, deadline).await?;
-            let reason = response.error_message.map(|reason| reason.to_string());
-            ErrorCode::new(response.error_code).ok().map_err(|code| self.rejection(sasl, code, reason))?;
-            match exchange.step(&response.auth_bytes) {
-                Ok(Some(next)) => message = next,
-                Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),
-                Err(reason) => {
-                    return Err(self.rejection(sasl, ErrorCode::SASL_AUTHENTICATION_FAILED, Some(reason)));
+    fn authenticate<'a>(&'a self, sasl: &'a Sasl, deadline: Instant) -> Boxed<'a, Option<Instant>> {
+        Box::pin(async move {
+            let begun = timeout_at(deadline, sasl.begin()).await;
+            let (mut exchange, mut message) = begun
+                .unwrap_or_else(|_| Err("no token from the issuer in time".to_owned()))
+                .map_err(|reason| ClientError::Connect { address: self.address().to_owned(), reason })?;
+            self.select_mechanism(sasl, deadline).await?;
+            loop {
+                let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+                let response = self.call_in_login(&request, deadline).await?;
+                let reason = response.error_message.map(|reason| reason.to_string());
+                ErrorCode::new(response.error_code)
+                    .ok()
+                    .map_err(|code| self.rejection(sasl, code, reason))?;
+                match exchange.step(&response.auth_bytes) {
+                    Ok(Some(next)) => message = next,
+                    Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),
+                    Err(reason) => {
+                        return Err(self.rejection(
+                            sasl,
+                            ErrorCode::SASL_AUTHENTICATION_FAILED,
+                            Some(reason),
+                        ));
+                    }
                 }
             }
-        }
+        })
     }
 
     async fn select_mechanism(&self, sasl: &Sasl, deadline: Instant) -> Result<(), ClientError> {

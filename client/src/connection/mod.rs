@@ -26,7 +26,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::error::ClientError;
+use crate::error::{Boxed, ClientError};
 
 /// The most requests in flight on one connection. Further ones wait.
 const IN_FLIGHT_LIMIT: usize = 64;
@@ -208,11 +208,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<Pending<T>, ClientError> {
         let deadline = Instant::now() + timeout;
-        let late = |_| self.shared.late(timeout);
-        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
-        let permit = permit.expect("the semaphore is never closed");
-        let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
-        let slot = slot.map_err(|_| self.shared.broken())?;
+        let (permit, slot) = self.reserve(deadline, timeout).await?;
         let (sender, response) = oneshot::channel();
         let correlation = self.shared.register(Waiting { response: sender, _permit: permit })?;
         match encode_request(version, correlation, Some(&self.shared.client_id), request) {
@@ -224,6 +220,21 @@ impl Connection {
         }
         let shared = Arc::clone(&self.shared);
         Ok(Pending { shared, response, version, deadline, timeout, request: PhantomData })
+    }
+
+    /// Waits for capacity among the requests in flight and in the writer's queue.
+    fn reserve(
+        &self,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Boxed<'_, (OwnedSemaphorePermit, mpsc::Permit<'_, Outgoing>)> {
+        Box::pin(async move {
+            let late = |_| self.shared.late(timeout);
+            let permit =
+                timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
+            let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
+            Ok((permit.expect("the semaphore is never closed"), slot.map_err(|_| self.shared.broken())?))
+        })
     }
 
     /// Sends a request that has no response (Produce with `acks=0`), and returns once it is written to the

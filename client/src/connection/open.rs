@@ -50,8 +50,10 @@ impl Connection {
             timeout_at(deadline, dialing).await.map_err(|_| failed("no response in time".to_owned()))??;
         let mut connection = Self::over(stream, address, client_id, deadline).await?;
         if let Some(sasl) = &settings.sasl {
-            let login = Box::pin(connection.log_in(security, sasl, deadline));
-            login.await.map_err(|error| not_connected(address, error))?;
+            connection
+                .log_in(security, sasl, deadline)
+                .await
+                .map_err(|error| not_connected(address, error))?;
         }
         Ok(connection)
     }

@@ -234,9 +234,8 @@ fn decode_guarded<T: Decodable>(
     let decoded = T::decode(&mut guarded, version).map_err(|error| malformed(what, &error));
     match (guarded.verdict(), decoded) {
         (Verdict::Excessive, _) => Err(WireError::TooManyElements { what }),
-        (Verdict::Altered, Ok(_)) => {
-            T::decode(&mut bytes.clone(), version).map_err(|error| malformed(what, &error))
-        }
+        (Verdict::Altered, Ok(_)) => T::decode(&mut GuardedBytes::trusted(bytes.clone(), fields), version)
+            .map_err(|error| malformed(what, &error)),
         (_, decoded) => decoded,
     }
 }

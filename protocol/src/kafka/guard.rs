@@ -40,6 +40,8 @@ pub(super) enum Verdict {
 pub(super) struct GuardedBytes {
     rest: Bytes,
     flexible: bool,
+    /// Whether a first pass has shown that every array's length is true.
+    is_trusted: bool,
     /// How many more fields may be read.
     fields_left: usize,
     /// The last number, if it was capped.
@@ -70,12 +72,18 @@ impl GuardedBytes {
         Self {
             rest: bytes,
             flexible,
+            is_trusted: false,
             fields_left: fields,
             capped: None,
             altered: false,
             excessive: false,
             varint: Varint::default(),
         }
+    }
+
+    /// Caps nothing. A second pass over plain `Bytes` would compile every decoder twice.
+    pub(super) fn trusted(bytes: Bytes, fields: usize) -> Self {
+        Self { is_trusted: true, ..Self::new(bytes, false, fields) }
     }
 
     /// The unread bytes.
@@ -121,7 +129,7 @@ impl GuardedBytes {
     /// The number to return for `announced`, which may be a length.
     fn cap(&mut self, announced: usize) -> usize {
         let left = self.rest.len();
-        if announced <= HARMLESS.max(left.min(ELEMENTS_LIMIT)) {
+        if self.is_trusted || announced <= HARMLESS.max(left.min(ELEMENTS_LIMIT)) {
             return announced;
         }
         let served = (left + 1).clamp(HARMLESS, ELEMENTS_LIMIT);
