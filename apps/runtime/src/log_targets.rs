@@ -10,8 +10,12 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos::mirror", "loggos_mirror"),
     ("loggos::systemd", "loggos_runtime::systemd"),
     ("loggos::tools", "loggos_tools"),
+    ("loggos_broker::authentication", "loggos_control::authentication"),
+    ("loggos_broker::client_metrics", "loggos_control::client_metrics"),
+    ("loggos_broker::controller", "loggos_control::controller"),
     ("loggos_broker::duplicate_id", "loggos_broker::lifecycle::duplicate_id"),
-    ("loggos_broker::group::ownership::upkeep", "loggos_broker::group::ownership::maintenance"),
+    ("loggos_broker::group", "loggos_control::group"),
+    ("loggos_broker::group::ownership::upkeep", "loggos_control::group::ownership::maintenance"),
     ("loggos_broker::handover", "loggos_broker::lifecycle::controlled_shutdown"),
     ("loggos_broker::identity", "loggos_broker::lifecycle::identity"),
     ("loggos_broker::joining", "loggos_broker::lifecycle::join"),
@@ -19,9 +23,12 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos_broker::log", "loggos_log"),
     ("loggos_broker::log::dir::upkeep", "loggos_log::dir::maintenance"),
     ("loggos_broker::log::folders", "loggos_log::replica_dir"),
-    ("loggos_broker::refusal_log", "loggos_broker::rejection_log"),
+    ("loggos_broker::metadata", "loggos_control::metadata"),
+    ("loggos_broker::refusal_log", "loggos_control::rejection_log"),
     ("loggos_broker::registration", "loggos_broker::lifecycle::registration"),
     ("loggos_broker::replaced_directory", "loggos_broker::lifecycle::replaced_directory"),
+    ("loggos_broker::security", "loggos_control::security"),
+    ("loggos_broker::transaction", "loggos_control::transaction"),
 ];
 
 /// Joins `directives` into a filter, with a copy of each for the present paths of the modules that it

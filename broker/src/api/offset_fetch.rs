@@ -1,7 +1,7 @@
 //! OffsetFetch: what groups have committed. With `require_stable`, a partition whose offset stays pending
 //! gets an error (KIP-447).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
@@ -174,26 +174,6 @@ fn batched_topics(offsets: &FetchedOffsets, requested: Option<Requested>) -> Vec
             .with_partitions(partitions.collect())
     });
     topics.collect()
-}
-
-impl FetchedOffsets {
-    fn get(&self, topic: &TopicName, partition: i32) -> Result<Option<&OffsetRecord>, ErrorCode> {
-        let topic_partition = (topic.clone(), PartitionId::new(partition));
-        if self.unstable.contains(&topic_partition) {
-            return Err(ErrorCode::UNSTABLE_OFFSET_COMMIT);
-        }
-        Ok(self.offsets.get(&topic_partition))
-    }
-
-    fn all(&self) -> Requested {
-        let mut topics: BTreeMap<TopicName, Vec<i32>> = BTreeMap::new();
-        for ((topic, partition), _) in self.offsets.iter().filter(|(topic_partition, record)| {
-            record.is_committed() || self.unstable.contains(topic_partition)
-        }) {
-            topics.entry(topic.clone()).or_default().push(partition.raw());
-        }
-        topics.into_iter().collect()
-    }
 }
 
 /// Offset, leader epoch and metadata; -1 if nothing was committed.

@@ -1,0 +1,290 @@
+//! One listener's checks of certificates, passwords and tokens, and of whether an earlier result still holds.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::future::OptionFuture;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use loggos_trust::password::Password;
+use loggos_trust::sasl::{Mechanism, SaslError};
+use loggos_trust::stream::{Stream, handshake_advice};
+use loggos_trust::{Backoff, Mode, SERVER_ALPN, Subject, Trust, principal};
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use rustls::server::ClientHello;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+use super::outcome::{Basis, Failure, Grant};
+use super::revocations::Revocations;
+use super::settings::Settings;
+use super::tls::Tls;
+use super::users::Users;
+use crate::listeners::Protocol;
+use crate::rejection_log::{self, Kind, Reason};
+use crate::security::{Principal, Security};
+
+/// The shortest session, which a token gets that is valid only by the allowed clock skew.
+const SESSION_MIN_MS: i64 = 1000;
+/// The longest session. Clients overflow on much longer ones.
+const SESSION_MAX_MS: i64 = i32::MAX as i64;
+
+pub(super) struct Shared {
+    pub trust: Trust,
+    pub security: Arc<Security>,
+    pub users: Users,
+    pub revocations: Revocations,
+    pub backoff: Mutex<Backoff>,
+}
+
+pub struct Authenticator {
+    pub settings: Settings,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl Authenticator {
+    /// Performs the TLS handshake of a client that has begun one, and checks its certificate. A failure is
+    /// logged.
+    pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
+        let (stream, is_internal) =
+            self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
+        match self.check_certificate(stream.peer_certificates(), is_internal).await {
+            // On SASL_SSL a certificate only admits to the login.
+            Ok(grant) => Some((
+                stream,
+                grant.filter(|_| is_internal || self.settings.protocol != Some(Protocol::SaslSsl)),
+            )),
+            Err(failure) => {
+                self.reject(peer, None, "certificate", &failure).await;
+                None
+            }
+        }
+    }
+
+    /// Also returns whether the client requested, by ALPN, the cluster's internal TLS, which every listener
+    /// serves.
+    async fn handshake(&self, tcp: TcpStream) -> Result<(Stream, bool), Reason> {
+        let credentials = self.shared.trust.credentials();
+        let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
+        let internal = credentials.map(|credentials| credentials.server_config());
+        let fallback = public.as_ref().or(internal.as_ref()).ok_or_else(|| self.no_tls())?;
+        let is_internal = AtomicBool::new(false);
+        let choose = |hello: &ClientHello<'_>| {
+            let chosen = internal
+                .as_ref()
+                .filter(|_| hello.alpn().into_iter().flatten().any(|name| name == SERVER_ALPN));
+            is_internal.store(chosen.is_some(), Ordering::Relaxed);
+            Arc::clone(chosen.unwrap_or(fallback))
+        };
+        let accepted = Stream::accept_with(tcp, &choose).await;
+        match (accepted, is_internal.into_inner()) {
+            (_, false) if public.is_none() => Err(self.no_tls()),
+            (Ok(stream), is_internal) => Ok((stream, is_internal)),
+            (Err(error), _) => Err(handshake_failure(&error)),
+        }
+    }
+
+    fn no_tls(&self) -> Reason {
+        let remedy = match self.settings.protocol {
+            Some(protocol) if !protocol.has_tls() => {
+                format!("set security.protocol={} there", protocol.name())
+            }
+            Some(_) => "this server has no secret yet; give it --secret or ssl.keystore.location".to_owned(),
+            None => "set security.protocol=PLAINTEXT there, or start this server with --secure".to_owned(),
+        };
+        Reason::new(
+            Kind::Tls,
+            format_args!("it speaks TLS, which listener {} doesn't", self.settings.name),
+            remedy,
+        )
+    }
+
+    /// The principal of a chain that the handshake has verified.
+    async fn check_certificate(
+        &self,
+        chain: Vec<CertificateDer<'static>>,
+        is_internal: bool,
+    ) -> Result<Option<Grant>, Failure> {
+        let principal = match (self.identify(&chain), chain.first()) {
+            (Some(Subject::Server), _) => Principal::Server,
+            (Some(Subject::User { name, issued_at }), _) if !is_internal => {
+                self.shared.revocations.loaded().await;
+                if !self.shared.revocations.allows(&name, issued_at) {
+                    let remedy = "issue another with loggos user create --certificate";
+                    return Err(Failure::new("its certificate is revoked", remedy).of(&name));
+                }
+                Principal::user(&name)
+            }
+            _ if is_internal => {
+                return Err(Failure::new("it has no server certificate", "give it the cluster's secret"));
+            }
+            (Some(subject), _) => {
+                let what = format_args!("its certificate is that of {subject}, and doesn't count here");
+                let failure = Failure::new(what, "issue one with loggos user renew NAME --certificate");
+                return Err(Failure { user: subject.user_name().map(str::to_owned), ..failure });
+            }
+            (_, Some(leaf)) if self.settings.protocol != Some(Protocol::SaslSsl) => {
+                return Ok(Some(Grant::new(self.map_subject(leaf)?, Basis::Truststore(chain))));
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(Grant::by_certificate(principal, chain)))
+    }
+
+    fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
+        self.shared.security.identify(chain)
+    }
+
+    /// The user of a certificate from the truststore's authorities.
+    fn map_subject(&self, leaf: &[u8]) -> Result<Principal, Failure> {
+        // A resumed TLS session skips the verification, and may outlive the certificate.
+        let is_valid = self.settings.tls.as_ref().is_some_and(Tls::has_truststore)
+            && principal::validity(leaf)
+                .is_some_and(|seconds| seconds.contains(&(clock::now().raw() / 1000)));
+        let subject = principal::subject(leaf).filter(|_| is_valid);
+        let subject =
+            subject.ok_or_else(|| Failure::new("its certificate is not valid", "issue it another"))?;
+        let user = self.settings.mapping.apply(&subject).ok_or_else(|| {
+            Failure::new(
+                format_args!("no rule names a user for '{subject}'"),
+                "extend ssl.principal.mapping.rules",
+            )
+        })?;
+        Ok(Principal::user(&user))
+    }
+
+    /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
+    pub async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
+        if !self.settings.mechanisms.contains_key(&Mechanism::Plain) {
+            return Err(Failure::new("it sent a password", "add PLAIN to sasl.enabled.mechanisms"));
+        }
+        match self.settings.fixed_users.get(user) {
+            Some(fixed) if *fixed == password => Ok(Grant::new(Principal::user(user), Basis::Fixed)),
+            Some(_) => Err(Failure::from(SaslError::WrongProof).of(user)),
+            None => self.shared.users.check_password(user, password).await,
+        }
+    }
+
+    pub async fn check_token(&self, token: &str) -> Result<Grant, Failure> {
+        let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
+        let issuer =
+            self.settings.issuer.as_ref().ok_or_else(|| Failure::new("no OAuth issuer is set", remedy))?;
+        let claims = issuer
+            .validate(token, clock::now().raw() / 1000)
+            .await
+            .map_err(|error| Failure::new(&error, error.remedy()))?;
+        let left_ms = claims.expires.saturating_mul(1000).saturating_sub(clock::now().raw());
+        let left = Duration::from_millis(left_ms.clamp(SESSION_MIN_MS, SESSION_MAX_MS).unsigned_abs());
+        Ok(Grant {
+            expires: Some(Instant::now() + left),
+            ..Grant::new(Principal::user(&claims.subject), Basis::Fixed)
+        })
+    }
+
+    pub fn users(&self) -> &Users {
+        &self.shared.users
+    }
+
+    /// Every failed check must end here: it logs and audits the failure, and waits for the address's delay.
+    pub async fn reject(
+        &self,
+        peer: SocketAddr,
+        client_id: Option<&str>,
+        mechanism: &str,
+        failure: &Failure,
+    ) {
+        let Failure { what, remedy, user, code } = failure;
+        let for_user = user.as_ref().map(|user| format!(" for user '{user}'")).unwrap_or_default();
+        let kind = if *code == ErrorCode::SASL_AUTHENTICATION_FAILED { Kind::Login } else { Kind::Sasl };
+        rejection_log::report(peer, client_id, &Reason::new(kind, format_args!("{what}{for_user}"), remedy));
+        self.shared.security.audit.login_failed(peer, &self.settings.name, mechanism, user.as_deref());
+        let delay = self.shared.backoff.lock().failed(peer.ip(), self.settings.failure_delay, Instant::now());
+        tokio::time::sleep(delay).await;
+    }
+
+    /// Why a grant no longer holds.
+    pub fn withdrawal(&self, grant: &Grant) -> Option<&'static str> {
+        match &grant.basis {
+            Basis::Fixed => None,
+            Basis::OpenMode => self.mode_change(),
+            Basis::Credential(hash, credential) => {
+                let is_current =
+                    self.users().credential(grant.principal.name(), *hash).as_ref() == Some(credential);
+                (!is_current).then_some("its password was changed or deleted")
+            }
+            Basis::Certificate(chain) => match self.identify(chain) {
+                Some(Subject::Server) => None,
+                Some(Subject::User { name, issued_at })
+                    if self.shared.revocations.allows(&name, issued_at) =>
+                {
+                    None
+                }
+                _ => Some("its certificate is no longer valid"),
+            },
+            Basis::Truststore(chain) => {
+                let is_trusted = self.settings.tls.as_ref().is_some_and(|tls| tls.trusts(chain));
+                (!is_trusted).then_some("the truststore no longer accepts its certificate")
+            }
+        }
+    }
+
+    fn mode_change(&self) -> Option<&'static str> {
+        (self.shared.trust.mode() == Mode::Required).then_some("the cluster now requires TLS and a login")
+    }
+
+    /// What admits a client of a listener that requires a certificate besides the login.
+    pub fn admission(&self, stream: &Stream) -> Option<Grant> {
+        let is_required = self.settings.protocol == Some(Protocol::SaslSsl)
+            && self.settings.tls.as_ref().is_some_and(Tls::requires_certificate);
+        let chain = is_required.then(|| stream.peer_certificates()).filter(|chain| !chain.is_empty())?;
+        let basis = if self.identify(&chain).is_some() { Basis::Certificate } else { Basis::Truststore };
+        Some(Grant::new(Principal::Unauthenticated, basis(chain)))
+    }
+
+    /// Waits until a grant is withdrawn or expires. For streaming responses, during which the client can't
+    /// log in again.
+    pub async fn ended(&self, grant: &Grant, is_encrypted: bool) {
+        let withdrawn = self.withdrawn(grant, is_encrypted);
+        match grant.expires {
+            Some(expiry) => _ = tokio::time::timeout_at(expiry.into(), withdrawn).await,
+            None => _ = withdrawn.await,
+        }
+    }
+
+    /// Waits until a connection with this grant may not go on, and says why.
+    pub async fn withdrawn(&self, grant: &Grant, is_encrypted: bool) -> &'static str {
+        let Shared { trust, security, revocations, .. } = &*self.shared;
+        let (mut modes, mut users, mut revoked) =
+            (trust.changes(), security.store.changes(), revocations.changes());
+        let tls = self.settings.tls.as_ref().filter(|_| matches!(grant.basis, Basis::Truststore(_)));
+        let mut reloads = tls.map(Tls::changes);
+        let needs_open_mode = !is_encrypted && self.settings.protocol.is_none();
+        loop {
+            if let Some(why) =
+                self.withdrawal(grant).or_else(|| self.mode_change().filter(|_| needs_open_mode))
+            {
+                return why;
+            }
+            // `self` keeps all senders alive.
+            tokio::select! {
+                _ = modes.changed() => {}
+                _ = users.changed(), if matches!(grant.basis, Basis::Credential(..)) => {}
+                _ = revoked.changed(), if matches!(grant.basis, Basis::Certificate(_)) => {}
+                Some(_) = OptionFuture::from(reloads.as_mut().map(watch::Receiver::changed)) => {}
+            }
+        }
+    }
+}
+
+fn handshake_failure(error: &std::io::Error) -> Reason {
+    let (what, remedy) = handshake_advice(error);
+    Reason::new(Kind::Tls, what, remedy)
+}
+
+/// Logs a TLS handshake that failed where there is no [`Authenticator`].
+pub fn log_failed_handshake(peer: SocketAddr, error: &std::io::Error) {
+    rejection_log::report(peer, None, &handshake_failure(error));
+}

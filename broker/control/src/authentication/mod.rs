@@ -1,0 +1,105 @@
+//! Authenticates clients, for Kafka's listeners and the HTTP port alike. Authorization is in `security`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `authenticator` | one listener's checks of certificates, passwords and tokens |
+//! | `settings`, `tls` | its configs; its certificates and their reload |
+//! | `reloadable` | store passwords and contents that follow their `@FILE` |
+//! | `users`, `revocations` | credentials and revoked certificates in the registry |
+//! | `outcome` | grants and failures |
+
+mod authenticator;
+mod outcome;
+mod reloadable;
+mod revocations;
+mod settings;
+mod tls;
+mod users;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_registry::Registry;
+use loggos_trust::Trust;
+use tokio::sync::Notify;
+
+use crate::security::Security;
+use authenticator::Shared;
+pub use authenticator::{Authenticator, log_failed_handshake};
+pub use outcome::Basis;
+pub use outcome::{Failure, Grant};
+pub use reloadable::Reloadable;
+pub use revocations::revoke_certificates;
+pub use settings::AuthenticationConfigError;
+pub use settings::Settings;
+pub use users::{NAME_BYTES_MAX, credential_in};
+
+/// How often the files of keystores and truststores are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+pub struct Authentication {
+    /// Those of the listeners in order, and then the HTTP port's.
+    all: Vec<Arc<Authenticator>>,
+    shared: Arc<Shared>,
+    reload: Notify,
+}
+
+impl Authentication {
+    pub fn new(settings: Vec<Settings>, trust: Trust, security: Arc<Security>, registry: Registry) -> Self {
+        let shared = Arc::new(Shared {
+            users: users::Users::new(security.store.clone(), registry, trust.clone()),
+            revocations: Default::default(),
+            backoff: Default::default(),
+            trust,
+            security,
+        });
+        let all = settings
+            .into_iter()
+            .map(|settings| Arc::new(Authenticator { settings, shared: Arc::clone(&shared) }));
+        Self { all: all.collect(), shared, reload: Notify::new() }
+    }
+
+    pub fn listeners(&self) -> &[Arc<Authenticator>] {
+        &self.all[..self.all.len() - 1]
+    }
+
+    pub fn http(&self) -> &Authenticator {
+        &self.all[self.all.len() - 1]
+    }
+
+    /// Whether the configs of some Kafka listener let anonymous clients in.
+    pub fn admits_anonymous(&self) -> bool {
+        self.listeners().iter().any(|listener| listener.settings.admits_anonymous())
+    }
+
+    /// Checks the keystores and truststores for changes now.
+    pub fn reload_certificates(&self) {
+        self.reload.notify_one();
+    }
+
+    /// Keeps certificates, issuers' keys and revocations current. Never returns.
+    pub async fn run(self: Arc<Self>, registry: Registry) {
+        let issuers = self.all.iter().filter_map(|one| Some(one.settings.issuer.as_ref()?.keep_fresh()));
+        let issuers = join_all(issuers.collect::<Vec<_>>());
+        let revocations = async {
+            let mut changes = self.shared.trust.changes();
+            while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
+            self.shared.revocations.follow(&registry).await;
+        };
+        tokio::join!(issuers, revocations, self.follow_stores());
+    }
+
+    async fn follow_stores(self: &Arc<Self>) {
+        while self.with_stores().next().is_some() {
+            let this = Arc::clone(self);
+            let _ = tokio::task::spawn_blocking(move || this.with_stores().for_each(tls::Tls::reload)).await;
+            let _ = tokio::time::timeout(RELOAD_INTERVAL, self.reload.notified()).await;
+        }
+    }
+
+    fn with_stores(&self) -> impl Iterator<Item = &tls::Tls> {
+        let all = self.all.iter().filter_map(|one| one.settings.tls.as_ref());
+        all.filter(|tls| tls.has_keystore || tls.has_truststore())
+    }
+}

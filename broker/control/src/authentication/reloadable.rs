@@ -1,0 +1,54 @@
+//! The static configs, with the values of TLS stores read again from their `@FILE`. A store that is replaced
+//! together with its password can then be opened.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use loggos_trust::keystore::{Problem, StoreError, read_text};
+
+use loggos_config::keys::listener;
+use loggos_config::{Configs, Key};
+
+/// The configs that hold a store's password or content. The JAAS config has those of the OAuth issuer's
+/// truststore.
+const FOLLOWED: [&Key; 7] = [
+    listener::ssl_keystore_password,
+    listener::ssl_key_password,
+    listener::ssl_truststore_password,
+    listener::ssl_keystore_key,
+    listener::ssl_keystore_certificate_chain,
+    listener::ssl_truststore_certificates,
+    listener::sasl_jaas_config,
+];
+
+pub struct Reloadable {
+    /// The values at the start.
+    pub start: Configs,
+    files: BTreeMap<String, PathBuf>,
+}
+
+impl Reloadable {
+    pub fn new(start: &Configs, files: &BTreeMap<String, PathBuf>) -> Self {
+        let followed = files.iter().map(|(name, path)| (name.to_ascii_lowercase(), path.clone()));
+        let files = followed.filter(|(name, _)| FOLLOWED.iter().any(|key| name.ends_with(key.name)));
+        Self { start: start.clone(), files: files.collect() }
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = PathBuf> {
+        self.files.values().cloned()
+    }
+
+    /// The configs as their files have them now. Blocks.
+    pub fn current(&self) -> Result<Configs, StoreError> {
+        let mut configs = self.start.clone();
+        // A pipe can't be read twice, and a file may be deleted once the server is up.
+        for (name, path) in self.files.iter().filter(|(_, path)| path.is_file()) {
+            let value = read_text(path).map_err(|error| StoreError::Unusable {
+                origin: format!("{name}=@{}", path.display()),
+                problem: Problem::Unreadable(error.to_string()),
+            })?;
+            configs.insert(name.clone(), value.expose().to_owned());
+        }
+        Ok(configs)
+    }
+}

@@ -1,0 +1,88 @@
+//! Revokes the client certificates of the cluster's authority by user: those issued before a time no longer
+//! count.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_protocol::registry::access::sanitize;
+use loggos_registry::{Registry, RegistryError, clock};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+const ROOT: &str = "/cluster/security/users";
+const NOT_BEFORE: &str = "not_before_ms";
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a client with a certificate waits for the first read.
+const LOAD_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The times by the paths of their nodes; `None` until they have been read.
+type Times = Option<BTreeMap<String, i64>>;
+
+#[derive(Default)]
+pub(super) struct Revocations(watch::Sender<Times>);
+
+impl Revocations {
+    /// Whether a certificate issued at this second is known to be in force.
+    pub fn allows(&self, user: &str, issued_at: i64) -> bool {
+        let is_later = |not_before: &i64| issued_at.saturating_mul(1000) >= *not_before;
+        self.0.borrow().as_ref().is_some_and(|times| times.get(&path(user)).is_none_or(is_later))
+    }
+
+    pub async fn loaded(&self) {
+        let _ = tokio::time::timeout(LOAD_DEADLINE, self.changes().wait_for(Option::is_some)).await;
+    }
+
+    pub fn changes(&self) -> watch::Receiver<Times> {
+        self.0.subscribe()
+    }
+
+    /// Follows the registry. Never returns.
+    pub async fn follow(&self, registry: &Registry) {
+        loop {
+            if let Err(error) = self.watch(registry).await {
+                tracing::debug!(%error, "can't read the revoked certificates; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn watch(&self, registry: &Registry) -> Result<(), RegistryError> {
+        let mut watch = registry.session().watch_tree(ROOT).await?;
+        let mut paths: Vec<_> =
+            registry.session().children(ROOT).await?.iter().map(|name| format!("{ROOT}/{name}")).collect();
+        let mut times = BTreeMap::new();
+        loop {
+            for (path, node) in registry.nodes(paths).await? {
+                match node.and_then(|node| record(&node.data)[NOT_BEFORE].as_i64()) {
+                    Some(time) => times.insert(path, time),
+                    None => times.remove(&path),
+                };
+            }
+            self.0.send_if_modified(|known| known.replace(times.clone()).as_ref() != Some(&times));
+            let Some(changed) = watch.changed().await else { return Ok(()) };
+            paths = vec![changed];
+        }
+    }
+}
+
+/// Revokes the certificates that a user has been issued so far. Certificates count in whole seconds, so one
+/// that is issued within the returned time is revoked too.
+pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Duration, RegistryError> {
+    let (path, now) = (path(user), clock::now().raw());
+    let rest_of_second = 1000 - now.rem_euclid(1000);
+    registry.create_parents(&path).await?;
+    registry.session().create_if_absent(&path, &[]).await?;
+    let node = registry.session().get(&path).await?.ok_or(RegistryError::Conflict)?;
+    let mut record = record(&node.data);
+    record[NOT_BEFORE] = record[NOT_BEFORE].as_i64().max(Some(now + rest_of_second)).into();
+    registry.session().set(&path, record.to_string().as_bytes(), Some(node.version)).await?;
+    Ok(Duration::from_millis(rest_of_second.unsigned_abs()))
+}
+
+fn path(user: &str) -> String {
+    format!("{ROOT}/{}", sanitize(user))
+}
+
+fn record(data: &[u8]) -> Value {
+    serde_json::from_slice(data).ok().filter(Value::is_object).unwrap_or_else(|| json!({"version": 1}))
+}

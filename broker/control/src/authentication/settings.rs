@@ -1,0 +1,292 @@
+//! One listener's TLS and SASL settings, read and checked before the broker joins its cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_trust::issuer::{Issuer, KeySource};
+use loggos_trust::jaas::{self, JaasError};
+use loggos_trust::jwt::Validator;
+use loggos_trust::keystore::{Problem, StoreError, TrustStore, system_certificates};
+use loggos_trust::password::Password;
+use loggos_trust::principal::{MappingRules, RuleError};
+use loggos_trust::sasl::Mechanism;
+use rustls::pki_types::CertificateDer;
+
+use super::Reloadable;
+use super::tls::{Tls, TlsError};
+use crate::listeners::{ListenerSpec, Protocol};
+use loggos_config::ClientAuth;
+use loggos_config::keys::{broker, listener as key};
+use loggos_config::scope::{self, Scope};
+
+/// The HTTP port's name in `listener.name.…`.
+const HTTP: &str = "HTTP";
+const ENABLED: &str = key::sasl_enabled_mechanisms.name;
+const ISSUER: &str = key::sasl_oauthbearer_expected_issuer.name;
+const AUDIENCE: &str = key::sasl_oauthbearer_expected_audience.name;
+const JWKS_URL: &str = key::sasl_oauthbearer_jwks_endpoint_url.name;
+const JAAS: &str = key::sasl_jaas_config.name;
+const CLIENT_AUTH: &str = key::ssl_client_auth.name;
+
+#[derive(Debug, thiserror::Error)]
+pub enum AuthenticationConfigError {
+    #[error("--set {config}: there is no listener '{listener}' in --set listeners")]
+    UnknownListener { config: String, listener: String },
+    #[error("listener {0}: {1}")]
+    Listener(String, #[source] Box<SettingsError>),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(
+        "TLS needs --secret, or ssl.keystore.location and, for client certificates, ssl.truststore.location"
+    )]
+    NoCertificates,
+    #[error("ssl.principal.mapping.rules: {0}")]
+    Rules(#[from] RuleError),
+    #[error("{JAAS}: {0}")]
+    Jaas(#[from] JaasError),
+    #[error("{ENABLED}: {0} is not one of {supported}", supported = Mechanism::ALL.map(Mechanism::name).join(", "))]
+    UnknownMechanism(String),
+    #[error("OAUTHBEARER needs {ISSUER}, so that tokens meant for others are refused")]
+    NoIssuer,
+    #[error("'{0}' is no https, http or file URL; set {JWKS_URL} to the issuer's keys")]
+    KeysUrl(String),
+    #[error("the OAuth issuer's truststore: {0}")]
+    IssuerTruststore(#[from] StoreError),
+}
+
+pub struct Settings {
+    pub name: Arc<str>,
+    /// `None` follows the cluster's mode.
+    pub protocol: Option<Protocol>,
+    pub is_inter_broker: bool,
+    /// The enabled mechanisms, each with the time that a login lasts.
+    pub mechanisms: BTreeMap<Mechanism, Option<Duration>>,
+    /// The largest frame before a login.
+    pub frame_limit: usize,
+    /// The listener's own limits, which apply besides the broker's.
+    pub max_connections: Option<usize>,
+    pub max_connection_creation_rate: Option<u32>,
+    pub(super) failure_delay: Duration,
+    pub(super) tls: Option<Tls>,
+    pub(super) mapping: MappingRules,
+    pub(super) fixed_users: BTreeMap<String, Password>,
+    pub(super) issuer: Option<Issuer>,
+}
+
+impl Settings {
+    /// The settings of each listener in order, and then the HTTP port's.
+    pub fn read_all(
+        configs: &Arc<Reloadable>,
+        listeners: &[ListenerSpec],
+        expects_secret: bool,
+    ) -> Result<Vec<Self>, AuthenticationConfigError> {
+        let http =
+            ListenerSpec { name: HTTP.to_owned(), ..ListenerSpec::default_at(([0; 4], 0).into(), None) };
+        let all = || listeners.iter().chain([&http]);
+        for (name, (listener, _)) in configs.start.keys().filter_map(|name| Some((name, scope::split(name)?)))
+        {
+            if !all().any(|spec| spec.name.eq_ignore_ascii_case(listener)) {
+                return Err(AuthenticationConfigError::UnknownListener {
+                    config: name.clone(),
+                    listener: listener.to_owned(),
+                });
+            }
+        }
+        let mut read: Vec<Self> = Vec::new();
+        for spec in all() {
+            let issuers = || read.iter().filter_map(|settings| settings.issuer.as_ref());
+            let audience_is_optional = issuers().any(|issuer| issuer.validator().audiences.is_empty());
+            let settings = Self::read(spec, configs, audience_is_optional).and_then(|settings| {
+                let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
+                match lacks_certificates && spec.protocol.is_some() && !expects_secret {
+                    true => Err(SettingsError::NoCertificates),
+                    false => Ok(settings),
+                }
+            });
+            read.push(
+                settings
+                    .map_err(|error| AuthenticationConfigError::Listener(spec.name.clone(), error.into()))?,
+            );
+        }
+        Ok(read)
+    }
+
+    /// The HTTP port takes tokens without an audience by default only if `audience_is_optional` on a Kafka
+    /// listener.
+    fn read(
+        spec: &ListenerSpec,
+        configs: &Arc<Reloadable>,
+        audience_is_optional: bool,
+    ) -> Result<Self, SettingsError> {
+        let scope = Scope::new(&configs.start, &spec.name);
+        let config = scope.config();
+        // The general setting doesn't apply where clients have another way to log in (KIP-684).
+        let own_client_auth = scope.listener_override(key::ssl_client_auth);
+        let client_auth = match spec.protocol {
+            Some(Protocol::SaslSsl) => own_client_auth.unwrap_or(ClientAuth::None),
+            None if spec.name == HTTP => own_client_auth.unwrap_or(ClientAuth::Requested),
+            _ => config.ssl_client_auth,
+        };
+        let own_mechanisms: Option<Vec<String>> = scope.listener_override(key::sasl_enabled_mechanisms);
+        let oauth = scope.for_mechanism(Mechanism::OAuthBearer.name());
+        let has_issuer = oauth.is_set(key::sasl_oauthbearer_expected_issuer);
+        let has_audience = oauth.is_set(key::sasl_oauthbearer_expected_audience);
+        let tls =
+            spec.protocol.is_none_or(Protocol::has_tls).then(|| Tls::load(&spec.name, configs, client_auth));
+        let enabled = match spec.protocol {
+            Some(protocol) if !protocol.has_sasl() => Vec::new(),
+            None if spec.name == HTTP && own_mechanisms.is_none() => {
+                default_mechanisms(has_issuer && (has_audience || audience_is_optional))
+            }
+            _ if config.sasl_enabled_mechanisms.is_empty() => default_mechanisms(
+                has_issuer || has_audience || oauth.is_set(key::sasl_oauthbearer_jwks_endpoint_url),
+            ),
+            _ => {
+                config.sasl_enabled_mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?
+            }
+        };
+        let issuer = enabled.contains(&Mechanism::OAuthBearer).then(|| issuer(spec, configs));
+        let lifetime =
+            |mechanism: Mechanism| scope.for_mechanism(mechanism.name()).config().connections_max_reauth;
+        Ok(Self {
+            name: spec.name.as_str().into(),
+            protocol: spec.protocol,
+            is_inter_broker: spec.is_inter_broker,
+            mechanisms: enabled
+                .into_iter()
+                .map(|one| (one, Some(lifetime(one)).filter(|time| !time.is_zero())))
+                .collect(),
+            frame_limit: config.sasl_server_max_receive_size,
+            max_connections: scope.listener_override(broker::max_connections),
+            max_connection_creation_rate: scope.listener_override(broker::max_connection_creation_rate),
+            failure_delay: config.connection_failed_authentication_delay,
+            tls: tls.transpose()?,
+            mapping: config.ssl_principal_mapping_rules.parse()?,
+            fixed_users: fixed_users(scope.for_mechanism(Mechanism::Plain.name()))?,
+            issuer: issuer.transpose()?,
+        })
+    }
+
+    /// Whether its configs let clients in that neither log in nor have a certificate.
+    pub fn admits_anonymous(&self) -> bool {
+        match self.protocol {
+            None | Some(Protocol::Plaintext) => true,
+            Some(protocol) => {
+                !protocol.has_sasl() && !self.tls.as_ref().is_some_and(Tls::requires_certificate)
+            }
+        }
+    }
+}
+
+fn mechanism(name: &str) -> Result<Mechanism, SettingsError> {
+    Mechanism::from_name(name).ok_or_else(|| SettingsError::UnknownMechanism(name.to_owned()))
+}
+
+fn default_mechanisms(with_oauth: bool) -> Vec<Mechanism> {
+    Mechanism::ALL
+        .into_iter()
+        .filter(|mechanism| with_oauth || *mechanism != Mechanism::OAuthBearer)
+        .collect()
+}
+
+fn jaas_options(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError> {
+    Ok(scope.config().sasl_jaas_config.as_deref().map(jaas::parse).transpose()?.unwrap_or_default().options)
+}
+
+fn fixed_users(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError> {
+    let options = jaas_options(scope)?.into_iter();
+    Ok(options
+        .filter_map(|(key, password)| Some((key.strip_prefix("user_")?.to_owned(), password)))
+        .collect())
+}
+
+/// The truststore among the options of the OAUTHBEARER module, where Kafka has the issuer's.
+fn issuer_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreError> {
+    let options = jaas_options(scope).map_err(|error| StoreError::Unusable {
+        origin: JAAS.to_owned(),
+        problem: Problem::Unreadable(error.to_string()),
+    })?;
+    TrustStore::from_config(&|name| Some(options.get(name)?.expose().to_owned()))
+}
+
+fn listener_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreError> {
+    TrustStore::from_config(&|name| scope.store_setting(name).map(str::to_owned))
+}
+
+/// The issuer's own truststore, or else the listener's together with the system's authorities.
+fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateDer<'static>>, StoreError> {
+    let configs = configs.current()?;
+    let scope = Scope::new(&configs, listener).for_mechanism(Mechanism::OAuthBearer.name());
+    match (issuer_truststore(scope)?, listener_truststore(scope)?) {
+        (Some(own), _) => own.certificates(),
+        (None, Some(shared)) => Ok([shared.certificates()?, system_certificates()].concat()),
+        (None, None) => Ok(Vec::new()),
+    }
+}
+
+fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
+    let (listener, scope) =
+        (&spec.name, Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name()));
+    let config = scope.config();
+    let issuer = config
+        .sasl_oauthbearer_expected_issuer
+        .filter(|issuer| !issuer.is_empty())
+        .ok_or(SettingsError::NoIssuer)?;
+    if config.sasl_oauthbearer_expected_audience.is_empty() {
+        tracing::warn!(
+            listener,
+            "{AUDIENCE} is not set, so all of the issuer's tokens without an audience log in"
+        );
+    }
+    let url = config.sasl_oauthbearer_jwks_endpoint_url.as_deref().unwrap_or(&issuer);
+    match url.split_once(':') {
+        Some(("https" | "file", _)) => {}
+        Some(("http", _)) => {
+            tracing::warn!(url, "the OAuth issuer's keys are fetched without TLS; prefer https")
+        }
+        _ => return Err(SettingsError::KeysUrl(url.to_owned())),
+    }
+    let requests_certificates_by_default = spec.protocol.is_none() && !scope.is_set(key::ssl_client_auth);
+    if url.starts_with("https:")
+        && requests_certificates_by_default
+        && issuer_truststore(scope)?.is_none()
+        && let Some(truststore) = listener_truststore(scope)?
+    {
+        tracing::warn!(
+            listener,
+            "every client certificate from the authorities in {truststore} logs in; if they are meant for the \
+             OAuth issuer only, name that file among the options of {JAAS} instead, or else set {CLIENT_AUTH}"
+        );
+    }
+    issuer_roots(configs, listener)?;
+    let (configs, listener) = (Arc::clone(configs), listener.clone());
+    let source = KeySource {
+        jwks_url: config.sasl_oauthbearer_jwks_endpoint_url,
+        roots: Arc::new(move || issuer_roots(&configs, &listener)),
+        refresh_interval: config.sasl_oauthbearer_jwks_endpoint_refresh,
+    };
+    let validator = Validator {
+        issuer,
+        audiences: config.sasl_oauthbearer_expected_audience,
+        subject_claim: config.sasl_oauthbearer_sub_claim_name,
+        clock_skew: config.sasl_oauthbearer_clock_skew_seconds,
+    };
+    Ok(Issuer::new(validator, source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_config_prefix_can_name_every_mechanism() {
+        let mut names = Mechanism::ALL.map(Mechanism::name);
+        names.sort_unstable();
+        assert_eq!(names, scope::MECHANISMS);
+    }
+}

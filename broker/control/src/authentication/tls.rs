@@ -1,0 +1,238 @@
+//! One listener's TLS: its keystore and truststore, reloaded when their files or their passwords' change,
+//! with the cluster's authority beside them. Open connections keep the certificate that they began with.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use loggos_trust::Credentials;
+use loggos_trust::keystore::{FileWatch, KeyPair, KeyStore, StoreError, TrustStore};
+use loggos_trust::verifier::ClientVerifier;
+use parking_lot::Mutex;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ResolvesServerCert;
+use rustls::sign::SingleCertAndKey;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
+use tokio::sync::watch;
+
+use super::Reloadable;
+use loggos_config::scope::Scope;
+use loggos_config::{ClientAuth, Configs, ListenerConfig};
+
+loggos_metrics::declare! {
+    CERTIFICATE_EXPIRES_SECONDS: Gauge(Seconds) = "loggos_certificate_expires_seconds",
+        "Seconds until the certificate in a listener's keystore expires";
+}
+
+/// A warning is logged when a certificate has no more than so many days left.
+const WARNING_DAYS: [u64; 4] = [0, 1, 7, 30];
+const DAY_SECONDS: u64 = 24 * 3600;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("ssl.enabled.protocols and ssl.cipher.suites leave nothing of TLSv1.2 and TLSv1.3 with {0}")]
+    NoCipherSuite(String),
+}
+
+pub(super) struct Tls {
+    listener: String,
+    configs: Arc<Reloadable>,
+    pub has_keystore: bool,
+    /// Its setting and file.
+    truststore: Option<String>,
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    client_auth: ClientAuth,
+    current: Mutex<Loaded>,
+    reloads: Mutex<Reloads>,
+    changes: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct Loaded {
+    pair: Option<KeyPair>,
+    trusted: Vec<CertificateDer<'static>>,
+    /// Of `trusted` alone.
+    verifier: Option<Arc<ClientVerifier>>,
+    /// Built on demand, for `credentials`.
+    config: Option<Arc<ServerConfig>>,
+    credentials: Option<Arc<Credentials>>,
+    warned_days: Option<u64>,
+}
+
+struct Reloads {
+    files: FileWatch,
+    /// A failed reload is repeated, as a certificate may only be not valid yet, but logged once.
+    failure: Option<StoreError>,
+}
+
+impl Tls {
+    pub fn load(
+        listener: &str,
+        configs: &Arc<Reloadable>,
+        client_auth: ClientAuth,
+    ) -> Result<Self, TlsError> {
+        let (keystore, truststore) = stores(&configs.start, listener)?;
+        let files =
+            keystore.iter().flat_map(KeyStore::files).chain(truststore.iter().flat_map(TrustStore::files));
+        let files = FileWatch::new(files.chain(configs.files()).collect());
+        let tls = Self {
+            listener: listener.to_owned(),
+            configs: Arc::clone(configs),
+            has_keystore: keystore.is_some(),
+            truststore: truststore.map(|store| store.to_string()),
+            builder: builder(&Scope::new(&configs.start, listener).config())?,
+            client_auth,
+            current: Mutex::default(),
+            reloads: Mutex::new(Reloads { files, failure: None }),
+            changes: watch::Sender::default(),
+        };
+        tls.read_stores()?;
+        Ok(tls)
+    }
+
+    pub const fn has_truststore(&self) -> bool {
+        self.truststore.is_some()
+    }
+
+    pub fn requires_certificate(&self) -> bool {
+        self.client_auth == ClientAuth::Required
+    }
+
+    /// Whether the current truststore accepts this client chain now.
+    pub fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let verifier = self.current.lock().verifier.clone();
+        verifier.is_some_and(|verifier| verifier.truststore_accepts(chain, UnixTime::now()))
+    }
+
+    /// Notifies of each change of the truststore's certificates.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// The config for a new connection; `None` without a certificate, or without an authority for required
+    /// ones.
+    pub fn config(&self, credentials: Option<&Arc<Credentials>>) -> Option<Arc<ServerConfig>> {
+        let mut current = self.current.lock();
+        if current.config.is_none()
+            || current.credentials.as_ref().map(Arc::as_ptr) != credentials.map(Arc::as_ptr)
+        {
+            current.credentials = credentials.cloned();
+            current.config = self.build(&current).map(Arc::new);
+        }
+        current.config.clone()
+    }
+
+    fn build(&self, loaded: &Loaded) -> Option<ServerConfig> {
+        let certificates: Arc<dyn ResolvesServerCert> = match &loaded.pair {
+            Some(pair) => Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified))),
+            None => loaded.credentials.as_ref()?.certificates(),
+        };
+        let own = loaded.credentials.iter().flat_map(|credentials| credentials.authority().roots());
+        let own: Vec<_> = own.cloned().collect();
+        if self.requires_certificate() && own.is_empty() && loaded.trusted.is_empty() {
+            return None;
+        }
+        let builder = match self.client_auth {
+            ClientAuth::None => self.builder.clone().with_no_client_auth(),
+            _ => self.builder.clone().with_client_cert_verifier(self.verifier(&own, &loaded.trusted)),
+        };
+        Some(builder.with_cert_resolver(certificates))
+    }
+
+    fn verifier(
+        &self,
+        own: &[CertificateDer<'_>],
+        trusted: &[CertificateDer<'static>],
+    ) -> Arc<ClientVerifier> {
+        Arc::new(ClientVerifier::new(own, trusted, self.truststore.clone(), self.requires_certificate()))
+    }
+
+    /// Takes each store that is usable, so that a broken keystore does not keep a removed authority trusted.
+    fn read_stores(&self) -> Result<(), StoreError> {
+        let (keystore, truststore) = stores(&self.configs.current()?, &self.listener)?;
+        let keys =
+            keystore.map_or(Ok(()), |store| store.load(SystemTime::now()).map(|pair| self.set_pair(pair)));
+        let trust = truststore.map_or(Ok(()), |store| store.certificates().map(|all| self.set_trusted(all)));
+        keys.and(trust)
+    }
+
+    fn set_pair(&self, pair: KeyPair) {
+        let mut current = self.current.lock();
+        if current.pair.as_ref().is_none_or(|old| old.certified.cert != pair.certified.cert) {
+            (current.pair, current.config, current.warned_days) = (Some(pair), None, None);
+        }
+    }
+
+    fn set_trusted(&self, trusted: Vec<CertificateDer<'static>>) {
+        let (verifier, mut current) = (self.verifier(&[], &trusted), self.current.lock());
+        if current.trusted != trusted {
+            // A new config also drops the TLS sessions that clients could resume.
+            (current.trusted, current.verifier, current.config) = (trusted, Some(verifier), None);
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Reads the stores again if their files have changed, and reports the certificate's remaining time.
+    /// Blocks.
+    pub fn reload(&self) {
+        let (mut reloads, listener) = (self.reloads.lock(), &self.listener);
+        if reloads.files.changed() || reloads.failure.is_some() {
+            let failure = self.read_stores().err();
+            match &failure {
+                None => tracing::info!(listener, "reloaded the listener's certificates"),
+                Some(_) if failure == reloads.failure => {}
+                Some(error) => {
+                    tracing::error!(listener, %error, "can't reload the listener's certificates; keeping the old ones")
+                }
+            }
+            reloads.failure = failure;
+        }
+        self.report_expiry();
+    }
+
+    fn report_expiry(&self) {
+        let Loaded { pair: Some(pair), warned_days, .. } = &mut *self.current.lock() else { return };
+        let left = pair.not_after.duration_since(SystemTime::now()).unwrap_or(Duration::ZERO).as_secs();
+        CERTIFICATE_EXPIRES_SECONDS.with([("listener", self.listener.clone())]).set(left as f64);
+        let days = WARNING_DAYS.into_iter().find(|days| left <= days * DAY_SECONDS);
+        if std::mem::replace(warned_days, days) != days && days.is_some() {
+            let when =
+                if left == 0 { "has expired".to_owned() } else { format!("expires in {} h", left / 3600) };
+            tracing::warn!(
+                listener = self.listener,
+                subject = pair.subject,
+                "the listener's certificate {when}; replace the keystore, which needs no restart"
+            );
+        }
+    }
+}
+
+fn stores(configs: &Configs, listener: &str) -> Result<(Option<KeyStore>, Option<TrustStore>), StoreError> {
+    let get = |name: &str| Scope::new(configs, listener).store_setting(name).map(str::to_owned);
+    Ok((KeyStore::from_config(&get)?, TrustStore::from_config(&get)?))
+}
+
+/// The versions and cipher suites that both the configs and rustls allow.
+fn builder(config: &ListenerConfig) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, TlsError> {
+    let lists = |names: &[String], name: &str| {
+        names.is_empty() || names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+    };
+    let name = |suite: &rustls::SupportedCipherSuite| {
+        suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
+    };
+    let mut provider = default_provider();
+    let supported: Vec<_> = provider.cipher_suites.iter().map(name).collect();
+    provider.cipher_suites.retain(|suite| lists(&config.ssl_cipher_suites, &name(suite)));
+    // A version without a suite would be negotiated, and then fail.
+    let versions = [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)].into_iter().filter(|(name, version)| {
+        lists(&config.ssl_enabled_protocols, name)
+            && provider.cipher_suites.iter().any(|suite| suite.version() == *version)
+    });
+    let versions: Vec<_> = versions.map(|(_, version)| version).collect();
+    ServerConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&versions)
+        .map_err(|_| TlsError::NoCipherSuite(supported.join(", ")))
+}

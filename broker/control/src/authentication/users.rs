@@ -1,0 +1,130 @@
+//! The users' SCRAM credentials, which also check the passwords of PLAIN and HTTP.
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use loggos_protocol::quota::ClientEntity;
+use loggos_protocol::registry::access;
+use loggos_protocol::registry::record::{ConfigRecord, Record};
+use loggos_registry::Registry;
+use loggos_trust::Trust;
+use loggos_trust::password::Password;
+use loggos_trust::sasl::scram::{Credential, Hash, ITERATIONS};
+use loggos_trust::sasl::{Mechanism, SaslError, nonce};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::outcome::{Failure, Grant};
+use crate::security::Store;
+use loggos_config::Configs;
+
+pub const NAME_BYTES_MAX: usize = 1024;
+/// How long a login waits for the registry. After that, this broker's copy decides.
+const SYNC_DEADLINE: Duration = Duration::from_millis(500);
+/// The most logins that read the registry at the same time. More would delay the broker's own session.
+const SYNCS_MAX: usize = 16;
+/// The most users whose last correct password is cached.
+const VERIFIED_MAX: usize = 10_000;
+
+/// Keys the hashes of verified passwords, and the decoys of a broker without the cluster secret.
+static PROCESS_KEY: LazyLock<String> = LazyLock::new(nonce);
+
+pub fn credential_in(configs: &Configs, hash: Hash) -> Option<Credential> {
+    configs.get(hash.mechanism().name())?.parse().ok()
+}
+
+pub struct Users {
+    store: Store,
+    registry: Registry,
+    trust: Trust,
+    syncs: Semaphore,
+    /// PBKDF2 gets one core at most.
+    hashing: Arc<Semaphore>,
+    verified: Mutex<HashMap<String, Verified>>,
+}
+
+/// A password that matched a credential.
+#[derive(Clone)]
+struct Verified {
+    hash: Hash,
+    credential: Credential,
+    keyed_hash: Vec<u8>,
+}
+
+impl Users {
+    pub(super) fn new(store: Store, registry: Registry, trust: Trust) -> Self {
+        let (syncs, hashing) = (Semaphore::new(SYNCS_MAX), Arc::new(Semaphore::new(1)));
+        Self { store, registry, trust, syncs, hashing, verified: Mutex::default() }
+    }
+
+    /// The credential in this broker's copy.
+    pub fn credential(&self, user: &str, hash: Hash) -> Option<Credential> {
+        credential_in(&self.store.user_config(user)?, hash)
+    }
+
+    /// What stands in for a missing credential.
+    pub fn decoy(&self, user: &str, hash: Hash) -> Credential {
+        let shared = self.trust.credentials().map(|credentials| credentials.secret().salt_key());
+        Credential::decoy(
+            hash,
+            shared.as_ref().map_or(PROCESS_KEY.as_bytes(), |key| key),
+            user,
+            *ITERATIONS.start(),
+        )
+    }
+
+    /// Brings this broker's copy of a user up to date. SCRAM sends the salt before it sees the proof, so this
+    /// can't wait for a failure. It takes as long for a user that doesn't exist.
+    pub async fn sync(&self, user: &str) {
+        if user.len() > NAME_BYTES_MAX {
+            return;
+        }
+        let latest = async {
+            let _turn = self.syncs.acquire().await;
+            self.registry.session().get_latest(&access::entity_path(&ClientEntity::user(user))).await
+        };
+        let Ok(Ok(node)) = tokio::time::timeout(SYNC_DEADLINE, latest).await else { return };
+        let latest = node.and_then(|node| ConfigRecord::from_bytes(&node.data).ok());
+        let latest = latest.map(|record| record.config).unwrap_or_default();
+        if Hash::ALL.into_iter().any(|hash| credential_in(&latest, hash) != self.credential(user, hash)) {
+            self.store.refresh().await;
+        }
+    }
+
+    pub(super) async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
+        let keyed_hash = Hash::Sha256.hmac(PROCESS_KEY.as_bytes(), password.expose().as_bytes());
+        if let Some(grant) = self.cached_grant(user, &keyed_hash) {
+            return Ok(grant);
+        }
+        self.sync(user).await;
+        let turn = Arc::clone(&self.hashing).acquire_owned().await;
+        // Many clients of one user tend to arrive together.
+        if let Some(grant) = self.cached_grant(user, &keyed_hash) {
+            return Ok(grant);
+        }
+        let known = Hash::ALL.map(|hash| (hash, self.credential(user, hash)));
+        let failure = match known {
+            [(_, None), (_, None)] => Failure::unknown_user(user, Mechanism::Plain),
+            _ => Failure::from(SaslError::WrongProof).of(user),
+        };
+        let candidates = known.map(|(hash, known)| (hash, known.unwrap_or_else(|| self.decoy(user, hash))));
+        let matching = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            candidates.into_iter().find(|(hash, credential)| credential.matches(*hash, password.expose()))
+        });
+        let (hash, credential) = matching.await.ok().flatten().ok_or(failure)?;
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_MAX {
+            verified.clear();
+        }
+        verified.insert(user.to_owned(), Verified { hash, credential: credential.clone(), keyed_hash });
+        Ok(Grant::by_credential(user, hash, credential))
+    }
+
+    fn cached_grant(&self, user: &str, keyed_hash: &[u8]) -> Option<Grant> {
+        let known = self.verified.lock().get(user).filter(|known| known.keyed_hash == keyed_hash)?.clone();
+        let current = self.credential(user, known.hash).filter(|current| *current == known.credential)?;
+        Some(Grant::by_credential(user, known.hash, current))
+    }
+}

@@ -1,0 +1,156 @@
+//! The clients that push to this broker: when each may push again, and its latest values. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_protocol::facts::ClientName;
+use loggos_protocol::kafka::ErrorCode;
+use uuid::Uuid;
+
+use super::otlp::Values;
+use super::subscription::{Client, Terms};
+
+/// Clients beyond this number are throttled.
+const INSTANCES_MAX: usize = 16_384;
+/// Values of all clients together. A push that would exceed it is acknowledged and dropped.
+const VALUES_MAX: usize = 65_536;
+/// Characters of a client id that are kept.
+const CLIENT_ID_MAX: usize = 255;
+/// A client is evicted after this many intervals of silence.
+const INTERVALS_KEPT: u32 = 3;
+/// The shortest time between two searches for silent clients.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub struct ClientReport {
+    pub name: ClientName,
+    pub metrics: Values,
+}
+
+/// The header of a push.
+#[derive(Clone, Copy, Debug)]
+pub struct Push {
+    pub subscription_id: i32,
+    pub terminating: bool,
+}
+
+#[derive(Debug, Default)]
+struct Instance {
+    next_push: Duration,
+    expires: Duration,
+    terminated: bool,
+    report: Option<ClientReport>,
+}
+
+impl Instance {
+    fn values(&self) -> usize {
+        self.report.as_ref().map_or(0, |report| report.metrics.len())
+    }
+}
+
+/// All clients that have pushed recently. Fetching a subscription leaves no state.
+#[derive(Debug, Default)]
+pub struct Instances {
+    by_id: BTreeMap<Uuid, Instance>,
+    values: usize,
+    next_sweep: Duration,
+}
+
+impl Instances {
+    /// Decides whether a push is read at all, with the errors in Kafka's order.
+    pub fn admit(&mut self, now: Duration, id: Uuid, terms: &Terms, push: Push) -> Result<(), ErrorCode> {
+        self.sweep(now);
+        let known = self.by_id.get(&id);
+        if id.is_nil() || known.is_some_and(|known| known.terminated) {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+        if known.map_or(self.by_id.len() >= INSTANCES_MAX, |known| now < known.next_push && !push.terminating)
+        {
+            return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
+        }
+        if push.subscription_id != terms.id() {
+            return Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID);
+        }
+        let instance = self.by_id.entry(id).or_default();
+        // Clients jitter their pushes by up to half an interval.
+        instance.next_push = now + terms.interval / 2;
+        instance.expires =
+            now + if push.terminating { SWEEP_INTERVAL } else { terms.interval * INTERVALS_KEPT };
+        instance.terminated = push.terminating;
+        Ok(())
+    }
+
+    /// Stores the values of an admitted push.
+    pub fn store(&mut self, client: &Client, metrics: Values) {
+        let Some(instance) = self.by_id.get_mut(&client.instance_id) else { return };
+        self.values -= instance.values();
+        instance.report =
+            (!instance.terminated && self.values + metrics.len() <= VALUES_MAX).then(|| ClientReport {
+                name: ClientName {
+                    client_id: crate::client_text::truncate(&client.client_id, CLIENT_ID_MAX),
+                    host: client.address.ip().to_string(),
+                },
+                metrics,
+            });
+        self.values += instance.values();
+    }
+
+    /// The latest push of each live client.
+    pub fn reports(&mut self, now: Duration) -> Vec<ClientReport> {
+        self.sweep(now);
+        self.by_id.values().filter_map(|instance| instance.report.clone()).collect()
+    }
+
+    fn sweep(&mut self, now: Duration) {
+        if now >= self.next_sweep {
+            self.by_id.retain(|_, instance| now < instance.expires);
+            self.values = self.by_id.values().map(Instance::values).sum();
+            self.next_sweep = now + SWEEP_INTERVAL;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::subscription::tests::client;
+    use super::*;
+
+    fn terms() -> Terms {
+        Terms { metrics: ["*".to_owned()].into(), interval: Duration::from_secs(60) }
+    }
+
+    fn valid() -> Push {
+        Push { subscription_id: terms().id(), terminating: false }
+    }
+
+    #[test]
+    fn pushes_are_rejected_in_kafkas_order() {
+        let mut instances = Instances::default();
+        let stale = Push { subscription_id: 0, ..valid() };
+        for (second, push, expected) in [
+            (0, valid(), Ok(())),
+            (1, stale, Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)),
+            (60, stale, Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)),
+            (61, valid(), Ok(())),
+            (62, Push { terminating: true, ..valid() }, Ok(())),
+            (63, stale, Err(ErrorCode::INVALID_REQUEST)),
+        ] {
+            let now = Duration::from_secs(second);
+            assert_eq!(instances.admit(now, Uuid::max(), &terms(), push), expected, "at {second} s");
+        }
+    }
+
+    #[test]
+    fn memory_is_bounded_and_freed_when_clients_fall_silent() {
+        let mut instances = Instances::default();
+        let metrics: Values = (0..8).map(|number| (number.to_string(), 1.0)).collect();
+        for client in (1..20_000).map(client) {
+            if instances.admit(Duration::ZERO, client.instance_id, &terms(), valid()).is_ok() {
+                instances.store(&client, metrics.clone());
+            }
+        }
+        assert_eq!((instances.by_id.len(), instances.values), (INSTANCES_MAX, VALUES_MAX));
+        assert!(instances.reports(Duration::from_secs(180)).is_empty());
+        assert_eq!((instances.by_id.len(), instances.values), (0, 0));
+    }
+}

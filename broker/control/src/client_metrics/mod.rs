@@ -1,0 +1,121 @@
+//! The metrics that clients push to brokers (KIP-714).
+//!
+//! | file | job |
+//! |---|---|
+//! | `subscription` | which metrics are requested from which clients |
+//! | `instances` | each client's state in the protocol, and its latest values |
+//! | `otlp` | the pushed payload |
+//! | `software` | the client versions that must not push |
+//!
+//! Subscriptions are stored in the registry. Values stay in the memory of the broker that received them.
+
+mod instances;
+mod otlp;
+mod software;
+pub mod subscription;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::facts::ClientName;
+use loggos_protocol::registry::path::{self, CLIENT_METRICS_CONFIGS as ROOT};
+use loggos_registry::{Registry, RegistryError};
+use parking_lot::{Mutex, MutexGuard};
+
+pub use instances::{Instances, Push};
+pub use otlp::Values;
+pub use otlp::decode;
+pub use software::can_push;
+use subscription::Subscription;
+
+use loggos_config::Configs;
+
+/// A subscription that was changed through another broker applies here after this long.
+const CACHE_AGE: Duration = Duration::from_secs(5);
+/// Later requests of the connection wait behind a refresh, so a slow registry is not waited for.
+const REFRESH_DEADLINE: Duration = Duration::from_millis(250);
+
+/// The subscriptions and the clients of one broker.
+pub struct ClientMetrics {
+    registry: Registry,
+    started: Instant,
+    cache: Mutex<Cache>,
+    instances: Mutex<Instances>,
+}
+
+struct Cache {
+    read_at: Option<Instant>,
+    subscriptions: Arc<[Subscription]>,
+}
+
+impl ClientMetrics {
+    pub fn new(registry: Registry) -> Self {
+        let cache = Cache { read_at: None, subscriptions: subscription::parse_all(&BTreeMap::new()).into() };
+        Self { registry, started: Instant::now(), cache: Mutex::new(cache), instances: Mutex::default() }
+    }
+
+    /// The latest values of each client id, with its instances combined.
+    pub fn by_client_id(&self) -> BTreeMap<String, Values> {
+        self.grouped(|name| name.client_id)
+    }
+
+    /// The same for each client id and host.
+    pub fn by_name(&self) -> BTreeMap<ClientName, Values> {
+        self.grouped(|name| name)
+    }
+
+    fn grouped<K: Ord>(&self, key: fn(ClientName) -> K) -> BTreeMap<K, Values> {
+        let mut groups = BTreeMap::<K, BTreeMap<String, Vec<f64>>>::new();
+        let reports = self.instances().reports(self.now());
+        for report in reports {
+            let group = groups.entry(key(report.name)).or_default();
+            report
+                .metrics
+                .into_iter()
+                .for_each(|(metric, value)| group.entry(metric).or_default().push(value));
+        }
+        groups.into_iter().map(|(key, samples)| (key, otlp::combine_all(samples))).collect()
+    }
+
+    pub fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub fn instances(&self) -> MutexGuard<'_, Instances> {
+        self.instances.lock()
+    }
+
+    /// Reads the subscriptions from the registry, by name, and applies them.
+    pub async fn reload(&self) -> Result<BTreeMap<String, Configs>, RegistryError> {
+        self.registry.session().sync().await?;
+        let mut stored = BTreeMap::new();
+        for child in self.registry.session().children(ROOT).await? {
+            let (configs, _) = self.registry.configs_at(&format!("{ROOT}/{child}")).await?;
+            // Kafka's tool deletes a subscription by deleting its configs.
+            stored.extend(
+                path::client_metrics_of(&child).filter(|_| !configs.is_empty()).map(|name| (name, configs)),
+            );
+        }
+        let subscriptions = subscription::parse_all(&stored).into();
+        *self.cache.lock() = Cache { read_at: Some(Instant::now()), subscriptions };
+        Ok(stored)
+    }
+
+    /// The current subscriptions; the last known ones while the registry does not respond.
+    pub async fn subscriptions(&self) -> Arc<[Subscription]> {
+        let is_stale = {
+            let mut cache = self.cache.lock();
+            let is_stale = cache.read_at.is_none_or(|at| at.elapsed() > CACHE_AGE);
+            if is_stale {
+                // One request refreshes for all, once there is something for the others to use.
+                cache.read_at = cache.read_at.map(|_| Instant::now());
+            }
+            is_stale
+        };
+        if is_stale && !matches!(tokio::time::timeout(REFRESH_DEADLINE, self.reload()).await, Ok(Ok(_))) {
+            tracing::debug!("can't read the client metrics subscriptions; using the last known ones");
+        }
+        Arc::clone(&self.cache.lock().subscriptions)
+    }
+}

@@ -1,0 +1,348 @@
+//! The controller's loop: it elects leaders, and completes reassignments and topic deletions. All of its work
+//! follows from the view, so a new controller resumes where the last one stopped.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use loggos_protocol::ids::{BrokerId, PartitionId};
+use loggos_registry::clock;
+use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryError};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::states::{Due, due_elections, new_state};
+use super::{balance, reassignment};
+use crate::metadata::{Metadata, TopicView, View};
+use loggos_config::{BrokerConfig, Configs};
+
+loggos_metrics::declare! {
+    ELECTIONS_TOTAL: Counter(Count) = "loggos_elections_total",
+        "Elections of partition leaders by this controller: clean, unclean, or with none_left to lead";
+}
+
+/// The pause after a failed registry request.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How often an unchanged view is processed again, to retry failed writes.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The most states in one registry write.
+const STATES_MAX: usize = 400;
+/// The most concurrent writes.
+const CHANGES_MAX: usize = 4;
+
+/// Runs for election, and does the controller's work while elected.
+pub struct Controller {
+    me: BrokerId,
+    registry: Registry,
+    metadata: Metadata,
+    start: Configs,
+}
+
+impl Controller {
+    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
+        Self { me, registry, metadata, start }
+    }
+
+    /// Runs until the task is aborted.
+    pub async fn run(self) {
+        let mut views = self.metadata.changes();
+        loop {
+            match self.registry.elect(self.me, clock::now().raw()).await {
+                Ok(Some(fence)) => {
+                    tracing::info!(broker = %self.me, epoch = fence.epoch, "this broker is the controller");
+                    self.lead(&fence, &mut views).await;
+                }
+                Ok(None) => {
+                    // Another broker is the controller: wait until it is gone.
+                    let gone = views.wait_for(|view| view.controller.is_none()).await.is_err();
+                    if gone {
+                        return;
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "no election now");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Works until another broker is elected or the session ends.
+    async fn lead(&self, fence: &Fence, views: &mut watch::Receiver<Arc<View>>) {
+        let mut generation = self.registry.generation();
+        generation.mark_unchanged();
+        // We may have been elected before our view shows it.
+        let seen = self.metadata.wait_for(RECHECK_INTERVAL, |view| view.controller == Some(self.me)).await;
+        if seen.is_none() {
+            return;
+        }
+        let mut balanced = Instant::now();
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            if view.controller != Some(self.me) {
+                return;
+            }
+            let configs = view.broker_config(self.me, &self.start);
+            let mut done = self.process(&view, &configs, fence).await;
+            let interval = configs.leader_imbalance_check_interval_seconds;
+            if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
+                balanced = Instant::now();
+                done = self.balance(&view, &configs, fence).await;
+            }
+            match done {
+                Ok(()) => {}
+                Err(Interrupted::Deposed) => {
+                    tracing::info!(broker = %self.me, "a newer controller has been elected");
+                    return;
+                }
+                Err(Interrupted::Registry(error)) => {
+                    tracing::warn!(%error, "a registry request of the controller failed; retrying")
+                }
+            }
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                _ = generation.changed() => return,
+                () = tokio::time::sleep(RECHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn process(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
+        // Elections go first, because clients wait for them.
+        let topics = || view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
+        let due: Vec<Due> =
+            topics().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
+        if !due.is_empty() {
+            let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
+            let without = due.len() - partitions;
+            let unclean = due.iter().filter(|one| is_unclean(view, &one.state)).count();
+            self.set_states(due, fence).await?;
+            for (outcome, count) in
+                [("clean", partitions - unclean), ("unclean", unclean), ("none_left", without)]
+            {
+                ELECTIONS_TOTAL.with([("outcome", outcome)]).increment(count as u64);
+            }
+            tracing::info!(partitions, without, "leaders elected");
+        }
+        for topic in topics() {
+            self.complete_reassignments(view, topic, fence).await?;
+        }
+        for name in &view.deletions {
+            match self.registry.delete_topic(name, fence).await {
+                // The broker that received the request is deleting too; if it stops, the next pass finishes.
+                Ok(()) | Err(RegistryError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves leaderships back to the preferred replicas of brokers whose imbalance is too high.
+    async fn balance(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
+        if !configs.auto_leader_rebalance_enable {
+            return Ok(());
+        }
+        let percentage = configs.leader_imbalance_per_broker_percentage;
+        let due: Vec<Due> = balance::due(view, percentage)
+            .into_iter()
+            .filter_map(|(topic, id, elected)| {
+                new_state(view, view.topics.get(&topic)?, id, elected, fence.epoch)
+            })
+            .map(|state| Due { state, checks: Vec::new() })
+            .collect();
+        if !due.is_empty() {
+            let partitions = due.len();
+            self.set_states(due, fence).await?;
+            tracing::info!(partitions, "preferred replicas lead again");
+        }
+        Ok(())
+    }
+
+    /// Writes states and waits until the view shows them, because an older view would repeat the writes.
+    async fn set_states(&self, mut due: Vec<Due>, fence: &Fence) -> Result<(), Interrupted> {
+        let mut chunks = Vec::new();
+        while !due.is_empty() {
+            chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));
+        }
+        let changes = chunks.into_iter().map(|chunk| async move {
+            let (states, checks): (Vec<NewState>, Vec<Vec<Op>>) =
+                chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
+            match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
+                // A state that a leader changed meanwhile is reconsidered with the next view.
+                Ok(fates) => Ok(states.into_iter().zip(fates).rfind(|(_, fate)| *fate == Fate::Written)),
+                Err(RegistryError::Refused { .. }) => Err(Interrupted::Deposed),
+                Err(error) => Err(error.into()),
+            }
+        });
+        let last: Vec<_> = futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).try_collect().await?;
+        self.metadata
+            .wait_for(RECHECK_INTERVAL, |view| last.iter().flatten().all(|(new, _)| shows(view, new)))
+            .await;
+        Ok(())
+    }
+
+    async fn complete_reassignments(
+        &self,
+        view: &View,
+        topic: &TopicView,
+        fence: &Fence,
+    ) -> Result<(), Interrupted> {
+        let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
+        let (mut changed, mut states): (BTreeMap<PartitionId, Assignment>, Vec<NewState>) =
+            Default::default();
+        for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning()) {
+            let Some(step) = reassignment::complete(partition, is_alive) else { continue };
+            changed.insert(*id, step.assignment);
+            states.extend(step.state.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
+        }
+        if changed.is_empty() {
+            return Ok(());
+        }
+        match self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, fence).await {
+            Ok(()) => {
+                tracing::info!(topic = %topic.name, partitions = changed.len(), "reassignments are complete");
+                Ok(())
+            }
+            Err(RegistryError::Refused { part: 0, .. }) => Err(Interrupted::Deposed),
+            // The topic changed concurrently, and the next view has the result.
+            Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+enum Interrupted {
+    /// Another broker is the controller.
+    Deposed,
+    Registry(RegistryError),
+}
+
+impl From<RegistryError> for Interrupted {
+    fn from(error: RegistryError) -> Self {
+        Self::Registry(error)
+    }
+}
+
+/// Whether `view` has this state or a later one, or has lost its partition.
+pub(super) fn shows(view: &View, new: &NewState) -> bool {
+    let partition = view.topic_by_id(new.topic_id).and_then(|topic| topic.partitions.get(&new.partition));
+    partition.and_then(|partition| partition.state_version).is_none_or(|version| version > new.version)
+}
+
+/// Whether the new leader may lack acknowledged records.
+fn is_unclean(view: &View, new: &NewState) -> bool {
+    let leader = new.state.leader;
+    let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
+    let before = before.filter(|before| before.state_version.is_some() && leader != BrokerId::NONE);
+    before.is_some_and(|before| {
+        !before.isr.contains(&leader)
+            && !before.elr.replicas.contains(&leader)
+            && !before.awaited.contains_key(&leader)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+    use std::pin::Pin;
+    use std::task::Poll;
+
+    use loggos_coordinator::{Coordinator, CoordinatorOptions};
+    use loggos_protocol::ids::{LeaderEpoch, TopicId, TopicName};
+    use loggos_protocol::registry::record::PartitionState;
+    use loggos_registry::NewTopic;
+
+    use super::*;
+
+    /// More partitions than one registry write removes.
+    const PARTITIONS: i32 = 300;
+    const SESSION: Duration = Duration::from_secs(30);
+
+    /// Polls `work` until it has been pending `waits` times; returns its result if it ends first.
+    async fn part_of<T>(work: &mut (impl Future<Output = T> + Unpin), mut waits: usize) -> Option<T> {
+        std::future::poll_fn(|context| match Pin::new(&mut *work).poll(context) {
+            Poll::Ready(end) => Poll::Ready(Some(end)),
+            Poll::Pending if waits == 0 => Poll::Ready(None),
+            Poll::Pending => {
+                waits -= 1;
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    fn topic(name: &TopicName) -> NewTopic {
+        NewTopic {
+            name: name.clone(),
+            id: TopicId::new(uuid::Uuid::new_v4()),
+            replicas: (0..PARTITIONS).map(|id| (PartitionId::new(id), vec![BrokerId::new(1)])).collect(),
+            configs: BTreeMap::from([("retention.ms".to_owned(), "1000".to_owned())]),
+        }
+    }
+
+    /// The first states that a leader writes for its first two partitions.
+    fn states_of(name: &TopicName, topic_id: TopicId) -> Vec<NewState> {
+        let me = BrokerId::new(1);
+        let state = PartitionState::new(me, LeaderEpoch::new(0), 1, vec![me]);
+        let of = |id| NewState {
+            topic: name.clone(),
+            topic_id,
+            partition: PartitionId::new(id),
+            state: state.clone(),
+            version: 0,
+        };
+        vec![of(0), of(1)]
+    }
+
+    #[tokio::test]
+    async fn a_topic_made_anew_is_not_hit_by_the_deletion_or_a_leader_of_the_old_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let options = CoordinatorOptions {
+            data_dir: dir.path().to_owned(),
+            client_listen: any_port,
+            peer_listen: any_port,
+            ..CoordinatorOptions::default()
+        };
+        let coordinator = Coordinator::start(options).await.expect("a server starts");
+        let address = coordinator.client_addr().to_string();
+        let slow = Registry::connect(&address, SESSION).await.expect("a session");
+        let fast = Registry::connect(&address, SESSION).await.expect("a session");
+        fast.ensure_roots("cluster").await.expect("a new tree");
+        let fence = fast.current_fence().await.expect("a fence");
+        let name = TopicName::new("anew");
+        let first = topic(&name);
+        let mut last = first.id;
+        fast.create_topic(&first, &fence).await.expect("a new topic");
+        // The first deletion pauses at each of its steps in turn, and resumes once the topic is recreated.
+        for waits in 0.. {
+            slow.mark_deleted(&name, Some(last)).await.expect("there is one");
+            let mut deletion = Box::pin(slow.delete_topic(&name, &fence));
+            if let Some(end) = part_of(&mut deletion, waits).await {
+                end.expect("no other controller competes");
+                assert!(waits > 4, "it was never stopped between two changes");
+                break;
+            }
+            while let Err(error) = fast.delete_topic(&name, &fence).await {
+                assert!(matches!(error, RegistryError::Conflict), "{error}");
+            }
+            let made = topic(&name);
+            fast.create_topic(&made, &fence).await.expect("the name is free");
+            let late = fast.set_states(&states_of(&name, last), &[]).await;
+            assert!(matches!(late, Err(RegistryError::Refused { part: 0, .. })), "{late:?}");
+            fast.set_states(&states_of(&name, made.id), &[]).await.expect("the topic stands");
+            last = made.id;
+            let end = deletion.await;
+            assert!(matches!(end, Ok(()) | Err(RegistryError::Conflict)), "{end:?}");
+            let found = fast.topic(&name).await.expect("a response").expect("the new topic");
+            assert_eq!((found.id, &found.configs), (made.id, &made.configs), "after {waits} waits");
+            let whole = found.partitions.values().filter(|partition| partition.state.is_some()).count();
+            assert_eq!(whole, made.replicas.len(), "after {waits} waits");
+        }
+        // A deletion marker without a topic would delete the next one of that name.
+        let error = fast.mark_deleted(&name, None).await.expect_err("there is none");
+        assert!(matches!(error.root(), RegistryError::Absent), "{error}");
+        coordinator.shutdown().await;
+    }
+}

@@ -1,0 +1,440 @@
+//! Cluster-wide decisions: topic creation and deletion, and leader election. Any broker writes an admin
+//! request to the registry, and the controller does the rest, also through the registry alone.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `mod` | [`Admin`]: requests on topics, configs and producer ids |
+//! | `moves` | Requested elections, reassignments and controlled shutdown |
+//! | `defaults` | A new topic's defaults; replicas that are added later |
+//! | `active` | The controller's loop |
+//! | `states` | The partition states that elections lead to (pure) |
+//! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
+
+mod active;
+mod balance;
+mod defaults;
+mod durability;
+pub mod election;
+mod moves;
+pub mod placement;
+pub mod reassignment;
+pub mod states;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_registry::{NewTopic, Registry, RegistryError};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::metadata::{Metadata, View};
+use loggos_config::change::{Change, ConfigResourceType};
+use loggos_config::{ChangeError, Configs};
+use placement::{LeaderCounts, Leads};
+
+pub use active::Controller;
+pub use moves::{Target, TopicPartition};
+
+/// The size of a broker's block of producer ids.
+const PRODUCER_ID_BLOCK: i64 = 1000;
+/// The attempts at a write that conflicts with concurrent ones.
+const ATTEMPTS: usize = 10;
+/// The pause before retrying a write whose connection was lost.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a write may take to appear in this broker's view.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most partitions of one topic.
+const PARTITIONS_MAX: i32 = 100_000;
+/// The most bytes of a topic's replica lists. They are one node, and the coordinator takes requests below 1
+/// MiB.
+const ASSIGNMENT_BYTES_MAX: usize = 1_000_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct AdminError {
+    pub code: ErrorCode,
+    pub message: String,
+}
+
+impl AdminError {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+}
+
+impl From<RegistryError> for AdminError {
+    fn from(error: RegistryError) -> Self {
+        let code = match error.root() {
+            RegistryError::Exists => ErrorCode::TOPIC_ALREADY_EXISTS,
+            RegistryError::Absent => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            error if error.retriable() => ErrorCode::REQUEST_TIMED_OUT,
+            _ => ErrorCode::UNKNOWN_SERVER_ERROR,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl From<ChangeError> for AdminError {
+    fn from(error: ChangeError) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}
+
+/// The replica assignment of a new topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// The broker assigns the replicas.
+    Automatic {
+        /// Partitions; -1 for the broker's default.
+        partitions: i32,
+        /// Replicas; -1 for the broker's default.
+        factor: i16,
+    },
+    /// The request assigns them.
+    Explicit(Vec<(PartitionId, Vec<BrokerId>)>),
+}
+
+#[derive(Clone, Debug)]
+pub struct TopicSpec {
+    pub name: TopicName,
+    pub placement: Placement,
+    pub configs: Configs,
+    /// Whether it is Loggos's own, and by default replicated as widely as any cluster allows.
+    pub is_internal: bool,
+}
+
+#[derive(Clone)]
+pub struct Admin {
+    me: BrokerId,
+    registry: Registry,
+    metadata: Metadata,
+    producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
+    leader_counts: Arc<parking_lot::Mutex<LeaderCounts>>,
+    /// The configs that the broker was started with, and when.
+    start: Arc<Configs>,
+    started: Instant,
+}
+
+impl Admin {
+    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
+        let (start, started) = (Arc::new(start), Instant::now());
+        Self {
+            me,
+            registry,
+            metadata,
+            producer_ids: Arc::default(),
+            leader_counts: Arc::default(),
+            start,
+            started,
+        }
+    }
+
+    /// Validates a requested topic and fills in the defaults, without creating it.
+    pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
+        let view = self.metadata.view();
+        let name = spec.name.as_str();
+        if let Some(problem) = name_error(name) {
+            let message = format!("Topic name is invalid: {problem}");
+            return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
+        }
+        if view.topics.contains_key(&spec.name) || view.deletions.contains(&spec.name) {
+            return Err(AdminError::new(
+                ErrorCode::TOPIC_ALREADY_EXISTS,
+                format!("Topic '{name}' already exists."),
+            ));
+        }
+        // Metrics of both would have one name.
+        let unified = |byte| if byte == b'.' { b'_' } else { byte };
+        let alike = |other: &&TopicName| other.as_str().bytes().map(unified).eq(name.bytes().map(unified));
+        if let Some(other) = view.topics.keys().find(alike) {
+            let message = format!("Topic '{name}' collides with existing topic: {other}");
+            return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
+        }
+        let (spec, view) = self.with_defaults(spec).await?;
+        let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
+        let configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
+        let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
+        check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
+        let id = TopicId::new(uuid::Uuid::new_v4());
+        Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
+    }
+
+    /// Creates a validated topic. It checks the outcome of an attempt whose response was lost, and removes
+    /// the remains of an interrupted one.
+    ///
+    /// # Errors
+    ///
+    /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; the registry's.
+    pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), AdminError> {
+        let mut last = AdminError::new(ErrorCode::NOT_CONTROLLER, "controllers are being elected; try again");
+        for _ in 0..ATTEMPTS {
+            match self.try_to_create(topic).await {
+                // A new controller was elected, or another broker is still removing an earlier topic.
+                Err(error) if matches!(error.root(), RegistryError::Conflict) => {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) if error.retriable() => {
+                    last = error.into();
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                other => return other.map_err(AdminError::from),
+            }
+        }
+        Err(last)
+    }
+
+    async fn try_to_create(&self, topic: &NewTopic) -> Result<(), RegistryError> {
+        let fence = self.registry.current_fence().await?;
+        match self.registry.create_topic(topic, &fence).await {
+            Err(RegistryError::Exists) => match self.registry.topic_partitions(&topic.name).await? {
+                Some((id, _)) if id == topic.id => Ok(()),
+                Some(_) => Err(RegistryError::Exists),
+                None => {
+                    self.registry.delete_unfinished(&topic.name, &fence).await?;
+                    self.registry.create_topic(topic, &fence).await
+                }
+            },
+            other => other,
+        }
+    }
+
+    /// Deletes the topic of this name, if it has this id or none is given.
+    pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
+        self.registry.mark_deleted(name, id).await?;
+        for _ in 0..ATTEMPTS {
+            let fence = self.registry.current_fence().await?;
+            match self.registry.delete_topic(name, &fence).await {
+                // The controller is deleting it too, or a new one was elected.
+                Err(RegistryError::Conflict) => tokio::time::sleep(RETRY_PAUSE).await,
+                other => return other.map_err(AdminError::from),
+            }
+        }
+        // The controller completes a deletion once it is marked.
+        Ok(())
+    }
+
+    /// Adds partitions, so that the topic has `total`.
+    pub async fn create_partitions(
+        &self,
+        name: &TopicName,
+        total: i32,
+        assigned: Option<Vec<Vec<BrokerId>>>,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        let view = self.metadata.view();
+        let unknown = || AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "There is no such topic.");
+        let topic = view.topics.get(name).ok_or_else(unknown)?;
+        let had = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+        let rejected = |message: String| Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
+        if total == had {
+            return rejected(format!("Topic already has {had} partition(s)."));
+        }
+        if total < had {
+            return rejected(format!(
+                "The topic {name} currently has {had} partition(s); {total} would not be an increase."
+            ));
+        }
+        if total > PARTITIONS_MAX {
+            return rejected(format!("A topic may have {PARTITIONS_MAX} partitions, not {total}."));
+        }
+        let added = total - had;
+        let factor = topic.partitions.values().next().map_or(1, |partition| partition.replicas.len());
+        let added = match assigned {
+            None => {
+                let first = topic.partitions.values().map(|partition| partition.replicas.first());
+                let leaders: Vec<BrokerId> =
+                    first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
+                let mut leader_counts = self.leader_counts.lock();
+                placement::assign(&racks(&view), leader_counts.at(&view), &leaders, added, factor)
+                    .ok_or_else(|| too_few(&view, factor))?
+            }
+            Some(lists) if i32::try_from(lists.len()).ok() == Some(added) => {
+                placement::check(&lists, Some(factor), |broker| view.brokers.contains_key(broker))
+                    .map_err(unassignable)?;
+                (had..total).map(PartitionId::new).zip(lists).collect()
+            }
+            Some(lists) => {
+                return Err(unassignable(placement::AssignmentError::Count { added, given: lists.len() }));
+            }
+        };
+        let lists = topic
+            .partitions
+            .iter()
+            .flat_map(|(id, known)| [&known.replicas, &known.adding, &known.removing].map(|list| (id, list)));
+        check_assignment_size(lists.chain(&added), ErrorCode::INVALID_PARTITIONS)?;
+        if validate_only {
+            return Ok(());
+        }
+        let fence = self.registry.current_fence().await?;
+        match self.registry.add_partitions(name, &added, &fence).await {
+            Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => {
+                Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, "The topic was changed concurrently."))
+            }
+            other => other.map_err(AdminError::from),
+        }
+    }
+
+    /// Replaces an entity's configs by what `change` derives from them; returns the new ones if they differ.
+    ///
+    /// # Errors
+    ///
+    /// Those of `change` and of the registry.
+    pub async fn change_configs(
+        &self,
+        entity: &Entity,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
+        self.change_configs_at(&entity.path(), change, validate_only).await
+    }
+
+    /// The same for the configs in the node at `path`.
+    pub async fn change_configs_at(
+        &self,
+        path: &str,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
+        for _ in 0..ATTEMPTS {
+            let (before, version) = self.registry.configs_at(path).await?;
+            let after = change(before.clone())?;
+            if validate_only || (after == before && version.is_some()) {
+                return Ok(None);
+            }
+            match self.registry.set_configs(path, &after, version).await {
+                Ok(()) => return Ok(Some(after)),
+                Err(RegistryError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing these configs; try again"))
+    }
+
+    /// A producer id that was never assigned before.
+    pub async fn next_producer_id(&self) -> Result<ProducerId, AdminError> {
+        let mut ids = self.producer_ids.lock().await;
+        if ids.is_empty() {
+            let start = self.registry.take_producer_ids(self.me, PRODUCER_ID_BLOCK).await?;
+            *ids = start..start + PRODUCER_ID_BLOCK;
+        }
+        let exhausted = || AdminError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "there are no producer ids left");
+        ids.next().map(ProducerId::new).ok_or_else(exhausted)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entity {
+    Topic(TopicName),
+    /// A broker, or all of them.
+    Broker(Option<BrokerId>),
+}
+
+impl Entity {
+    pub fn configs<'a>(&self, view: &'a View) -> Option<&'a Configs> {
+        match self {
+            Self::Topic(name) => view.topics.get(name).map(|topic| &topic.configs),
+            Self::Broker(id) => view.broker_configs.get(id),
+        }
+    }
+
+    pub const fn of(&self) -> ConfigResourceType {
+        match self {
+            Self::Topic(_) => ConfigResourceType::Topic,
+            Self::Broker(_) => ConfigResourceType::Broker,
+        }
+    }
+
+    fn path(&self) -> String {
+        match self {
+            Self::Topic(name) => path::topic_config(name),
+            Self::Broker(id) => path::broker_config(*id),
+        }
+    }
+}
+
+/// The reason why a topic name is invalid, if it is.
+fn name_error(name: &str) -> Option<String> {
+    match name {
+        _ if TopicName::is_valid(name) => None,
+        "" => Some("the empty string is not allowed".to_owned()),
+        "." | ".." => Some(format!("'{name}' is not allowed")),
+        _ if name.len() > TOPIC_NAME_LIMIT => {
+            Some(format!("the length of '{name}' is longer than the max allowed length {TOPIC_NAME_LIMIT}"))
+        }
+        _ => Some(format!(
+            "'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
+        )),
+    }
+}
+
+/// Rejects replica lists that don't fit into their topic's node, where each is `"7":[1,2,3],`.
+fn check_assignment_size<'a>(
+    lists: impl IntoIterator<Item = (&'a PartitionId, &'a Vec<BrokerId>)>,
+    code: ErrorCode,
+) -> Result<(), AdminError> {
+    let digits = |number: i32| number.checked_ilog10().unwrap_or(0) as usize + 1;
+    let sizes = lists.into_iter().filter(|(_, list)| !list.is_empty()).map(|(id, list)| {
+        r#""":[]"#.len()
+            + digits(id.raw())
+            + list.iter().map(|broker| digits(broker.raw()) + 1).sum::<usize>()
+    });
+    let bytes: usize = sizes.sum();
+    if bytes <= ASSIGNMENT_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "The topic's replica assignment would take {bytes} bytes, and the limit is {ASSIGNMENT_BYTES_MAX}. Spread the \
+         partitions over several topics, or reassign fewer at a time."
+    );
+    Err(AdminError::new(code, message))
+}
+
+fn racks(view: &View) -> BTreeMap<BrokerId, Option<String>> {
+    view.brokers.iter().map(|(id, broker)| (*id, broker.rack.clone())).collect()
+}
+
+fn too_few(view: &View, factor: usize) -> AdminError {
+    let message = format!(
+        "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
+         reached because only {} broker(s) are registered.",
+        view.brokers.len()
+    );
+    AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
+}
+
+fn unassignable(error: placement::AssignmentError) -> AdminError {
+    AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, error.to_string())
+}
+
+fn assign_replicas(
+    view: &View,
+    leads: &mut Leads,
+    assignment: &Placement,
+) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
+    match assignment {
+        Placement::Automatic { partitions, factor } => {
+            let factor = usize::try_from(*factor).ok().filter(|factor| *factor > 0).ok_or_else(|| {
+                let message = "Replication factor must be larger than 0, or -1 to use the default value.";
+                AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
+            })?;
+            let partitions = *partitions;
+            if !(1..=PARTITIONS_MAX).contains(&partitions) {
+                let message = if partitions < 1 {
+                    "Number of partitions was set to an invalid non-positive value.".to_owned()
+                } else {
+                    format!("A topic may have {PARTITIONS_MAX} partitions, not {partitions}.")
+                };
+                return Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
+            }
+            placement::assign(&racks(view), leads, &[], partitions, factor)
+                .ok_or_else(|| too_few(view, factor))
+        }
+        Placement::Explicit(assigned) => {
+            placement::numbered(assigned, |broker| view.brokers.contains_key(broker)).map_err(unassignable)
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Requested elections, reassignments and controlled shutdown. Any broker writes them as one compare-and-set,
+//! fenced by the controller epoch, and the controller completes what takes longer.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
+use tokio::time::Instant;
+
+use super::active::shows;
+use super::election::{self, Elected, NotElected};
+use super::reassignment::{self, Step};
+use super::states::new_state;
+use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size};
+use crate::metadata::{PartitionView, TopicView, View};
+
+/// The most states in one registry write.
+const STATES_MAX: usize = 400;
+
+pub type TopicPartition = (TopicName, PartitionId);
+
+/// A reassignment's target replicas; `None` cancels the one in progress.
+pub type Target = Option<Vec<BrokerId>>;
+
+impl Admin {
+    /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
+    /// all partitions that need one.
+    pub async fn elect_leaders(
+        &self,
+        requested: Option<&[TopicPartition]>,
+        unclean: bool,
+    ) -> Vec<(TopicPartition, Result<(), AdminError>)> {
+        let view = self.metadata.view();
+        let all: Vec<TopicPartition> = match requested {
+            Some(requested) => requested.to_vec(),
+            None => view
+                .topics
+                .values()
+                .flat_map(|topic| topic.partitions.keys().map(|id| (topic.name.clone(), *id)))
+                .collect(),
+        };
+        let fence = match self.registry.current_fence().await {
+            Ok(fence) => fence,
+            Err(error) => {
+                let error = AdminError::from(error);
+                return all
+                    .into_iter()
+                    .map(|topic_partition| (topic_partition, Err(error.clone())))
+                    .collect();
+            }
+        };
+        let (mut due, mut results): (Vec<(TopicPartition, NewState)>, Vec<_>) = (Vec::new(), Vec::new());
+        for topic_partition in all {
+            match election_of(&view, &topic_partition, unclean, &fence) {
+                Ok(state) => due.push((topic_partition, state)),
+                Err(error) if requested.is_none() && error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
+                Err(error) => results.push((topic_partition, Err(error))),
+            }
+        }
+        for chunk in due.chunks(STATES_MAX) {
+            let states: Vec<NewState> = chunk.iter().map(|(_, state)| state.clone()).collect();
+            let fates = match self.registry.set_states_apart(&states, &[], &[fence.check()]).await {
+                Ok(fates) => Ok(fates),
+                Err(RegistryError::Refused { .. }) => Err(overtaken()),
+                Err(error) => Err(error.into()),
+            };
+            results.extend(chunk.iter().enumerate().map(|(at, (topic_partition, _))| {
+                let done = match &fates {
+                    Ok(fates) if fates[at] == Fate::Written => Ok(()),
+                    Ok(_) => Err(overtaken()),
+                    Err(error) => Err(error.clone()),
+                };
+                (topic_partition.clone(), done)
+            }));
+        }
+        results.sort_by(|(a, _), (b, _)| a.cmp(b));
+        results
+    }
+
+    /// Starts, changes or cancels reassignments of one topic, and returns each partition's result. It retries
+    /// until `deadline` while the registry or the controller fails over.
+    pub async fn reassign(
+        &self,
+        name: &TopicName,
+        targets: &BTreeMap<PartitionId, Target>,
+        deadline: Instant,
+    ) -> BTreeMap<PartitionId, Result<(), AdminError>> {
+        let mut last =
+            AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again");
+        loop {
+            let view = self.metadata.view();
+            let (steps, rejected) = steps_of(&view, name, targets);
+            let Some(topic) = view.topics.get(name).filter(|_| !steps.is_empty()) else { return rejected };
+            if let Err(error) = check_size_after(topic, &steps) {
+                last = error;
+                break;
+            }
+            match self.write_steps(&view, topic, &steps).await {
+                Ok(()) => {
+                    let done = steps.keys().map(|id| (*id, Ok(())));
+                    return rejected.into_iter().chain(done).collect();
+                }
+                Err(RegistryError::Refused { .. } | RegistryError::Conflict) => {
+                    // Our view was stale, so wait for the next one.
+                    let seen = view.version;
+                    self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > seen).await;
+                }
+                // The write is idempotent, so an unknown outcome is safe to retry.
+                Err(error) if error.retriable() => {
+                    last = error.into();
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => {
+                    last = error.into();
+                    break;
+                }
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        targets.keys().map(|id| (*id, Err(last.clone()))).collect()
+    }
+
+    async fn write_steps(
+        &self,
+        view: &View,
+        topic: &TopicView,
+        steps: &BTreeMap<PartitionId, Step>,
+    ) -> Result<(), RegistryError> {
+        let fence = self.registry.current_fence().await?;
+        let changed: BTreeMap<PartitionId, Assignment> =
+            steps.iter().map(|(id, step)| (*id, step.assignment.clone())).collect();
+        let states: Vec<NewState> = steps
+            .iter()
+            .filter_map(|(id, step)| new_state(view, topic, *id, step.state.clone()?, fence.epoch))
+            .collect();
+        self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, &fence).await
+    }
+
+    /// Leaves the ISRs of `partitions`, and returns how many it left.
+    pub async fn leave(&self, partitions: &[TopicPartition]) -> Result<usize, AdminError> {
+        let view = self.metadata.view();
+        let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
+        let due = partitions.iter().filter_map(|topic_partition| {
+            let partition = view.topics.get(&topic_partition.0)?.partitions.get(&topic_partition.1)?;
+            let elected = election::leave(partition, self.me, is_alive)?;
+            // Staying is better than an offline partition.
+            (elected.leader != BrokerId::NONE).then(|| (topic_partition.clone(), elected))
+        });
+        Ok(self.write_elections(&view, due.collect()).await?.len())
+    }
+
+    /// Writes the new states of partitions that haven't changed since `view`; returns those that were
+    /// written.
+    pub async fn write_elections(
+        &self,
+        view: &View,
+        elections: Vec<(TopicPartition, Elected)>,
+    ) -> Result<Vec<NewState>, AdminError> {
+        let fence = self.registry.current_fence().await?;
+        let state = |((name, id), elected): (TopicPartition, Elected)| {
+            new_state(view, view.topics.get(&name)?, id, elected, fence.epoch)
+        };
+        let (due, mut written): (Vec<NewState>, _) =
+            (elections.into_iter().filter_map(state).collect(), Vec::new());
+        for chunk in due.chunks(STATES_MAX) {
+            match self.registry.set_states_apart(chunk, &[], &[fence.check()]).await {
+                Ok(fates) => {
+                    let taken = chunk.iter().zip(fates).filter(|(_, fate)| *fate == Fate::Written);
+                    written.extend(taken.map(|(state, _)| state.clone()));
+                }
+                // The controller changed: nothing was written, and the caller retries.
+                Err(RegistryError::Refused { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(written)
+    }
+
+    /// Transfers this broker's leaderships, passing each batch of new states to `written`, and returns their
+    /// number. Rejected ones are left to [`Admin::retire`].
+    pub async fn transfer_leaderships(&self, written: impl Fn(&[NewState])) -> Result<usize, AdminError> {
+        let (fence, view) = (self.registry.current_fence().await?, self.metadata.view());
+        let due = self.departures(&view, &fence, |_, partition| partition.leader == self.me);
+        let (mut count, mut last) = (0, None);
+        for chunk in due.chunks(STATES_MAX) {
+            match self.registry.set_states(chunk, &[fence.check()]).await {
+                Ok(()) => written(chunk),
+                Err(RegistryError::Refused { .. }) => continue,
+                Err(error) => return Err(error.into()),
+            }
+            (count, last) = (count + chunk.len(), chunk.last());
+        }
+        self.metadata.wait_for(super::VIEW_TIMEOUT, |view| last.is_none_or(|new| shows(view, new))).await;
+        Ok(count)
+    }
+
+    /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
+    /// and resigns as controller. So clients learn of the successors together with its departure, and other
+    /// leaders shrink their ISRs while it still follows. Returns the new states.
+    pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
+        let mut given: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
+        for _ in 0..ATTEMPTS {
+            let view = self.metadata.view();
+            let fence = self.registry.current_fence().await?;
+            let due = self.departures(&view, &fence, |topic_partition, partition| {
+                partition.leader == self.me && !given.contains_key(topic_partition)
+            });
+            let mut parts = vec![fence.check(), Registry::retire(self.me)];
+            if view.controller == Some(self.me) {
+                parts.push(Registry::abdicate());
+            }
+            let last = due.len().saturating_sub(1) / STATES_MAX;
+            let mut chunks = due.chunks(STATES_MAX).enumerate();
+            let rejected = loop {
+                let (at, chunk) = chunks.next().unwrap_or((last, &[]));
+                let with = if at == last { &parts[..] } else { &parts[..1] };
+                match self.registry.set_states(chunk, with).await {
+                    Ok(()) => {
+                        let done = chunk.iter().map(|one| ((one.topic.clone(), one.partition), one.clone()));
+                        given.extend(done);
+                    }
+                    Err(RegistryError::Refused { .. }) => break true,
+                    Err(error) => return Err(error.into()),
+                }
+                if at == last {
+                    break false;
+                }
+            };
+            if !rejected {
+                return Ok(given.into_values().collect());
+            }
+            // A leader or a new controller wrote first, so wait for the next view.
+            self.metadata.wait_for(RETRY_PAUSE, |newer| newer.version > view.version).await;
+        }
+        Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing what this broker leads"))
+    }
+
+    /// The new states of the selected partitions that another broker can lead.
+    fn departures(
+        &self,
+        view: &View,
+        fence: &Fence,
+        is_selected: impl Fn(&TopicPartition, &PartitionView) -> bool,
+    ) -> Vec<NewState> {
+        let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
+        let mut due = Vec::new();
+        for topic in view.topics.values() {
+            for (id, partition) in &topic.partitions {
+                let is_left = is_selected(&(topic.name.clone(), *id), partition);
+                let elected = is_left.then(|| election::leave(partition, self.me, is_alive)).flatten();
+                // Staying is better than an offline partition.
+                let elected = elected.filter(|elected| elected.leader != BrokerId::NONE);
+                due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
+            }
+        }
+        due
+    }
+}
+
+fn election_of(
+    view: &View,
+    (name, id): &TopicPartition,
+    unclean: bool,
+    fence: &Fence,
+) -> Result<NewState, AdminError> {
+    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
+    let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
+    let found = topic.and_then(|topic| topic.partitions.get(id).map(|partition| (topic, partition)));
+    let (topic, partition) = found.ok_or_else(unknown)?;
+    let elected: Result<Elected, NotElected> = if unclean {
+        election::elect_unclean(partition, is_alive)
+    } else {
+        election::prefer(partition, is_alive)
+    };
+    let elected = elected.map_err(|reason| not_elected(reason, partition))?;
+    new_state(view, topic, *id, elected, fence.epoch).ok_or_else(unknown)
+}
+
+fn steps_of(
+    view: &View,
+    name: &TopicName,
+    targets: &BTreeMap<PartitionId, Target>,
+) -> (BTreeMap<PartitionId, Step>, BTreeMap<PartitionId, Result<(), AdminError>>) {
+    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
+    let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
+    let (mut steps, mut rejected) = (BTreeMap::new(), BTreeMap::new());
+    for (id, target) in targets {
+        let step = match topic.and_then(|topic| topic.partitions.get(id)) {
+            None => Err(unknown()),
+            Some(partition) => match target {
+                None => reassignment::cancel(partition, is_alive).map_err(|reason| match reason {
+                    NotElected::NotNeeded => AdminError::new(
+                        ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
+                        "No partition reassignment is in progress.",
+                    ),
+                    other => not_elected(other, partition),
+                }),
+                Some(target) => check_target(view, target).and_then(|()| {
+                    reassignment::begin(partition, target, is_alive)
+                        .map_err(|reason| not_elected(reason, partition))
+                }),
+            },
+        };
+        match step {
+            Ok(step) => {
+                steps.insert(*id, step);
+            }
+            Err(error) => {
+                rejected.insert(*id, Err(error));
+            }
+        }
+    }
+    (steps, rejected)
+}
+
+fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> Result<(), AdminError> {
+    let lists = topic.partitions.iter().flat_map(|(id, known)| {
+        let lists = match steps.get(id).map(|step| &step.assignment) {
+            Some(next) => [&next.replicas, &next.adding, &next.removing],
+            None => [&known.replicas, &known.adding, &known.removing],
+        };
+        lists.map(|list| (id, list))
+    });
+    check_assignment_size(lists, ErrorCode::INVALID_REPLICA_ASSIGNMENT)
+}
+
+fn check_target(view: &View, target: &[BrokerId]) -> Result<(), AdminError> {
+    let invalid = |message: String| AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
+    let distinct: std::collections::BTreeSet<_> = target.iter().collect();
+    if target.is_empty() || distinct.len() != target.len() {
+        return Err(invalid("There are no replicas in the list, or one twice.".to_owned()));
+    }
+    match target.iter().find(|broker| !view.brokers.contains_key(broker)) {
+        Some(unknown) => Err(invalid(format!("The list names broker {unknown}, which is not there."))),
+        None => Ok(()),
+    }
+}
+
+fn unknown() -> AdminError {
+    AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic-partition.")
+}
+
+fn overtaken() -> AdminError {
+    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The partition was changed concurrently.")
+}
+
+fn not_elected(reason: NotElected, partition: &PartitionView) -> AdminError {
+    match reason {
+        NotElected::NotNeeded => AdminError::new(
+            ErrorCode::ELECTION_NOT_NEEDED,
+            format!("Leader election not needed: broker {} leads.", partition.leader),
+        ),
+        NotElected::PreferredNotAvailable => AdminError::new(
+            ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
+            "The preferred leader is not alive, or not in sync.",
+        ),
+        NotElected::NoneEligible => AdminError::new(
+            ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
+            "No replica that could lead is alive and in sync.",
+        ),
+    }
+}

@@ -1,0 +1,83 @@
+//! Turns elections into the partition states that are written to the registry. Pure.
+
+use loggos_protocol::ids::{BrokerId, PartitionId};
+use loggos_protocol::registry::record::{Elr, PartitionState};
+use loggos_registry::{NewState, Op, Registry};
+
+use super::election::{self, Elected};
+use crate::features;
+use crate::metadata::{PartitionView, TopicView, View};
+use loggos_config::{BrokerConfig, TopicConfig};
+
+#[derive(Clone, Debug)]
+pub struct Due {
+    pub state: NewState,
+    /// Further preconditions of the write.
+    pub checks: Vec<Op>,
+}
+
+pub fn new_state(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    elected: Elected,
+    controller_epoch: i32,
+) -> Option<NewState> {
+    let partition = topic.partitions.get(&id)?;
+    let Elected { leader, leader_epoch, isr, elr } = elected;
+    let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replicas.len());
+    // An older leader would advance the high watermark past the eligible replicas.
+    let elr = if is_enough || view.lacks(leader, features::ELR) { Elr::NONE } else { elr };
+    let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr).with_elr(elr);
+    let version = partition.state_version?;
+    Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
+}
+
+/// The elections that a topic's partitions need.
+pub fn due_elections(
+    view: &View,
+    topic: &TopicView,
+    configs: &BrokerConfig,
+    controller_epoch: i32,
+) -> Vec<Due> {
+    let needs = |partition: &PartitionView| {
+        let leader = view.brokers.get(&partition.leader);
+        leader.is_none_or(|leader| partition.is_older_than(leader.epoch))
+    };
+    // Most need nothing, so the configs are resolved only if some do.
+    let due: Vec<_> = topic.partitions.iter().filter(|(_, partition)| needs(partition)).collect();
+    if due.is_empty() {
+        return Vec::new();
+    }
+    let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable;
+    let elected = due.into_iter().filter_map(|(id, partition)| {
+        let (elected, checks) = elect(view, partition, unclean)?;
+        Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
+    });
+    elected.collect()
+}
+
+fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elected, Vec<Op>)> {
+    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
+    let leader = view.brokers.get(&partition.leader);
+    let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
+    let holds = |broker: BrokerId, incarnation: &str| {
+        view.brokers
+            .get(&broker)
+            .is_some_and(|known| known.incarnations.iter().any(|held| held == incarnation))
+    };
+    let returned = election::returned(partition, holds);
+    // It may have gone since, and its id may belong to another data directory: then the write must fail.
+    let incarnations =
+        returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
+    let checks = incarnations.map(|(broker, count)| Registry::check_life(broker, count)).collect();
+    // An older broker does not leave the eligible replicas when its data directory is replaced.
+    let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));
+    let trusted = PartitionView { elr, ..election::rejoined(partition, &returned) };
+    let elected = election::elect(&trusted, is_alive, has_restarted, unclean).or_else(|| {
+        let PartitionView { leader, leader_epoch, isr, elr, .. } = trusted;
+        let has_changed = elr != partition.elr && partition.awaited.is_empty();
+        has_changed.then(|| Elected { leader, leader_epoch: leader_epoch.next(), isr, elr })
+    });
+    Some((elected?, checks))
+}

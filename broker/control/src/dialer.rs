@@ -1,0 +1,163 @@
+//! How a broker connects to another, and proves that it is a broker (docs/decisions/0022).
+//!
+//! Where security is required, it shows the server certificate of the cluster's authority. Elsewhere it logs
+//! in with a random token whose digest is in its registration, which needs no secret and leaves replication
+//! on `sendfile`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use loggos_client::connection::Connection;
+use loggos_client::{ClientError, Security};
+use loggos_protocol::ids::BrokerId;
+use loggos_trust::client::{ConfigError, Sasl};
+use loggos_trust::password::Password;
+use loggos_trust::sasl::scram::Hash;
+use loggos_trust::{Mode, Trust};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::authentication::Reloadable;
+use crate::listeners::{ListenerSpec, Protocol};
+use crate::metadata::{BrokerView, Metadata, View};
+use loggos_config::scope::Scope;
+use loggos_config::{Configs, LISTENER_KEYS};
+
+/// The user name that goes with a broker's token.
+pub const TOKEN_USER: &str = "loggos:broker";
+/// How a broker's client id starts. It proves nothing, but lets the client try a token.
+pub const CLIENT_ID_PREFIX: &str = "broker-";
+/// How long a token's registration may take to reach this broker's view.
+const REGISTRATION_DEADLINE: Duration = Duration::from_secs(1);
+
+/// What a broker has besides the cluster's secret to identify itself.
+pub struct BrokerCredentials {
+    token: Password,
+    /// TLS by the inter-broker listener's own stores.
+    own_tls: Option<Security>,
+}
+
+impl BrokerCredentials {
+    pub fn new(configs: &Arc<Reloadable>, listeners: &[ListenerSpec]) -> Result<Self, ConfigError> {
+        let listener = listeners
+            .iter()
+            .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(Protocol::has_tls));
+        let own_tls =
+            listener.map(|listener| own_tls(Arc::clone(configs), listener.name.clone())).transpose()?;
+        Ok(Self { token: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into(), own_tls })
+    }
+
+    /// The token's digest, which goes into the registration.
+    pub fn token_digest(&self) -> String {
+        digest(&self.token)
+    }
+}
+
+/// TLS from a listener's stores, reloaded when they or their passwords change.
+fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, ConfigError> {
+    let load = move |configs: &Configs| {
+        let scope = Scope::new(configs, &listener);
+        let names = LISTENER_KEYS.iter().map(|key| key.name).filter(|name| is_for_clients(name));
+        let pairs = names.filter_map(|name| Some((name, scope.store_setting(name)?)));
+        Security::from_properties(&pairs.chain([("security.protocol", "SSL")]).collect::<Vec<_>>())
+    };
+    let loaded = Mutex::new((configs.start.clone(), load(&configs.start)?));
+    Ok(Security::tls_with(move || {
+        let mut loaded = loaded.lock();
+        // The listener logs why its stores can't be reloaded.
+        if let Ok(current) = configs.current()
+            && current != loaded.0
+            && let Ok(security) = load(&current)
+        {
+            *loaded = (current, security);
+        }
+        loaded.1.settings().tls
+    }))
+}
+
+fn is_for_clients(config: &str) -> bool {
+    config.starts_with("ssl.") && !["ssl.client.auth", "ssl.principal.mapping.rules"].contains(&config)
+}
+
+fn digest(token: &Password) -> String {
+    BASE64_STANDARD.encode(Hash::Sha256.digest(token.expose().as_bytes()))
+}
+
+/// Opens connections to the brokers of this cluster, as one of its servers.
+#[derive(Clone)]
+pub struct Dialer {
+    me: BrokerId,
+    metadata: Metadata,
+    trust: Trust,
+    credentials: Arc<BrokerCredentials>,
+}
+
+impl Dialer {
+    pub fn new(me: BrokerId, metadata: Metadata, trust: Trust, credentials: BrokerCredentials) -> Self {
+        Self { me, metadata, trust, credentials: Arc::new(credentials) }
+    }
+
+    /// Connects to a live broker's inter-broker listener.
+    pub async fn connect(&self, broker: BrokerId, deadline: Instant) -> Result<Connection, ClientError> {
+        let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
+        let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
+        let client_id = self.client_id();
+        if let Some(security) = self.by_certificate(&[&peer]) {
+            let opened =
+                Connection::open_with_security(&peer.replication, &client_id, &security, deadline).await;
+            // In an open cluster, the peer may have a keystore instead of the secret.
+            if opened.is_ok() || self.trust.mode() == Mode::Required {
+                return opened;
+            }
+        }
+        Connection::open_with_security(&peer.replication, &client_id, &self.by_token(&[&peer]), deadline)
+            .await
+    }
+
+    /// The client id that [`security`](Self::security) needs.
+    pub fn client_id(&self) -> String {
+        format!("{CLIENT_ID_PREFIX}{}", self.me)
+    }
+
+    /// The settings that suit all live brokers in the current mode.
+    pub fn security(&self) -> Security {
+        let view = self.metadata.view();
+        let peers: Vec<_> = view.brokers.values().collect();
+        self.by_certificate(&peers).unwrap_or_else(|| self.by_token(&peers))
+    }
+
+    fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
+        let applies = support_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
+        let (trust, first) = (self.trust.clone(), self.trust.credentials().filter(|_| applies)?);
+        // A client may outlive the secret, so each of its connections takes the current one.
+        Some(Security::tls_with(move || Some(trust.credentials().as_ref().unwrap_or(&first).client_config())))
+    }
+
+    fn by_token(&self, peers: &[&BrokerView]) -> Security {
+        let transport = self.credentials.own_tls.clone().filter(|_| expect_tls(peers)).unwrap_or_default();
+        match support_tokens(peers) {
+            true => transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose())),
+            false => transport,
+        }
+    }
+
+    /// Whether a token is that of a live broker.
+    pub async fn is_registered(&self, token: &Password) -> bool {
+        let digest = Some(digest(token));
+        let has_it =
+            |view: &View| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);
+        self.metadata.wait_for(REGISTRATION_DEADLINE, has_it).await.is_some()
+    }
+}
+
+/// Older brokers, and Kafka's, know neither tokens nor the cluster's authority.
+fn support_tokens(peers: &[&BrokerView]) -> bool {
+    peers.iter().all(|peer| peer.endpoints.token_digest.is_some())
+}
+
+fn expect_tls(peers: &[&BrokerView]) -> bool {
+    let mut protocols =
+        peers.iter().filter_map(|peer| Protocol::from_name(&peer.endpoints.for_brokers()?.protocol));
+    protocols.any(Protocol::has_tls)
+}

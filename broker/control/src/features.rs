@@ -1,0 +1,13 @@
+//! The features that a broker names in its registration, so that a cluster of mixed versions can wait until
+//! all of its brokers support one (KIP-584).
+
+/// Following a log that compaction has rewritten.
+pub const COMPACTION: &str = "loggos.compaction";
+/// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data
+/// directory.
+pub const ELR: &str = "loggos.elr";
+/// Transactions; level 2 is the protocol of KIP-890.
+pub const TRANSACTION_VERSION: &str = "transaction.version";
+
+/// The features of this broker, each with its highest level.
+pub const SUPPORTED: &[(&str, i16)] = &[(COMPACTION, 1), (ELR, 1), (TRANSACTION_VERSION, 2)];

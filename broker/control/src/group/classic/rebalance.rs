@@ -1,0 +1,469 @@
+//! The rebalance of a classic group: JoinGroup, the choice of a protocol, and SyncGroup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::ids::{Generation, MemberId};
+use loggos_protocol::kafka::consumer_protocol;
+use loggos_protocol::kafka::error_code::ErrorCode;
+
+use super::member::Member;
+use super::state::{Phase, State};
+use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, RequestId, Sync};
+use crate::group::record::{CONSUMER, Change};
+
+/// How long a rebalance waits for a pending member id. A client rejoins with it within a round trip, or has
+/// dropped it; the id stays valid for a whole session.
+const PENDING_WAIT: Duration = Duration::from_secs(3);
+
+impl State {
+    pub fn join(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
+        let timeout = join.info.session_timeout;
+        if timeout < self.limits.session_min || timeout > self.limits.session_max {
+            return reject(request, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
+        }
+        if !self.supports_protocols(&join) {
+            return reject(request, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.member, actions);
+        }
+        match join.member.clone() {
+            None => self.join_new(now, join, request, actions),
+            Some(id) => self.join_known(now, id, join, request, actions),
+        }
+    }
+
+    /// A member without an id replaces a static member, gets `MEMBER_ID_REQUIRED`, or is added.
+    fn join_new(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
+        let current_id =
+            join.info.instance.as_ref().and_then(|instance| self.static_members.get(instance).cloned());
+        if let Some(old) = current_id {
+            return self.replace_static(now, old, join, request, actions);
+        }
+        if self.members.len() + self.pending.len() >= self.limits.members {
+            return reject(request, ErrorCode::GROUP_MAX_SIZE_REACHED, None, actions);
+        }
+        if join.require_known_member_id && join.info.instance.is_none() {
+            self.pending.insert(join.new_member_id.clone(), now + join.info.session_timeout);
+            self.pending_deadline = Some(now + PENDING_WAIT);
+            return reject(request, ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id), actions);
+        }
+        self.add_member(now, join.new_member_id.clone(), join, request, actions);
+    }
+
+    fn join_known(
+        &mut self,
+        now: Instant,
+        id: MemberId,
+        join: Join,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
+        if self.pending.remove(&id).is_some() {
+            return self.add_member(now, id, join, request, actions);
+        }
+        let code = self.check_member(&id, join.info.instance.as_deref());
+        if code != ErrorCode::NONE {
+            return reject(request, code, Some(id), actions);
+        }
+        let unchanged = self.members.get(&id).is_some_and(|member| same_protocols(&member.info, &join.info));
+        let is_leader = self.leader.as_ref() == Some(&id);
+        // A lost response is repeated if the member's protocols are unchanged. A leader that rejoins wants a
+        // new assignment.
+        match self.phase {
+            Phase::CompletingRebalance if unchanged => self.repeat_join(now, &id, request, false, actions),
+            Phase::Stable if unchanged && !is_leader => self.repeat_join(now, &id, request, false, actions),
+            _ => self.rejoin(now, &id, join, request, actions),
+        }
+    }
+
+    fn add_member(
+        &mut self,
+        now: Instant,
+        id: MemberId,
+        join: Join,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut member = Member::new(id.clone(), join.info, now);
+        member.joining = Some(request);
+        if let Some(instance) = &member.info.instance {
+            self.static_members.insert(instance.clone(), id.clone());
+        }
+        self.dirty.insert(id.clone());
+        self.members.insert(id, member);
+        // It equals the other members' type, or the group was empty and may have had another.
+        self.protocol_type = Some(join.protocol_type);
+        self.begin_rebalance(now, actions);
+        self.complete_join_if_ready(now, actions);
+    }
+
+    fn rejoin(
+        &mut self,
+        now: Instant,
+        id: &MemberId,
+        join: Join,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
+        self.dirty.insert(id.clone());
+        if let Some(member) = self.members.get_mut(id) {
+            if let Some(earlier) = member.joining.replace(request) {
+                // The member has retried, so its earlier request fails.
+                actions.push(Action::Reply(
+                    earlier,
+                    Reply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
+                ));
+            }
+            member.info = join.info;
+            member.touch(now);
+        }
+        self.begin_rebalance(now, actions);
+        self.complete_join_if_ready(now, actions);
+    }
+
+    /// A static member has rejoined under a new id. The old id is fenced, and if nothing else changed there
+    /// is no rebalance (KIP-345, KIP-814).
+    fn replace_static(
+        &mut self,
+        now: Instant,
+        old: MemberId,
+        join: Join,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(mut member) = self.members.remove(&old) else { return };
+        if let Some(earlier) = member.joining.take() {
+            actions.push(Action::Reply(
+                earlier,
+                Reply::NotJoined(ErrorCode::FENCED_INSTANCE_ID, Some(old.clone())),
+            ));
+        }
+        if let Some(earlier) = member.syncing.take() {
+            actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::FENCED_INSTANCE_ID)));
+        }
+        let id = join.new_member_id.clone();
+        let unchanged = self.protocol.as_ref().is_some_and(|protocol| {
+            let offered_now = join.info.protocols.iter().find(|offered| &offered.name == protocol);
+            offered_now
+                .is_some_and(|offered| !self.topics_differ(&member.metadata(protocol), &offered.metadata))
+        });
+        let was_leader = self.leader.as_ref() == Some(&old);
+        if was_leader {
+            self.leader = Some(id.clone());
+        }
+        member.id = id.clone();
+        member.info = join.info.clone();
+        member.touch(now);
+        if let Some(instance) = &member.info.instance {
+            self.static_members.insert(instance.clone(), id.clone());
+        }
+        self.members.insert(id.clone(), member);
+        self.dirty.extend([old.clone(), id.clone()]);
+        if self.phase == Phase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
+            actions.push(Action::Persist(self.change()));
+            // A client that can't skip the assignment must not see itself as the leader.
+            return self.repeat_join(
+                now,
+                &id,
+                request,
+                was_leader && join.supports_skipping_assignment,
+                actions,
+            );
+        }
+        self.rejoin(now, &id, join, request, actions);
+    }
+
+    /// Whether two subscriptions of a consumer differ in their topics. Their generation, owned partitions and
+    /// user data differ after every restart.
+    fn topics_differ(&self, before: &Bytes, now: &Bytes) -> bool {
+        let topics =
+            |bytes| consumer_protocol::subscription(bytes).map(|parsed| BTreeSet::from_iter(parsed.topics));
+        self.protocol_type() == Some(CONSUMER) && topics(before) != topics(now)
+    }
+
+    /// Responds with the current generation.
+    fn repeat_join(
+        &mut self,
+        now: Instant,
+        id: &MemberId,
+        request: RequestId,
+        skip_assignment: bool,
+        actions: &mut Vec<Action>,
+    ) {
+        self.touch(now, id);
+        let mut joined = self.joined(id);
+        let leads_again = self.phase == Phase::CompletingRebalance || skip_assignment;
+        if self.leader.as_ref() == Some(id) && !leads_again {
+            // An old client that sees itself as the leader would assign again.
+            joined.leader = MemberId::from("");
+            joined.members.clear();
+        }
+        joined.skip_assignment = skip_assignment;
+        actions.push(Action::Reply(request, Reply::Joined(joined)));
+    }
+
+    pub(crate) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if self.phase == Phase::PreparingRebalance {
+            if let Some(limit) = self.initial_limit {
+                // A new member extends the initial delay, so that members that start together share one
+                // rebalance.
+                self.phase_deadline = Some((now + self.limits.initial_delay).min(limit));
+            }
+            return;
+        }
+        for member in self.members.values_mut() {
+            member.synced = false;
+            if let Some(request) = member.syncing.take() {
+                actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
+            }
+        }
+        let timeout = self.rebalance_timeout();
+        let first = self.phase == Phase::Empty && !self.limits.initial_delay.is_zero();
+        self.initial_limit = first.then(|| now + timeout);
+        self.phase_deadline =
+            Some(now + if first { self.limits.initial_delay.min(timeout) } else { timeout });
+        self.phase = Phase::PreparingRebalance;
+    }
+
+    /// The longest rebalance timeout of any member.
+    pub(super) fn rebalance_timeout(&self) -> Duration {
+        self.members.values().map(|member| member.info.rebalance_timeout).max().unwrap_or_default()
+    }
+
+    pub(crate) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let waits =
+            self.initial_limit.is_some() || (!self.pending.is_empty() && self.pending_deadline.is_some());
+        let all_joined = self.members.values().all(|member| member.joining.is_some());
+        if self.phase == Phase::PreparingRebalance && all_joined && !waits {
+            self.complete_join(now, actions);
+        }
+    }
+
+    /// The phase has timed out: removes the late members.
+    pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        match self.phase {
+            Phase::PreparingRebalance => {
+                self.initial_limit = None;
+                let absent =
+                    self.members.values().filter(|member| member.joining.is_none() && !member.is_static());
+                let absent: Vec<MemberId> = absent.map(|member| member.id.clone()).collect();
+                for id in &absent {
+                    self.remove(id, actions);
+                }
+                if self.members.values().any(|member| member.joining.is_some()) || self.members.is_empty() {
+                    self.complete_join(now, actions);
+                } else {
+                    // Only absent static members are left: wait until they rejoin or their sessions expire.
+                    self.phase_deadline = Some(now + self.rebalance_timeout());
+                }
+            }
+            Phase::CompletingRebalance => {
+                let unsynced =
+                    self.members.values().filter(|member| !member.synced && member.syncing.is_none());
+                let unsynced: Vec<MemberId> = unsynced.map(|member| member.id.clone()).collect();
+                for id in &unsynced {
+                    self.remove(id, actions);
+                }
+                self.phase_deadline = None;
+                self.after_removal(now, actions);
+            }
+            Phase::Empty | Phase::Stable => self.phase_deadline = None,
+        }
+    }
+
+    /// Starts a generation of the members that have joined, and of static members whose sessions are alive.
+    fn complete_join(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.generation = Generation::new(self.generation.raw().wrapping_add(1).max(1));
+        self.phase_deadline = None;
+        self.initial_limit = None;
+        if self.members.is_empty() {
+            self.become_empty(actions);
+            return;
+        }
+        let leader_stays = self
+            .leader
+            .as_ref()
+            .and_then(|id| self.members.get(id))
+            .is_some_and(|leader| leader.joining.is_some());
+        if !leader_stays {
+            self.leader =
+                self.members.values().find(|member| member.joining.is_some()).map(|member| member.id.clone());
+        }
+        self.protocol = Some(self.choose_protocol());
+        self.phase = Phase::CompletingRebalance;
+        self.phase_deadline = Some(now + self.rebalance_timeout());
+        // Persisted first, so that the next coordinator never reuses the generation's number.
+        actions.push(Action::Persist(Change { head: self.head(), members: BTreeMap::new() }));
+        let ids: Vec<MemberId> = self.members.keys().cloned().collect();
+        for id in ids {
+            let joined = self.joined(&id);
+            let Some(member) = self.members.get_mut(&id) else { continue };
+            member.synced = false;
+            if let Some(request) = member.joining.take() {
+                member.touch(now);
+                actions.push(Action::Reply(request, Reply::Joined(joined)));
+            }
+        }
+    }
+
+    fn become_empty(&mut self, actions: &mut Vec<Action>) {
+        self.phase = Phase::Empty;
+        self.protocol = None;
+        self.leader = None;
+        actions.push(Action::Persist(self.change()));
+    }
+
+    /// After members were removed: starts a rebalance, or completes the one that waited for them.
+    pub(crate) fn after_removal(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        match self.phase {
+            Phase::Stable | Phase::CompletingRebalance => {
+                self.begin_rebalance(now, actions);
+                self.complete_join_if_ready(now, actions);
+            }
+            Phase::PreparingRebalance => self.complete_join_if_ready(now, actions),
+            Phase::Empty => {}
+        }
+    }
+
+    /// Whether a joining member shares the protocol type and at least one protocol with all other members.
+    fn supports_protocols(&self, join: &Join) -> bool {
+        let offered = &join.info.protocols;
+        if join.protocol_type.is_empty() || offered.is_empty() {
+            return false;
+        }
+        let others: Vec<&Member> =
+            self.members.values().filter(|member| Some(&member.id) != join.member.as_ref()).collect();
+        if others.is_empty() {
+            return true;
+        }
+        let same_type = self.protocol_type.as_deref().is_none_or(|kind| kind == join.protocol_type);
+        same_type
+            && offered.iter().any(|mine| {
+                others
+                    .iter()
+                    .all(|member| member.info.protocols.iter().any(|theirs| theirs.name == mine.name))
+            })
+    }
+
+    /// Each member votes for the first of its protocols that all share; ties go to the alphabet.
+    fn choose_protocol(&self) -> String {
+        let mut shared: Vec<String> = Vec::new();
+        if let Some(first) = self.members.values().next() {
+            shared.extend(first.info.protocols.iter().map(|offered| offered.name.clone()));
+        }
+        shared.retain(|name| {
+            self.members
+                .values()
+                .all(|member| member.info.protocols.iter().any(|offered| &offered.name == name))
+        });
+        let votes =
+            |name: &String| self.members.values().filter(|member| member.vote(&shared) == Some(name)).count();
+        let best = shared.iter().max_by(|a, b| votes(a).cmp(&votes(b)).then(b.cmp(a)));
+        best.cloned().expect("a member that shares no protocol is rejected")
+    }
+
+    fn joined(&self, id: &MemberId) -> Joined {
+        let leader = self.leader.clone().unwrap_or_else(|| MemberId::from(""));
+        let protocol = self.protocol.clone().unwrap_or_default();
+        let members = if &leader == id {
+            let each = |member: &Member| {
+                (member.id.clone(), member.info.instance.clone(), member.metadata(&protocol))
+            };
+            self.members.values().map(each).collect()
+        } else {
+            Vec::new()
+        };
+        Joined {
+            generation: self.generation,
+            member: id.clone(),
+            leader,
+            protocol_type: self.protocol_type.clone().unwrap_or_default(),
+            protocol,
+            members,
+            skip_assignment: false,
+        }
+    }
+
+    pub fn sync(&mut self, now: Instant, sync: Sync, request: RequestId, actions: &mut Vec<Action>) {
+        let code = match self.check(&sync.caller) {
+            ErrorCode::NONE if !self.matches_protocol(&sync) => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
+            ErrorCode::NONE if self.phase == Phase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
+            ErrorCode::NONE if self.phase == Phase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
+            code => code,
+        };
+        if code != ErrorCode::NONE {
+            actions.push(Action::Reply(request, Reply::NotSynced(code)));
+            return;
+        }
+        let id = sync.caller.member.clone();
+        self.touch(now, &id);
+        if self.phase == Phase::Stable {
+            if let Some(member) = self.members.get_mut(&id) {
+                member.synced = true;
+            }
+            let reply = self.synced(&id);
+            actions.push(Action::Reply(request, reply));
+            return;
+        }
+        if let Some(member) = self.members.get_mut(&id) {
+            member.synced = true;
+            if let Some(earlier) = member.syncing.replace(request) {
+                actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
+            }
+        }
+        if self.leader.as_ref() == Some(&id) {
+            self.assign(now, sync, actions);
+        }
+    }
+
+    /// Persists the leader's assignment, then responds to the waiting members.
+    fn assign(&mut self, now: Instant, sync: Sync, actions: &mut Vec<Action>) {
+        for member in self.members.values_mut() {
+            member.assignment.clear();
+        }
+        self.dirty.extend(self.members.keys().cloned());
+        for (id, assignment) in sync.assignments {
+            if let Some(member) = self.members.get_mut(&id) {
+                member.assignment = assignment;
+            }
+        }
+        self.phase = Phase::Stable;
+        self.phase_deadline = None;
+        actions.push(Action::Persist(self.change()));
+        let syncing: Vec<(MemberId, RequestId)> = self
+            .members
+            .values_mut()
+            .filter_map(|member| {
+                let request = member.syncing.take()?;
+                member.touch(now);
+                Some((member.id.clone(), request))
+            })
+            .collect();
+        for (id, request) in syncing {
+            let reply = self.synced(&id);
+            actions.push(Action::Reply(request, reply));
+        }
+    }
+
+    fn synced(&self, id: &MemberId) -> Reply {
+        let assignment = self.members.get(id).map(|member| member.assignment.clone()).unwrap_or_default();
+        Reply::Synced(
+            self.protocol_type.clone().unwrap_or_default(),
+            self.protocol.clone().unwrap_or_default(),
+            assignment,
+        )
+    }
+
+    fn matches_protocol(&self, sync: &Sync) -> bool {
+        let same = |mine: &Option<String>, theirs: &Option<String>| theirs.is_none() || mine == theirs;
+        same(&self.protocol_type, &sync.protocol.0) && same(&self.protocol, &sync.protocol.1)
+    }
+}
+
+fn same_protocols(before: &MemberInfo, now: &MemberInfo) -> bool {
+    before.protocols == now.protocols
+}
+
+fn reject(request: RequestId, code: ErrorCode, member: Option<MemberId>, actions: &mut Vec<Action>) {
+    actions.push(Action::Reply(request, Reply::NotJoined(code, member)));
+}

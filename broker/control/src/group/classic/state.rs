@@ -1,0 +1,368 @@
+//! The state machine of a classic group: members join, the leader assigns, and expired members are removed.
+//! It follows KIP-62, KIP-134, KIP-345, KIP-394, KIP-559, KIP-814, and the responses of Kafka's coordinator
+//! in each state. Pure.
+//!
+//! An action after an [`Action::Persist`] is performed only once the record is in the registry, so a member
+//! never has an assignment that the next coordinator doesn't know.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use loggos_protocol::ids::{Generation, MemberId, TopicName};
+use loggos_protocol::kafka::consumer_protocol;
+use loggos_protocol::kafka::error_code::ErrorCode;
+
+use super::member::Member;
+use crate::group::config::Limits;
+use crate::group::event::{Action, Caller, Event, MemberIdentity, MemberInfo, Reply, RequestId, unknown};
+use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// No members; offsets may be kept.
+    Empty,
+    /// Waiting for members to join.
+    PreparingRebalance,
+    /// Waiting for the leader's assignments.
+    CompletingRebalance,
+    /// Every member has an assignment.
+    Stable,
+}
+
+impl Phase {
+    /// The state's name as Kafka's tools show it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::PreparingRebalance => "PreparingRebalance",
+            Self::CompletingRebalance => "CompletingRebalance",
+            Self::Stable => "Stable",
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct State {
+    pub limits: Limits,
+    pub phase: Phase,
+    pub generation: Generation,
+    pub protocol_type: Option<String>,
+    pub protocol: Option<String>,
+    pub leader: Option<MemberId>,
+    pub members: BTreeMap<MemberId, Member>,
+    /// Member ids by instance id.
+    pub(crate) static_members: BTreeMap<String, MemberId>,
+    /// Member ids that were assigned but haven't joined yet (KIP-394), and when they expire.
+    pub pending: BTreeMap<MemberId, Instant>,
+    /// Until when a rebalance waits for them.
+    pub(crate) pending_deadline: Option<Instant>,
+    /// When the current phase times out.
+    pub(crate) phase_deadline: Option<Instant>,
+    /// The latest end of an empty group's initial rebalance delay.
+    pub(crate) initial_limit: Option<Instant>,
+    /// Members with changes that aren't in the registry yet.
+    pub(crate) dirty: BTreeSet<MemberId>,
+}
+
+impl State {
+    pub fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            phase: Phase::Empty,
+            generation: Generation::new(0),
+            protocol_type: None,
+            protocol: None,
+            leader: None,
+            members: BTreeMap::new(),
+            static_members: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            pending_deadline: None,
+            phase_deadline: None,
+            initial_limit: None,
+            dirty: BTreeSet::new(),
+        }
+    }
+
+    /// Restores a group from its stored records; every session starts afresh. An interrupted rebalance
+    /// continues with a newer generation, which voids the responses of the last one.
+    pub fn restore(limits: Limits, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
+        let mut state = Self::new(limits);
+        state.generation = head.generation;
+        state.protocol_type = Some(head.protocol_type).filter(|kind| !kind.is_empty());
+        state.protocol = head.protocol;
+        state.leader = head.leader;
+        for record in members {
+            if record.reconciling.is_some() {
+                // Left by a conversion that was too large for one write and didn't complete. The member never
+                // got a response.
+                state.dirty.insert(record.id);
+                continue;
+            }
+            let assignment = record.assignment.clone();
+            let mut member = Member::new(record.id.clone(), MemberInfo::from_record(record), now);
+            member.assignment = assignment;
+            member.synced = true;
+            if let Some(instance) = &member.info.instance {
+                state.static_members.insert(instance.clone(), member.id.clone());
+            }
+            state.members.insert(member.id.clone(), member);
+        }
+        state.leader = state.leader.take().filter(|id| state.members.contains_key(id));
+        state.phase = match (state.members.is_empty(), head.rebalancing || state.protocol.is_none()) {
+            (true, _) => Phase::Empty,
+            (false, false) => Phase::Stable,
+            (false, true) => {
+                state.phase_deadline = Some(now + state.rebalance_timeout());
+                Phase::PreparingRebalance
+            }
+        };
+        state
+    }
+
+    /// Handles one event, and appends the resulting actions.
+    pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
+        match event {
+            Event::Join(join, request) => self.join(now, join, request, actions),
+            Event::Sync(sync, request) => self.sync(now, sync, request, actions),
+            Event::Heartbeat(caller, request) => {
+                let code = self.heartbeat(now, &caller);
+                actions.push(Action::Reply(request, Reply::Heartbeat(code)));
+            }
+            Event::Leave(identities, request) => self.leave(now, identities, request, actions),
+            Event::Tick => self.tick(now, actions),
+            // Classic members watch their topics themselves.
+            Event::Topics(_) => {}
+            Event::ConsumerHeartbeat(beat, request) => {
+                actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
+            }
+        }
+        self.assert_invariants();
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let idle =
+            self.members.values().filter(|member| member.joining.is_none() && member.syncing.is_none());
+        let sessions = idle.map(|member| member.deadline);
+        sessions
+            .chain(self.pending.values().copied())
+            .chain(self.pending_deadline)
+            .chain(self.phase_deadline)
+            .min()
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// The protocol type, if a member has ever joined.
+    pub fn protocol_type(&self) -> Option<&str> {
+        self.protocol_type.as_deref()
+    }
+
+    /// The chosen assignment strategy.
+    pub fn protocol(&self) -> Option<&str> {
+        self.protocol.as_deref()
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        self.members.values()
+    }
+
+    /// Validates a commit's generation. One below 0 is a standalone consumer, which may commit while the
+    /// group is empty.
+    pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+        if caller.generation.raw() < 0 && self.phase == Phase::Empty {
+            return ErrorCode::NONE;
+        }
+        match self.check(caller) {
+            ErrorCode::NONE if self.phase == Phase::CompletingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
+            ErrorCode::NONE => {
+                self.touch(now, &caller.member);
+                ErrorCode::NONE
+            }
+            code => code,
+        }
+    }
+
+    /// Whether no member has ever joined or is about to.
+    pub fn is_untouched(&self) -> bool {
+        self.generation.raw() == 0 && self.members.is_empty() && self.pending.is_empty()
+    }
+
+    /// The stored form of its members.
+    pub fn records(&self) -> impl Iterator<Item = MemberRecord> {
+        self.members.values().map(MemberRecord::of)
+    }
+
+    /// The subscribed topics; `None` if some member's subscription is unknown.
+    pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
+        let mut topics = BTreeSet::new();
+        for member in self.members.values() {
+            if self.protocol_type.as_deref() != Some(CONSUMER) {
+                return None;
+            }
+            for offered in &member.info.protocols {
+                topics.extend(consumer_protocol::subscription(&offered.metadata)?.topics);
+            }
+        }
+        Some(topics)
+    }
+
+    pub fn head(&self) -> HeadRecord {
+        let mut head = HeadRecord::new(Kind::Classic, self.generation);
+        head.rebalancing = matches!(self.phase, Phase::PreparingRebalance | Phase::CompletingRebalance);
+        head.protocol_type = self.protocol_type.clone().unwrap_or_default();
+        head.protocol.clone_from(&self.protocol);
+        head.leader.clone_from(&self.leader);
+        head
+    }
+
+    /// The change to persist with a generation's assignments, or when the group becomes empty.
+    pub fn change(&mut self) -> Change {
+        let dirty = std::mem::take(&mut self.dirty);
+        let members = dirty.into_iter().map(|id| {
+            let record = self.members.get(&id).map(MemberRecord::of);
+            (id, record)
+        });
+        let members = members.collect();
+        Change { head: self.head(), members }
+    }
+
+    fn heartbeat(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+        match self.check(caller) {
+            ErrorCode::NONE => {
+                self.touch(now, &caller.member);
+                match self.phase {
+                    Phase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
+                    Phase::CompletingRebalance | Phase::Stable => ErrorCode::NONE,
+                    Phase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
+                }
+            }
+            code => code,
+        }
+    }
+
+    /// Validates the caller's member id, instance id and generation.
+    pub fn check(&self, caller: &Caller) -> ErrorCode {
+        match self.check_member(&caller.member, caller.instance.as_deref()) {
+            ErrorCode::NONE if caller.generation != self.generation => ErrorCode::ILLEGAL_GENERATION,
+            code => code,
+        }
+    }
+
+    /// Validates the caller's member id and instance id.
+    pub(crate) fn check_member(&self, member: &MemberId, instance: Option<&str>) -> ErrorCode {
+        if let Some(instance) = instance {
+            return match self.static_members.get(instance) {
+                Some(current_id) if current_id == member => ErrorCode::NONE,
+                Some(_) => ErrorCode::FENCED_INSTANCE_ID,
+                None => ErrorCode::UNKNOWN_MEMBER_ID,
+            };
+        }
+        if self.members.contains_key(member) { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID }
+    }
+
+    pub(crate) fn touch(&mut self, now: Instant, member: &MemberId) {
+        if let Some(member) = self.members.get_mut(member) {
+            member.touch(now);
+        }
+    }
+
+    fn leave(
+        &mut self,
+        now: Instant,
+        identities: Vec<MemberIdentity>,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut results = Vec::with_capacity(identities.len());
+        let mut changed = false;
+        for identity in identities {
+            let code = self.leave_one(&identity, actions);
+            changed |= code == ErrorCode::NONE;
+            results.push((identity, code));
+        }
+        actions.push(Action::Reply(request, Reply::Left(results)));
+        if changed {
+            self.after_removal(now, actions);
+        }
+    }
+
+    fn leave_one(&mut self, identity: &MemberIdentity, actions: &mut Vec<Action>) -> ErrorCode {
+        let id = match identity.resolve(&self.static_members) {
+            Ok(id) => id,
+            Err(code) => return code,
+        };
+        if self.pending.remove(&id).is_some() {
+            return ErrorCode::NONE;
+        }
+        if self.remove(&id, actions) { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID }
+    }
+
+    fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.pending.retain(|_, deadline| *deadline > now);
+        self.pending_deadline.take_if(|deadline| *deadline <= now);
+        let expired: Vec<MemberId> = self
+            .members
+            .values()
+            .filter(|member| member.is_expired(now))
+            .map(|member| member.id.clone())
+            .collect();
+        for id in &expired {
+            self.remove(id, actions);
+        }
+        if !expired.is_empty() {
+            self.after_removal(now, actions);
+        }
+        if self.phase_deadline.is_some_and(|deadline| deadline <= now) {
+            self.end_phase(now, actions);
+        }
+        self.complete_join_if_ready(now, actions);
+    }
+
+    /// Removes a member, and fails its waiting requests.
+    pub fn remove(&mut self, id: &MemberId, actions: &mut Vec<Action>) -> bool {
+        let Some(member) = self.members.remove(id) else { return false };
+        self.dirty.insert(id.clone());
+        if let Some(instance) = &member.info.instance {
+            self.static_members.remove(instance);
+        }
+        if let Some(request) = member.joining {
+            actions.push(Action::Reply(request, Reply::NotJoined(ErrorCode::UNKNOWN_MEMBER_ID, None)));
+        }
+        if let Some(request) = member.syncing {
+            actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::UNKNOWN_MEMBER_ID)));
+        }
+        if self.leader.as_ref() == Some(id) {
+            self.leader = None;
+        }
+        true
+    }
+
+    /// What holds between any two events.
+    fn assert_invariants(&self) {
+        for (instance, id) in &self.static_members {
+            assert!(self.members.contains_key(id), "instance id {instance} has no member");
+        }
+        if self.phase == Phase::Empty {
+            assert!(self.members.is_empty(), "an empty group has members");
+        }
+        if matches!(self.phase, Phase::Stable | Phase::CompletingRebalance) {
+            assert!(self.protocol.is_some(), "a generation without a protocol");
+            assert!(
+                self.members.values().all(|member| member.joining.is_none()),
+                "a join outlived its rebalance"
+            );
+        }
+        if self.phase == Phase::Stable {
+            assert!(
+                self.members.values().all(|member| member.syncing.is_none()),
+                "a sync outlived its generation"
+            );
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The broker's configs, as the group state machines take them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::assignor::Topics;
+use loggos_config::{BrokerConfig, MigrationPolicy};
+
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// `group.min.session.timeout.ms`.
+    pub session_min: Duration,
+    /// `group.max.session.timeout.ms`.
+    pub session_max: Duration,
+    /// `group.max.size`.
+    pub members: usize,
+    /// `group.initial.rebalance.delay.ms`: how long an empty group waits for more members.
+    pub initial_delay: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub struct ConsumerLimits {
+    /// `group.consumer.session.timeout.ms`.
+    pub session: Duration,
+    /// `group.consumer.heartbeat.interval.ms`.
+    pub interval: Duration,
+    /// `group.consumer.max.size`.
+    pub members: usize,
+}
+
+/// Which conversions are made: `group.consumer.migration.policy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Migration {
+    /// From classic to consumer.
+    pub upgrade: bool,
+    /// From consumer to classic.
+    pub downgrade: bool,
+}
+
+/// The broker's configs and topics, as the machines take them.
+#[derive(Clone, Debug)]
+pub struct GroupConfig {
+    pub classic: Limits,
+    pub consumer: ConsumerLimits,
+    pub migration: Migration,
+    pub topics: Arc<Topics>,
+}
+
+/// Builds the machines' config from the broker's.
+pub(super) fn config_of(configs: &BrokerConfig, topics: Arc<Topics>) -> GroupConfig {
+    let policy = configs.group_consumer_migration_policy;
+    GroupConfig {
+        classic: Limits {
+            session_min: configs.group_min_session_timeout,
+            session_max: configs.group_max_session_timeout,
+            members: configs.group_max_size,
+            initial_delay: configs.group_initial_rebalance_delay,
+        },
+        consumer: ConsumerLimits {
+            session: configs.group_consumer_session_timeout,
+            interval: configs.group_consumer_heartbeat_interval,
+            members: configs.group_consumer_max_size,
+        },
+        migration: Migration {
+            upgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Upgrade),
+            downgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Downgrade),
+        },
+        topics,
+    }
+}

@@ -1,0 +1,294 @@
+//! ConsumerGroupHeartbeat (KIP-848): joining, rejoining as a static member, changes of subscription, and
+//! leaving. Errors are those of Kafka's coordinator in each state.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use loggos_protocol::ids::MemberId;
+use loggos_protocol::kafka::error_code::ErrorCode;
+
+use super::member::{ConsumerMember, Profile, Progress};
+use super::state::{ConsumerState, matching};
+use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
+use crate::group::event::{
+    Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, Rejection, Reply, RequestId,
+    unknown,
+};
+
+impl ConsumerState {
+    /// Handles a heartbeat. A new member's response waits for other new members.
+    pub fn heartbeat(
+        &mut self,
+        now: Instant,
+        beat: ConsumerHeartbeat,
+        request: RequestId,
+        replies: &mut Vec<Action>,
+    ) {
+        let outcome = if beat.epoch == LEAVING || beat.epoch == LEAVING_STATIC {
+            self.leave(now, &beat)
+        } else {
+            match self.apply_heartbeat(now, &beat) {
+                Ok((id, true)) => return self.delay_response(now, id, request, replies),
+                Ok((id, false)) => Ok(self.respond(now, &id, beat.owned.as_ref(), beat.is_full())),
+                Err(error) => Err(error),
+            }
+        };
+        replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
+    }
+
+    /// Delays a new member's response.
+    fn delay_response(&mut self, now: Instant, id: MemberId, request: RequestId, replies: &mut Vec<Action>) {
+        // It is persisted only together with its response.
+        self.dirty.remove(&id);
+        if let Some(earlier) = self.new_members.add(now, id, request) {
+            let error =
+                (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has sent another request.".to_owned());
+            replies.push(Action::Reply(earlier, Reply::ConsumerHeartbeat(Err(error))));
+        }
+    }
+
+    /// Responds to the new members, if that is due.
+    pub(crate) fn admit_new_members(&mut self, now: Instant, replies: &mut Vec<Action>) {
+        let Some(new_members) = self.new_members.take_due(now) else { return };
+        let present = new_members.keys().filter(|id| self.members.contains_key(*id));
+        self.dirty.extend(present.cloned());
+        self.bump_epoch();
+        for (id, request) in new_members {
+            let is_active = self.members.contains_key(&id);
+            let outcome = if is_active {
+                Ok(self.respond(now, &id, Some(&PartitionSet::new()), true))
+            } else {
+                // It has left meanwhile.
+                Err(unknown(&id))
+            };
+            replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
+        }
+    }
+
+    /// Applies a heartbeat. Returns the member's id, and whether it is a new member that awaits an
+    /// assignment.
+    fn apply_heartbeat(
+        &mut self,
+        now: Instant,
+        beat: &ConsumerHeartbeat,
+    ) -> Result<(MemberId, bool), Rejection> {
+        let assignor = match &beat.assignor {
+            Some(name) => Some(Assignor::from_name(name).ok_or_else(|| {
+                (ErrorCode::UNSUPPORTED_ASSIGNOR, format!("There is no assignor '{name}': uniform, range."))
+            })?),
+            None => None,
+        };
+        if let Some(pattern) = beat.regex.as_deref().filter(|pattern| !pattern.is_empty()) {
+            self.compile_pattern(pattern)?;
+        }
+        let was_member = self.members.contains_key(&beat.member);
+        let id = self.identify(now, beat)?;
+        let is_resubscribed = self.update_profile(&id, beat, assignor) | self.update_authorized(&id, beat);
+        // A static member that rejoins with its assignment continues at once.
+        let owns_nothing = self.members.get(&id).is_some_and(|member| member.assigned.is_empty());
+        let is_new = self.new_members.contains(&id) || (!was_member && is_resubscribed && owns_nothing);
+        if is_resubscribed && !is_new {
+            self.bump_epoch();
+        }
+        Ok((id, is_new))
+    }
+
+    /// Reconciles a member and builds its response. With `is_full`, that has the assignment even if it is
+    /// unchanged.
+    pub fn respond(
+        &mut self,
+        now: Instant,
+        id: &MemberId,
+        owned: Option<&PartitionSet>,
+        is_full: bool,
+    ) -> HeartbeatReply {
+        let before = self.members.get(id).map(|member| member.assigned.clone()).unwrap_or_default();
+        self.reconcile(now, id, owned);
+        let member = self.members.get_mut(id).expect("the recipient is a member");
+        member.touch(now);
+        let sends_assignment = is_full || member.assigned != before;
+        HeartbeatReply {
+            member: id.clone(),
+            epoch: member.epoch,
+            interval: self.limits.interval,
+            assignment: sends_assignment.then(|| member.assigned.clone()),
+        }
+    }
+
+    /// Validates the sender of a heartbeat, and adds it if it joins.
+    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<MemberId, Rejection> {
+        let joins = beat.epoch == JOINING;
+        if let Some(instance) = &beat.instance {
+            match self.static_members.get(instance).cloned() {
+                None if joins => {}
+                None => return Err(unknown(&beat.member)),
+                Some(current_id) if joins && current_id != beat.member => {
+                    let is_active =
+                        |old: &ConsumerMember| old.epoch != LEAVING_STATIC && old.classic.is_none();
+                    if self.members.get(&current_id).is_some_and(is_active) {
+                        let message = format!("Member {current_id} is still there under that instance id.");
+                        return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
+                    }
+                    self.replace(now, &current_id, &beat.member);
+                }
+                Some(current_id) if current_id != beat.member => {
+                    let message = format!("Instance id {instance} is another member's now.");
+                    return Err((ErrorCode::FENCED_INSTANCE_ID, message));
+                }
+                Some(_) => {}
+            }
+        }
+        let Some(member) = self.members.get_mut(&beat.member) else {
+            if !joins {
+                return Err(unknown(&beat.member));
+            }
+            if self.members.len() >= self.limits.members {
+                let message = format!("The group has {} members already.", self.members.len());
+                return Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message));
+            }
+            let member = ConsumerMember::new(beat.member.clone(), self.profile(beat), now);
+            self.insert_member(member, PartitionSet::new());
+            self.dirty.insert(beat.member.clone());
+            return Ok(beat.member.clone());
+        };
+        if joins {
+            // A member that rejoins under its old id has released all its partitions.
+            if member.epoch != JOINING && member.epoch != LEAVING_STATIC {
+                let owned: Vec<TopicIdPartition> = member.holds().copied().collect();
+                (member.assigned, member.revoking) = (PartitionSet::new(), PartitionSet::new());
+                (member.epoch, member.progress) = (JOINING, Progress::Stable);
+                member.revoke_deadline = None;
+                self.dirty.insert(beat.member.clone());
+                for topic_partition in owned {
+                    self.owners.remove(&topic_partition);
+                }
+            }
+            return Ok(beat.member.clone());
+        }
+        let owns_subset = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
+        let is_lost_response = beat.epoch == member.previous_epoch && owns_subset;
+        if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {
+            return Ok(beat.member.clone());
+        }
+        let message =
+            format!("The member is in epoch {}, not {}; it must join anew.", member.epoch, beat.epoch);
+        Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
+    }
+
+    fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
+        Profile {
+            instance: beat.instance.clone(),
+            rack: beat.rack.clone(),
+            since: beat.at,
+            client_id: beat.client_id.clone(),
+            client_host: beat.client_host.clone(),
+            session_timeout: self.limits.session,
+            rebalance_timeout: beat.rebalance_timeout.unwrap_or_default(),
+            // The subscription is applied afterwards, as a change.
+            names: BTreeSet::new(),
+            regex: None,
+            assignor: None,
+        }
+    }
+
+    /// Moves a static member's assignment to its new member id.
+    pub fn replace(&mut self, now: Instant, old: &MemberId, new: &MemberId) {
+        let Some(mut member) = self.members.get(old).cloned() else { return };
+        let target = self.target.get(old).cloned().unwrap_or_default();
+        self.remove_member(old);
+        member.id = new.clone();
+        member.epoch = JOINING;
+        member.stop_revoking();
+        member.touch(now);
+        self.insert_member(member, target);
+        self.dirty.insert(new.clone());
+    }
+
+    /// Applies a heartbeat's fields. Returns whether the subscription changed.
+    fn update_profile(
+        &mut self,
+        id: &MemberId,
+        beat: &ConsumerHeartbeat,
+        assignor: Option<Assignor>,
+    ) -> bool {
+        let Some(member) = self.members.get_mut(id) else { return false };
+        let before = member.profile.clone();
+        let profile = &mut member.profile;
+        if let Some(names) = &beat.names {
+            profile.names.clone_from(names);
+        }
+        if let Some(pattern) = &beat.regex {
+            profile.regex = Some(pattern.clone()).filter(|pattern| !pattern.is_empty());
+        }
+        if assignor.is_some() {
+            profile.assignor = assignor;
+        }
+        if let Some(timeout) = beat.rebalance_timeout {
+            profile.rebalance_timeout = timeout;
+        }
+        if beat.rack.is_some() {
+            profile.rack.clone_from(&beat.rack);
+        }
+        let was_classic = member.classic.take().is_some();
+        if was_classic {
+            profile.session_timeout = self.limits.session;
+        }
+        if *profile == before && !was_classic {
+            return false;
+        }
+        self.dirty.insert(id.clone());
+        let is_resubscribed = profile.names != before.names
+            || profile.regex != before.regex
+            || profile.assignor != before.assignor;
+        let new = !self.target.contains_key(id);
+        is_resubscribed || new
+    }
+
+    /// Records which topics of its pattern a member may describe. Returns whether the subscription changed.
+    fn update_authorized(&mut self, id: &MemberId, beat: &ConsumerHeartbeat) -> bool {
+        let Some(member) = self.members.get_mut(id) else { return false };
+        let matched = member.profile.regex.as_ref().and_then(|pattern| self.patterns.get(pattern));
+        let authorized = matched.zip(beat.authorized.as_ref()).map(|(matched, filter)| {
+            matched.iter().copied().filter(|topic| self.topics.name(*topic).is_some_and(&*filter.0)).collect()
+        });
+        let before = std::mem::replace(&mut member.authorized, authorized);
+        before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
+    }
+
+    fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Rejection> {
+        let id = match &beat.instance {
+            Some(instance) => match self.static_members.get(instance) {
+                None => return Err(unknown(&beat.member)),
+                Some(current_id) if *current_id != beat.member => {
+                    let message = format!("Instance id {instance} is another member's now.");
+                    return Err((ErrorCode::FENCED_INSTANCE_ID, message));
+                }
+                Some(current_id) => current_id.clone(),
+            },
+            None => beat.member.clone(),
+        };
+        let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
+        if beat.epoch == LEAVING_STATIC && beat.instance.is_some() {
+            member.epoch = LEAVING_STATIC;
+            for topic_partition in member.stop_revoking() {
+                self.owners.remove(&topic_partition);
+            }
+            member.touch(now);
+            self.dirty.insert(id.clone());
+        } else {
+            self.remove_member(&id);
+            self.bump_epoch();
+        }
+        Ok(HeartbeatReply { member: id, epoch: beat.epoch, interval: self.limits.interval, assignment: None })
+    }
+
+    /// Compiles and caches a pattern.
+    fn compile_pattern(&mut self, pattern: &str) -> Result<(), Rejection> {
+        if !self.patterns.contains_key(pattern) {
+            let found = matching(pattern, &self.topics)
+                .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;
+            self.patterns.insert(pattern.to_owned(), found);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,206 @@
+//! One member of a consumer group (KIP-848) and its reconciliation: it first revokes partitions and
+//! acknowledges that, then takes those that other members have released. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{MemberId, Timestamp, TopicId, TopicName};
+
+use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
+use crate::group::event::{JOINING, MemberInfo, Protocol};
+
+/// A member's reconciliation state, as Kafka's `MemberState`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Progress {
+    /// It owns its target assignment.
+    #[default]
+    Stable,
+    /// It has not acknowledged the revocation of some partitions.
+    Revoking,
+    /// It waits for partitions that other members haven't released.
+    Unreleased,
+}
+
+/// The extra state of a member that speaks the classic protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClassicSide {
+    /// The strategies and subscriptions from its JoinGroup.
+    pub protocols: Vec<Protocol>,
+    /// When its SyncGroup is due.
+    pub sync_deadline: Option<Instant>,
+}
+
+/// A member's client details, timeouts and subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// Its instance id, if it is static.
+    pub instance: Option<String>,
+    pub rack: Option<String>,
+    pub since: Timestamp,
+    /// Its `client.id`.
+    pub client_id: String,
+    /// Its address.
+    pub client_host: String,
+    pub session_timeout: Duration,
+    /// How long it may take to revoke partitions.
+    pub rebalance_timeout: Duration,
+    pub names: BTreeSet<TopicName>,
+    pub regex: Option<String>,
+    pub assignor: Option<Assignor>,
+}
+
+impl Profile {
+    /// A profile without a regex or an assignor.
+    pub fn new(info: &MemberInfo, rack: Option<String>, names: BTreeSet<TopicName>) -> Self {
+        Self {
+            instance: info.instance.clone(),
+            rack,
+            since: info.since,
+            client_id: info.client_id.clone(),
+            client_host: info.client_host.clone(),
+            session_timeout: info.session_timeout,
+            rebalance_timeout: info.rebalance_timeout,
+            names,
+            regex: None,
+            assignor: None,
+        }
+    }
+
+    /// The same member in terms of the classic protocol.
+    pub fn info(&self, protocols: Vec<Protocol>) -> MemberInfo {
+        MemberInfo {
+            instance: self.instance.clone(),
+            since: self.since,
+            client_id: self.client_id.clone(),
+            client_host: self.client_host.clone(),
+            session_timeout: self.session_timeout,
+            rebalance_timeout: self.rebalance_timeout,
+            protocols,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct ConsumerMember {
+    pub id: MemberId,
+    pub profile: Profile,
+    pub epoch: i32,
+    /// The previous epoch, which is accepted if a response was lost.
+    pub previous_epoch: i32,
+    pub progress: Progress,
+    /// The partitions that it owns and may keep.
+    pub assigned: PartitionSet,
+    /// The partitions that it must revoke.
+    pub revoking: PartitionSet,
+    /// Partitions that it has owned continuously since an earlier epoch, with that epoch. Not persisted:
+    /// after a takeover, all count as owned since `epoch`.
+    owned_since: BTreeMap<TopicIdPartition, i32>,
+    pub deadline: Instant,
+    /// When it is removed unless it has revoked `revoking`.
+    pub revoke_deadline: Option<Instant>,
+    /// Set for a member that speaks the classic protocol.
+    pub classic: Option<ClassicSide>,
+    /// The topics of its pattern that it might describe at its last heartbeat, if ACLs apply. Not in the
+    /// registry.
+    pub(super) authorized: Option<BTreeSet<TopicId>>,
+}
+
+impl ConsumerMember {
+    pub fn new(id: MemberId, profile: Profile, now: Instant) -> Self {
+        let deadline = now + profile.session_timeout;
+        Self {
+            id,
+            profile,
+            epoch: JOINING,
+            previous_epoch: JOINING,
+            progress: Progress::Stable,
+            assigned: PartitionSet::new(),
+            revoking: PartitionSet::new(),
+            owned_since: BTreeMap::new(),
+            deadline,
+            revoke_deadline: None,
+            classic: None,
+            authorized: None,
+        }
+    }
+
+    /// Renews its session.
+    pub fn touch(&mut self, now: Instant) {
+        self.deadline = now + self.profile.session_timeout;
+    }
+
+    /// The partitions that no other member may take.
+    pub fn holds(&self) -> impl Iterator<Item = &TopicIdPartition> {
+        self.assigned.iter().chain(&self.revoking)
+    }
+
+    /// Whether it has owned a partition ever since an earlier epoch of its own (KIP-1251).
+    pub fn has_held(&self, topic_partition: &TopicIdPartition, epoch: i32) -> bool {
+        self.owned_since.get(topic_partition).is_some_and(|since| (*since..self.epoch).contains(&epoch))
+    }
+
+    /// Releases and returns the partitions under revocation, because the member's process has ended.
+    pub fn stop_revoking(&mut self) -> PartitionSet {
+        self.progress = Progress::Stable;
+        self.revoke_deadline = None;
+        std::mem::take(&mut self.revoking)
+    }
+
+    /// Whether any of its deadlines has passed.
+    pub fn is_expired(&self, now: Instant) -> bool {
+        self.first_deadline() <= now
+    }
+
+    /// The earliest of its deadlines.
+    pub fn first_deadline(&self) -> Instant {
+        let sync = self.classic.as_ref().and_then(|classic| classic.sync_deadline);
+        [Some(self.deadline), self.revoke_deadline, sync].into_iter().flatten().min().unwrap_or(self.deadline)
+    }
+
+    /// Takes the next step towards `target`, the assignment of `epoch`, and returns whether anything changed.
+    /// `owned` is what the member reports, if it does; `owners` has each partition's current owner.
+    pub fn reconcile(
+        &mut self,
+        now: Instant,
+        (epoch, target): (i32, &PartitionSet),
+        owned: Option<&PartitionSet>,
+        owners: &BTreeMap<TopicIdPartition, MemberId>,
+    ) -> bool {
+        match self.progress {
+            Progress::Stable if self.epoch == epoch => return false,
+            Progress::Revoking if owned.is_none_or(|owned| !owned.is_disjoint(&self.revoking)) => {
+                return false;
+            }
+            _ => {}
+        }
+        let before = (self.epoch, self.progress, self.assigned.clone(), self.revoking.clone());
+        let revoke: PartitionSet = self.assigned.difference(target).copied().collect();
+        self.assigned.retain(|topic_partition| target.contains(topic_partition));
+        self.revoking.clear();
+        if !revoke.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(&revoke)) {
+            self.revoking = revoke;
+            self.owned_since.retain(|topic_partition, _| {
+                self.assigned.contains(topic_partition) || self.revoking.contains(topic_partition)
+            });
+            self.progress = Progress::Revoking;
+            self.revoke_deadline.get_or_insert(now + self.profile.rebalance_timeout);
+        } else {
+            let others = |topic_partition: &TopicIdPartition| {
+                owners.get(topic_partition).is_some_and(|owner| *owner != self.id)
+            };
+            let (busy, free): (PartitionSet, PartitionSet) = target.iter().copied().partition(others);
+            let since = |topic_partition: &TopicIdPartition| {
+                (*topic_partition, self.owned_since.get(topic_partition).copied().unwrap_or(self.epoch))
+            };
+            self.owned_since = self.assigned.iter().filter(|_| self.epoch > JOINING).map(since).collect();
+            self.assigned = free;
+            self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Unreleased };
+            if self.epoch != epoch {
+                self.previous_epoch = self.epoch;
+                self.epoch = epoch;
+            }
+            self.revoke_deadline = None;
+        }
+        before != (self.epoch, self.progress, self.assigned.clone(), self.revoking.clone())
+    }
+}

@@ -1,0 +1,117 @@
+//! Converts a consumer group (KIP-848) and its members to and from the registry's records.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use loggos_protocol::ids::{Generation, TopicId, TopicName};
+
+use super::member::{ClassicSide, ConsumerMember, Profile, Progress};
+use super::state::ConsumerState;
+use crate::group::assignor::{Assignor, PartitionSet};
+use crate::group::config::GroupConfig;
+use crate::group::event::MemberInfo;
+use crate::group::record::{
+    CONSUMER, Change, ConsumerPart, HeadRecord, Kind, MemberRecord, StoredPartitions,
+};
+
+/// The group's own record.
+pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
+    let mut head = HeadRecord::new(Kind::Consumer, Generation::new(state.epoch));
+    head.protocol_type = CONSUMER.to_owned();
+    head.protocol = Some(state.assignor().name().to_owned());
+    head
+}
+
+/// Takes the changes that must be persisted.
+pub fn change(state: &mut ConsumerState) -> Change {
+    state.is_dirty = false;
+    let dirty = std::mem::take(&mut state.dirty);
+    let members = dirty.into_iter().map(|id| {
+        let record = state.members.get(&id).map(|member| record(state, member));
+        (id, record)
+    });
+    let members = members.collect();
+    Change { head: head(state), members }
+}
+
+/// The stored form of a member.
+pub fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
+    let profile = &member.profile;
+    let pattern = if profile.regex.is_some() { "white_list" } else { "static" };
+    let classic = member.classic.as_ref();
+    let protocols = classic.map(|classic| classic.protocols.clone()).unwrap_or_default();
+    MemberRecord {
+        reconciling: Some(ConsumerPart {
+            epoch: member.epoch,
+            previous_epoch: member.previous_epoch,
+            classic: classic.is_some(),
+            rack: profile.rack.clone(),
+            regex: profile.regex.clone(),
+            assignor: profile.assignor.map(|assignor| assignor.name().to_owned()),
+            assigned: to_stored(&member.assigned),
+            revoking: to_stored(&member.revoking),
+            target: state.target.get(&member.id).map(to_stored).unwrap_or_default(),
+        }),
+        ..profile.info(protocols).into_record(member.id.clone(), &profile.names, pattern)
+    }
+}
+
+/// Restores a group from its stored records; every session starts afresh.
+pub(crate) fn restore(
+    config: &GroupConfig,
+    head: &HeadRecord,
+    members: Vec<MemberRecord>,
+    now: Instant,
+) -> ConsumerState {
+    let epoch = head.generation.raw();
+    let mut state = ConsumerState::new(config.consumer.clone(), epoch, Arc::clone(&config.topics));
+    let mut taken: BTreeSet<_> = BTreeSet::new();
+    for stored in members {
+        let Some(part) = stored.reconciling.clone() else { continue };
+        let names = stored.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
+        let (id, info) = (stored.id.clone(), MemberInfo::from_record(stored));
+        let assignor = part.assignor.as_deref().and_then(Assignor::from_name);
+        let profile = Profile { regex: part.regex, assignor, ..Profile::new(&info, part.rack, names) };
+        let mut member = ConsumerMember::new(id, profile, now);
+        (member.epoch, member.previous_epoch) = (part.epoch, part.previous_epoch);
+        // A change that took several writes and didn't complete may name two owners: the second waits.
+        member.assigned = from_stored(&part.assigned)
+            .into_iter()
+            .filter(|topic_partition| taken.insert(*topic_partition))
+            .collect();
+        member.revoking = from_stored(&part.revoking)
+            .into_iter()
+            .filter(|topic_partition| taken.insert(*topic_partition))
+            .collect();
+        let target = from_stored(&part.target);
+        member.progress = match (member.revoking.is_empty(), member.assigned == target) {
+            (false, _) => Progress::Revoking,
+            (true, false) if member.epoch == epoch => Progress::Unreleased,
+            (true, _) => Progress::Stable,
+        };
+        if member.progress == Progress::Revoking {
+            member.revoke_deadline = Some(now + member.profile.rebalance_timeout);
+        }
+        if part.classic {
+            member.classic = Some(ClassicSide { protocols: info.protocols, sync_deadline: None });
+        }
+        state.insert_member(member, target);
+    }
+    // A topic may have grown while the group had no coordinator, and no event will report that.
+    state.refresh_target();
+    state
+}
+
+fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
+    let mut found = StoredPartitions::new();
+    for (topic, partition) in partitions {
+        found.entry(topic.to_string()).or_default().push(*partition);
+    }
+    found
+}
+
+fn from_stored(stored: &StoredPartitions) -> PartitionSet {
+    let known = stored.iter().filter_map(|(topic, partitions)| Some((TopicId::parse(topic)?, partitions)));
+    known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
+}

@@ -1,0 +1,323 @@
+//! The state machine of a group whose partitions the broker assigns (KIP-848). Members report their
+//! subscription and owned partitions, and reconcile independently, without a group-wide barrier. Errors are
+//! those of Kafka's coordinator in each state. Pure.
+//!
+//! During a migration it also has classic members: see `conversion`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use loggos_protocol::ids::{MemberId, TopicId};
+use loggos_protocol::kafka::error_code::ErrorCode;
+use regex::RegexBuilder;
+
+use super::member::{ConsumerMember, Progress};
+use super::new_members::NewMembers;
+use crate::group::assignor::{Assignor, PartitionSet, Subscriber, TopicIdPartition, Topics};
+use crate::group::config::ConsumerLimits;
+use crate::group::event::Caller;
+
+/// Memory that a pattern may take, in bytes.
+const REGEX_BYTES: usize = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub struct ConsumerState {
+    pub limits: ConsumerLimits,
+    pub epoch: i32,
+    pub members: BTreeMap<MemberId, ConsumerMember>,
+    /// Member ids by instance id.
+    pub(crate) static_members: BTreeMap<String, MemberId>,
+    /// The target assignment of this epoch.
+    pub target: BTreeMap<MemberId, PartitionSet>,
+    /// Each partition's owner, until it confirms the revocation.
+    pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
+    pub topics: Arc<Topics>,
+    /// Patterns, and the topics that they match now.
+    pub patterns: BTreeMap<String, BTreeSet<TopicId>>,
+    pub(crate) new_members: NewMembers,
+    /// Members with changes that aren't in the registry yet.
+    pub(crate) dirty: BTreeSet<MemberId>,
+    /// Whether the group's own record has such changes.
+    pub(crate) is_dirty: bool,
+}
+
+impl ConsumerState {
+    pub fn new(limits: ConsumerLimits, epoch: i32, topics: Arc<Topics>) -> Self {
+        Self {
+            limits,
+            epoch,
+            members: BTreeMap::new(),
+            static_members: BTreeMap::new(),
+            target: BTreeMap::new(),
+            owners: BTreeMap::new(),
+            topics,
+            patterns: BTreeMap::new(),
+            new_members: NewMembers::default(),
+            dirty: BTreeSet::new(),
+            is_dirty: false,
+        }
+    }
+
+    /// Inserts a member with its target assignment.
+    pub(crate) fn insert_member(&mut self, member: ConsumerMember, target: PartitionSet) {
+        if let Some(instance) = &member.profile.instance {
+            self.static_members.insert(instance.clone(), member.id.clone());
+        }
+        self.owners.extend(member.holds().map(|topic_partition| (*topic_partition, member.id.clone())));
+        if let Some(pattern) = &member.profile.regex
+            && let Ok(found) = matching(pattern, &self.topics)
+        {
+            self.patterns.insert(pattern.clone(), found);
+        }
+        self.target.insert(member.id.clone(), target);
+        self.members.insert(member.id.clone(), member);
+    }
+
+    pub fn epoch(&self) -> i32 {
+        self.epoch
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = &ConsumerMember> {
+        self.members.values()
+    }
+
+    /// A member's target assignment in this epoch.
+    pub fn target(&self, member: &MemberId) -> Option<&PartitionSet> {
+        self.target.get(member)
+    }
+
+    pub fn topics(&self) -> &Topics {
+        &self.topics
+    }
+
+    /// The state's name as Kafka's tools show it.
+    pub fn phase(&self) -> &'static str {
+        let is_reconciled =
+            |member: &ConsumerMember| member.epoch == self.epoch && member.progress == Progress::Stable;
+        match (self.members.is_empty(), self.members.values().all(is_reconciled)) {
+            (true, _) => "Empty",
+            (false, true) => "Stable",
+            (false, false) => "Reconciling",
+        }
+    }
+
+    /// The assignor that most members prefer.
+    pub fn assignor(&self) -> Assignor {
+        let mut votes: BTreeMap<Assignor, usize> = BTreeMap::new();
+        for member in self.members.values() {
+            if let Some(preferred) = member.profile.assignor {
+                *votes.entry(preferred).or_default() += 1;
+            }
+        }
+        let most = votes.iter().max_by_key(|(assignor, count)| (**count, std::cmp::Reverse(**assignor)));
+        most.map(|(assignor, _)| *assignor).unwrap_or_default()
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.members.values().map(ConsumerMember::first_deadline).chain(self.new_members.due()).min()
+    }
+
+    /// Removes a member and releases its partitions.
+    pub(crate) fn remove_member(&mut self, id: &MemberId) -> bool {
+        let Some(member) = self.members.remove(id) else { return false };
+        if let Some(instance) = &member.profile.instance
+            && self.static_members.get(instance) == Some(id)
+        {
+            self.static_members.remove(instance);
+        }
+        for topic_partition in member.holds() {
+            if self.owners.get(topic_partition) == Some(id) {
+                self.owners.remove(topic_partition);
+            }
+        }
+        self.target.remove(id);
+        self.dirty.insert(id.clone());
+        true
+    }
+
+    /// Bumps the group epoch and computes a new target assignment.
+    pub(crate) fn bump_epoch(&mut self) {
+        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.is_dirty = true;
+        let target = self.compute_target();
+        for (id, assignment) in &target {
+            if self.target.get(id) != Some(assignment) {
+                self.dirty.insert(id.clone());
+            }
+        }
+        self.target = target;
+    }
+
+    fn compute_target(&self) -> BTreeMap<MemberId, PartitionSet> {
+        let subscribers: Vec<Subscriber> = self
+            .members
+            .values()
+            .map(|member| Subscriber {
+                id: member.id.clone(),
+                instance: member.profile.instance.clone(),
+                topics: self.topics_of(member),
+                previous: self.target.get(&member.id).cloned().unwrap_or_default(),
+            })
+            .collect();
+        self.assignor().assign(&subscribers, &self.topics)
+    }
+
+    /// The existing topics that a member subscribes to.
+    pub fn topics_of(&self, member: &ConsumerMember) -> BTreeSet<TopicId> {
+        let mut found: BTreeSet<TopicId> =
+            member.profile.names.iter().filter_map(|name| self.topics.id(name)).collect();
+        if let Some(pattern) = &member.profile.regex {
+            let matched = self.patterns.get(pattern).into_iter().flatten();
+            found.extend(
+                matched.filter(|topic| member.authorized.as_ref().is_none_or(|known| known.contains(topic))),
+            );
+        }
+        found
+    }
+
+    /// Topics were created, deleted or enlarged: updates the targets of their subscribers if needed.
+    pub(crate) fn set_topics(&mut self, topics: Arc<Topics>) {
+        if *self.topics == *topics {
+            return;
+        }
+        self.topics = topics;
+        let used: BTreeSet<&String> =
+            self.members.values().filter_map(|member| member.profile.regex.as_ref()).collect();
+        let patterns: Vec<String> = used.into_iter().cloned().collect();
+        self.patterns = patterns
+            .into_iter()
+            .filter_map(|pattern| matching(&pattern, &self.topics).ok().map(|found| (pattern, found)))
+            .collect();
+        self.refresh_target();
+    }
+
+    /// Recomputes the target assignment if it no longer matches the topics.
+    pub(crate) fn refresh_target(&mut self) {
+        if self.compute_target() != self.target {
+            self.bump_epoch();
+        }
+    }
+
+    /// Moves a member towards its target assignment.
+    pub fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&PartitionSet>) {
+        let empty = PartitionSet::new();
+        let target = self.target.get(id).unwrap_or(&empty);
+        let Some(member) = self.members.get_mut(id) else { return };
+        let owned_before: Vec<TopicIdPartition> = member.holds().copied().collect();
+        if !member.reconcile(now, (self.epoch, target), owned, &self.owners) {
+            return;
+        }
+        for topic_partition in owned_before {
+            self.owners.remove(&topic_partition);
+        }
+        for topic_partition in member.holds() {
+            let before = self.owners.insert(*topic_partition, id.clone());
+            assert!(
+                before.is_none_or(|before| before == *id),
+                "{topic_partition:?} was taken from its owner"
+            );
+        }
+        self.dirty.insert(id.clone());
+    }
+
+    /// Removes the members whose session or revocation has timed out.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        let expired: Vec<MemberId> = self
+            .members
+            .values()
+            .filter(|member| member.is_expired(now))
+            .map(|member| member.id.clone())
+            .collect();
+        for id in &expired {
+            self.remove_member(id);
+        }
+        if !expired.is_empty() {
+            self.bump_epoch();
+        }
+    }
+
+    /// Validates a commit's member epoch. One below 0 is a standalone consumer, which may commit while the
+    /// group is empty.
+    pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+        if caller.generation.raw() < 0 && self.members.is_empty() {
+            return ErrorCode::NONE;
+        }
+        let Some(member) = self.members.get_mut(&caller.member) else { return ErrorCode::UNKNOWN_MEMBER_ID };
+        let is_current = |instance: &String| self.static_members.get(instance) == Some(&caller.member);
+        if caller.instance.as_ref().is_some_and(|instance| !is_current(instance)) {
+            return ErrorCode::FENCED_INSTANCE_ID;
+        }
+        if caller.generation.raw() == member.epoch {
+            member.touch(now);
+            return ErrorCode::NONE;
+        }
+        if member.classic.is_some() { ErrorCode::ILLEGAL_GENERATION } else { ErrorCode::STALE_MEMBER_EPOCH }
+    }
+
+    /// Validates the member of an OffsetFetch.
+    pub fn may_fetch(&self, member: &MemberId, epoch: i32) -> ErrorCode {
+        match self.members.get(member) {
+            None => ErrorCode::UNKNOWN_MEMBER_ID,
+            Some(member) if member.epoch != epoch => ErrorCode::STALE_MEMBER_EPOCH,
+            Some(_) => ErrorCode::NONE,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("'{pattern}' is not a regular expression: {source}")]
+pub struct InvalidPattern {
+    pattern: String,
+    source: regex::Error,
+}
+
+/// The topics whose whole names match.
+pub(crate) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, InvalidPattern> {
+    let regex = whole_name_regex(pattern)?;
+    Ok(topics.names().filter(|(name, _)| regex.is_match(name.as_str())).map(|(_, id)| id).collect())
+}
+
+/// Compiles a client's RE2 pattern, which must match a name as a whole.
+pub fn whole_name_regex(pattern: &str) -> Result<regex::Regex, InvalidPattern> {
+    RegexBuilder::new(&format!("^(?:{})$", unquoted(pattern)))
+        .size_limit(REGEX_BYTES)
+        .build()
+        .map_err(|source| InvalidPattern { pattern: pattern.to_owned(), source })
+}
+
+/// Escapes the text between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, and `regex`
+/// lacks them.
+fn unquoted(mut pattern: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, escaped)) = pattern.split_once('\\') {
+        plain.push_str(before);
+        let mut rest = escaped.chars();
+        pattern = match rest.next() {
+            Some('Q') => {
+                let (quoted, after) = rest.as_str().split_once(r"\E").unwrap_or((rest.as_str(), ""));
+                plain.push_str(&regex::escape(quoted));
+                after
+            }
+            other => {
+                plain.push('\\');
+                plain.extend(other);
+                rest.as_str()
+            }
+        };
+    }
+    plain + pattern
+}
+
+#[cfg(test)]
+mod tests {
+    use super::unquoted;
+
+    #[test]
+    fn quoted_parts_of_a_pattern_are_literal() {
+        assert_eq!(unquoted(r"\Qa.b\E.*\Q+"), r"a\.b.*\+");
+        for plain in [r"a\\Q.", r"\d+\.é", "ends\\"] {
+            assert_eq!(unquoted(plain), plain);
+        }
+    }
+}

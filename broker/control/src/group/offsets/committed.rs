@@ -1,0 +1,242 @@
+//! This broker's cache of a group's committed offsets: those in the registry, and the commits in flight.
+//! Requests share it with the committer, which doesn't take the group's lock.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use loggos_protocol::facts::Commit;
+use loggos_protocol::ids::TopicName;
+use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
+use loggos_registry::GroupFence;
+use parking_lot::Mutex;
+
+use crate::group::TopicNamePartition;
+
+pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
+
+#[derive(Debug)]
+pub struct Committed {
+    /// The version of the group's node that commits are conditional on.
+    pub fence: GroupFence,
+    /// Locked while this broker changes the group's node, because `fence` then lags the registry for a
+    /// moment.
+    pub changing: Arc<tokio::sync::Mutex<()>>,
+    cache: Mutex<Cache>,
+    /// Counts the offsets of all groups of this broker.
+    offset_count: Arc<AtomicUsize>,
+    in_flight: AtomicUsize,
+    /// Whether the registry may differ from this cache, so that the group must be reloaded.
+    invalid: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    offsets: Offsets,
+    /// When each offset last moved. A record's own time is also renewed when the same offset is written
+    /// again.
+    progress: BTreeMap<TopicNamePartition, Commit>,
+    topics: BTreeSet<TopicName>,
+    /// The latest accepted changes that aren't written yet; `None` for a deletion.
+    accepted: BTreeMap<TopicNamePartition, Option<OffsetRecord>>,
+}
+
+impl Cache {
+    fn latest(&self, partition: &TopicNamePartition) -> Option<&OffsetRecord> {
+        self.accepted.get(partition).map_or_else(|| self.offsets.get(partition), Option::as_ref)
+    }
+}
+
+/// A guard that counts one offset as in flight until it is dropped.
+#[derive(Debug)]
+pub(crate) struct InFlightGuard(Arc<Committed>);
+
+impl Cache {
+    fn commit(&self, partition: &TopicNamePartition, record: &OffsetRecord) -> Commit {
+        self.progress.get(partition).copied().unwrap_or(Commit::new(record.offset, record.timestamp))
+    }
+
+    /// Returns whether it is the partition's first record.
+    fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) -> bool {
+        let (offset, timestamp) = (new.offset, new.timestamp);
+        let Some(old) = self.offsets.insert(partition.clone(), new) else { return true };
+        let progress =
+            self.progress.entry(partition.clone()).or_insert(Commit::new(old.offset, old.timestamp));
+        progress.update(offset, timestamp);
+        false
+    }
+}
+
+impl InFlightGuard {
+    pub fn new(committed: &Arc<Committed>) -> Self {
+        committed.in_flight.fetch_add(1, Ordering::AcqRel);
+        Self(Arc::clone(committed))
+    }
+}
+
+impl Clone for InFlightGuard {
+    fn clone(&self) -> Self {
+        Self::new(&self.0)
+    }
+}
+
+impl Drop for InFlightGuard {
+    fn drop(&mut self) {
+        self.0.in_flight.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl std::ops::Deref for InFlightGuard {
+    type Target = Committed;
+
+    fn deref(&self) -> &Committed {
+        &self.0
+    }
+}
+
+impl Committed {
+    pub fn new(
+        fence: GroupFence,
+        offsets: Offsets,
+        topics: BTreeSet<TopicName>,
+        offset_count: Arc<AtomicUsize>,
+    ) -> Self {
+        offset_count.fetch_add(offsets.len(), Ordering::Relaxed);
+        Self {
+            fence,
+            changing: Arc::default(),
+            offset_count,
+            cache: Mutex::new(Cache { offsets, topics, ..Cache::default() }),
+            in_flight: AtomicUsize::new(0),
+            invalid: AtomicBool::new(false),
+        }
+    }
+
+    /// All durable records.
+    pub fn offsets(&self) -> Offsets {
+        self.cache.lock().offsets.clone()
+    }
+
+    /// The committed offsets that pass `filter`, with their progress.
+    pub fn commits(
+        &self,
+        filter: impl Fn(&TopicNamePartition, &OffsetRecord) -> bool,
+    ) -> Vec<(TopicNamePartition, Commit)> {
+        let cache = self.cache.lock();
+        let offsets = cache
+            .offsets
+            .iter()
+            .filter(|(partition, record)| record.is_committed() && filter(partition, record));
+        offsets.map(|(partition, record)| (partition.clone(), cache.commit(partition, record))).collect()
+    }
+
+    /// The number of durable records.
+    pub fn len(&self) -> usize {
+        self.cache.lock().offsets.len()
+    }
+
+    /// A partition's durable record.
+    pub fn get(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
+        self.cache.lock().offsets.get(partition).cloned()
+    }
+
+    /// Whether a partition has a node.
+    pub fn contains(&self, partition: &TopicNamePartition) -> bool {
+        self.cache.lock().offsets.contains_key(partition)
+    }
+
+    /// Whether a topic has a node for its offsets.
+    pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
+        self.cache.lock().topics.contains(topic)
+    }
+
+    /// Records that a commit or a deletion was accepted.
+    pub fn accept(&self, partition: &TopicNamePartition, value: Option<&OffsetRecord>) {
+        self.cache.lock().accepted.insert(partition.clone(), value.cloned());
+    }
+
+    /// A partition's record once all accepted changes are written.
+    pub fn latest(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
+        self.cache.lock().latest(partition).cloned()
+    }
+
+    /// The partitions in which a transaction has a pending offset, written or accepted.
+    pub(crate) fn pending_of(&self, key: TransactionKey) -> BTreeSet<TopicNamePartition> {
+        let cache = self.cache.lock();
+        let accepted =
+            cache.accepted.iter().filter_map(|(partition, record)| Some((partition, record.as_ref()?)));
+        let found = cache
+            .offsets
+            .iter()
+            .chain(accepted)
+            .filter(|(_, record)| record.pending().iter().any(|one| one.key == key));
+        found.map(|(partition, _)| partition.clone()).collect()
+    }
+
+    /// Whether the registry has a pending offset of this transaction for a partition.
+    pub(crate) fn is_pending(&self, partition: &TopicNamePartition, key: TransactionKey) -> bool {
+        self.cache
+            .lock()
+            .offsets
+            .get(partition)
+            .is_some_and(|record| record.pending().iter().any(|one| one.key == key))
+    }
+
+    /// Whether any of these is lower than the offset accepted last.
+    pub(crate) fn would_rewind(&self, offsets: &Offsets) -> bool {
+        let cache = self.cache.lock();
+        offsets.iter().any(|(partition, record)| {
+            cache.latest(partition).is_some_and(|latest| latest.last_accepted() > record.offset)
+        })
+    }
+
+    /// Records a durable commit or deletion. Returns whether it deleted the topic's last offset.
+    pub fn written(&self, partition: &TopicNamePartition, value: Option<OffsetRecord>) -> bool {
+        let mut cache = self.cache.lock();
+        if let Entry::Occupied(accepted) = cache.accepted.entry(partition.clone())
+            && *accepted.get() == value
+        {
+            accepted.remove();
+        }
+        match value {
+            Some(value) => {
+                cache.topics.insert(partition.0.clone());
+                if cache.store(partition, value) {
+                    self.offset_count.fetch_add(1, Ordering::Relaxed);
+                }
+                false
+            }
+            None => {
+                cache.progress.remove(partition);
+                if cache.offsets.remove(partition).is_some() {
+                    self.offset_count.fetch_sub(1, Ordering::Relaxed);
+                }
+                !cache.offsets.keys().any(|(topic, _)| *topic == partition.0)
+            }
+        }
+    }
+
+    /// Records that a topic's node was deleted.
+    pub(crate) fn dropped(&self, topic: &TopicName) {
+        self.cache.lock().topics.remove(topic);
+    }
+
+    pub fn invalidate(&self) {
+        self.invalid.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.invalid.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) == 0
+    }
+}
+
+impl Drop for Committed {
+    fn drop(&mut self) {
+        self.offset_count.fetch_sub(self.cache.lock().offsets.len(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,219 @@
+//! Writes commits to the registry in rounds: while one is in flight, the next accumulates. A round is one
+//! `multi` for all its groups, fenced by each group's node; a group that fails doesn't affect the others.
+//! Callers have validated the commits.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use loggos_protocol::ids::GroupId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{CommitPart, GroupStore, RegistryError, RoundFailure};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+
+use super::committed::{Committed, InFlightGuard};
+use super::round::{Commits, Part, Ticket};
+use crate::group::TopicNamePartition;
+
+loggos_metrics::declare! {
+    GROUP_COMMIT_ROUNDS_TOTAL: Counter(Count) = "loggos_group_commit_rounds_total",
+        "Registry writes of committed offsets";
+    GROUP_OFFSETS_WRITTEN_TOTAL: Counter(Count) = "loggos_group_offsets_written_total",
+        "Committed offsets that were written";
+}
+
+pub(crate) struct Committer {
+    store: GroupStore,
+    commits: Mutex<Commits<InFlightGuard>>,
+    responders: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
+    next: AtomicU64,
+    wake: Notify,
+    /// The number of parts that were written or have failed.
+    finished: watch::Sender<u64>,
+}
+
+type InFlight = Part<InFlightGuard>;
+
+impl Committer {
+    pub fn new(store: GroupStore) -> Self {
+        Self {
+            store,
+            commits: Mutex::default(),
+            responders: Mutex::default(),
+            next: AtomicU64::new(0),
+            wake: Notify::new(),
+            finished: watch::Sender::new(0),
+        }
+    }
+
+    /// Queues changes of a group's offsets. The receiver completes when they are durable.
+    pub(crate) fn submit(
+        &self,
+        group: &GroupId,
+        committed: &Arc<Committed>,
+        changes: Vec<(TopicNamePartition, Option<OffsetRecord>)>,
+    ) -> Result<oneshot::Receiver<Result<(), ErrorCode>>, ErrorCode> {
+        let (sender, receiver) = oneshot::channel();
+        if changes.is_empty() {
+            let _ = sender.send(Ok(()));
+            return Ok(receiver);
+        }
+        let ticket = Ticket(self.next.fetch_add(1, Ordering::Relaxed));
+        let mut commits = self.commits.lock();
+        let changes =
+            changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
+        commits.submit(ticket, (group, &InFlightGuard::new(committed)), changes)?;
+        self.responders.lock().insert(ticket, sender);
+        drop(commits);
+        self.wake.notify_one();
+        Ok(receiver)
+    }
+
+    /// Waits until everything submitted so far is written or has failed.
+    pub(crate) async fn barrier(&self) {
+        let queued = self.commits.lock().queued();
+        // The sender lives as long as `self`.
+        let _ = self.finished.subscribe().wait_for(|finished| *finished >= queued).await;
+    }
+
+    /// Waits until `condition` holds, checking it after each round.
+    pub async fn wait_for(&self, condition: impl Fn() -> bool) {
+        // The sender lives as long as `self`.
+        let _ = self.finished.subscribe().wait_for(|_| condition()).await;
+    }
+
+    /// Writes rounds until the task is cancelled.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            self.wake.notified().await;
+            loop {
+                let round = self.commits.lock().take_round();
+                if round.is_empty() {
+                    break;
+                }
+                let parts = round.len() as u64;
+                GROUP_COMMIT_ROUNDS_TOTAL.increment(1);
+                GROUP_OFFSETS_WRITTEN_TOTAL.increment(parts);
+                self.write(round).await;
+                self.finished.send_modify(|finished| *finished += parts);
+            }
+        }
+    }
+
+    /// Writes a round; where a part of it fails, the rest is written without it.
+    async fn write(&self, round: Vec<InFlight>) {
+        let (mut work, mut frozen) = (vec![round], BTreeMap::new());
+        while let Some(mut parts) = work.pop() {
+            self.drop_invalid(&mut parts);
+            if parts.is_empty() {
+                continue;
+            }
+            let written = wire_parts(&parts);
+            match self.store.commit_round(&written).await {
+                Ok(()) => self.on_written(parts).await,
+                Err(RoundFailure::Fenced(group)) => {
+                    let version = written.iter().find(|part| part.group == group).map(|part| part.version);
+                    // Our own rebalance may have moved the version. Wait for its response, and hold the next
+                    // back until the retry is done.
+                    if !frozen.contains_key(&group)
+                        && let Some(part) = parts.iter().find(|part| part.group == group)
+                    {
+                        frozen.insert(group.clone(), Arc::clone(&part.committed.changing).lock_owned().await);
+                    }
+                    let is_ours =
+                        |part: &InFlight| part.group != group || part.committed.fence.version() != version;
+                    let (retried, fenced): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
+                    if !fenced.is_empty() {
+                        tracing::info!(%group, "an offset commit was fenced by another claim of the group; its members must retry");
+                    }
+                    self.fail(fenced, ErrorCode::NOT_COORDINATOR);
+                    work.push(retried);
+                }
+                Err(RoundFailure::Part(at, error)) if parts.len() > 1 => {
+                    tracing::warn!(group = %parts[at].group, %error, "an offset commit failed in a batch; retrying it alone");
+                    let alone = parts.swap_remove(at);
+                    work.extend([vec![alone], parts]);
+                }
+                Err(RoundFailure::Whole(error)) if parts.len() > 1 && !error.retriable() => {
+                    tracing::warn!(%error, parts = parts.len(), "a batch of offset commits failed; retrying it in two halves");
+                    let half = parts.split_off(parts.len() / 2);
+                    work.extend([half, parts]);
+                }
+                Err(RoundFailure::Part(_, error) | RoundFailure::Whole(error)) => {
+                    tracing::warn!(%error, parts = parts.len(), "offset commits failed in the registry; the clients must retry");
+                    self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+                }
+            }
+        }
+    }
+
+    /// Fails the parts of groups that this broker no longer coordinates.
+    fn drop_invalid(&self, parts: &mut Vec<InFlight>) {
+        let is_valid =
+            |part: &InFlight| !part.committed.is_invalid() && part.committed.fence.version().is_some();
+        self.fail(parts.extract_if(.., |part| !is_valid(part)).collect(), ErrorCode::NOT_COORDINATOR);
+        // An absent offset needs no deletion.
+        let is_noop = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.partition);
+        for part in parts.extract_if(.., |part| is_noop(part)) {
+            part.committed.written(&part.partition, None);
+            self.respond(&part.tickets, Ok(()));
+        }
+    }
+
+    async fn on_written(&self, parts: Vec<InFlight>) {
+        for Part { group, partition, value, committed, tickets } in parts {
+            if committed.written(&partition, value) {
+                match self.store.drop_offsets_topic(&group, &partition.0).await {
+                    Ok(()) => committed.dropped(&partition.0),
+                    Err(RegistryError::NotEmpty) => {}
+                    Err(error) => {
+                        tracing::debug!(%error, "can't delete a topic's empty offsets node");
+                        committed.invalidate();
+                    }
+                }
+            }
+            self.respond(&tickets, Ok(()));
+        }
+    }
+
+    fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
+        for part in parts {
+            part.committed.invalidate();
+            self.respond(&part.tickets, Err(code));
+        }
+    }
+
+    fn respond(&self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) {
+        let completed = self.commits.lock().complete(tickets, outcome);
+        let mut responders = self.responders.lock();
+        for ticket in completed {
+            if let Some(sender) = responders.remove(&ticket) {
+                // The receiver may be gone.
+                let _ = sender.send(outcome);
+            }
+        }
+    }
+}
+
+/// The parts in the registry's form, each with whether its nodes exist.
+fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
+    let mut made = BTreeSet::new();
+    // One version for each group, though it may move meanwhile.
+    let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
+    let wire = parts.iter().map(|part| {
+        let (group, topic, committed) = (&part.group, &part.partition.0, &part.committed);
+        let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
+        CommitPart {
+            group: group.clone(),
+            version,
+            place: part.partition.clone(),
+            data: part.value.as_ref().map(Record::to_bytes),
+            exists: committed.contains(&part.partition),
+            first_of_topic: !committed.has_topic(topic) && made.insert((group.clone(), topic.clone())),
+        }
+    });
+    wire.collect()
+}

@@ -1,0 +1,41 @@
+//! Whether a client still waits for its response. A client whose request times out closes the connection and
+//! retries on another. The abandoned request may arrive seconds later, and only the close after it shows that
+//! it is late.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+#[derive(Clone, Debug, Default)]
+pub struct ClientConnection {
+    is_closed: Arc<AtomicBool>,
+}
+
+impl PartialEq for ClientConnection {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.is_closed, &other.is_closed)
+    }
+}
+
+impl ClientConnection {
+    /// How long a request that may be late is held. The close can follow it by a round trip of a distant
+    /// client.
+    pub const HOLD: Duration = Duration::from_millis(100);
+
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether no close has arrived yet.
+    pub fn is_open(&self) -> bool {
+        !self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Delays a request by [`Self::HOLD`], and returns whether its connection is still open.
+    pub async fn stays_open(&self) -> bool {
+        if self.is_open() {
+            tokio::time::sleep(Self::HOLD).await;
+        }
+        self.is_open()
+    }
+}

@@ -1,0 +1,401 @@
+//! OffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, and the expiry of offsets.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{RegistryError, clock};
+use tokio::sync::oneshot;
+
+use super::committed::{Committed, Offsets};
+use super::connection::ClientConnection;
+use crate::group::TopicNamePartition;
+use crate::group::classic::state::Phase;
+use crate::group::event::Caller;
+use crate::group::member_run;
+use crate::group::ownership::table::{Groups, LockedGroup, code_of};
+use crate::group::record::Change;
+use crate::metadata::View;
+
+loggos_metrics::declare! {
+    GROUP_COMMITS_REFUSED_TOTAL: Counter(Count) = "loggos_group_commits_refused_total",
+        "Offset commits that were rejected at loggos.group.offsets.max";
+}
+
+/// An unchanged offset is written again only if the stored one is older than this.
+const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
+/// How long a request waits for the commits in flight.
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A commit that no later one can overtake.
+pub struct AcceptedCommit {
+    stale: BTreeSet<TopicNamePartition>,
+    /// `None` if there is nothing to write.
+    written: Option<oneshot::Receiver<Result<(), ErrorCode>>>,
+}
+
+impl AcceptedCommit {
+    /// Waits for the write, and returns as [`Groups::commit`].
+    pub async fn durable(self) -> Result<BTreeSet<TopicNamePartition>, ErrorCode> {
+        if let Some(written) = self.written {
+            written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
+        }
+        Ok(self.stale)
+    }
+}
+
+impl Groups {
+    /// Commits offsets for a member or a standalone consumer, and returns when they are durable. The result
+    /// lists the partitions that were skipped because the member's epoch is stale for them.
+    ///
+    /// A commit may move an offset backwards, to replay. But it may also be one that its client abandoned,
+    /// and that sat in a socket while the same member committed more elsewhere; nothing in the request
+    /// distinguishes the two. So only a client that still waits for the response can move an offset
+    /// backwards.
+    ///
+    /// # Errors
+    /// The group's or the registry's; `INVALID_COMMIT_OFFSET_SIZE` at the cluster's limit of offsets;
+    /// `REQUEST_TIMED_OUT`, which no client receives, for an abandoned commit.
+    pub async fn commit(
+        &self,
+        id: &GroupId,
+        caller: &Caller,
+        connection: ClientConnection,
+        offsets: Offsets,
+    ) -> Result<BTreeSet<TopicNamePartition>, ErrorCode> {
+        self.accept_commit(id, caller, connection, offsets).await?.durable().await
+    }
+
+    /// The first half of [`Groups::commit`]: validates the commit and queues it.
+    pub async fn accept_commit(
+        &self,
+        id: &GroupId,
+        caller: &Caller,
+        connection: ClientConnection,
+        offsets: Offsets,
+    ) -> Result<AcceptedCommit, ErrorCode> {
+        let mut stale = BTreeSet::new();
+        let group = match self.lock_group(id).await {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.generation.raw() < 0 => {
+                Box::pin(self.reset_member_run(id, &connection, offsets)).await?;
+                return Ok(AcceptedCommit { stale, written: None });
+            }
+            entered => entered?,
+        };
+        let (mut group, mut changed) = check_commit(group, caller, offsets, &mut stale)?;
+        if group.committed.would_rewind(&changed) {
+            drop(group);
+            if !connection.stays_open().await {
+                tracing::info!(group = %id, member = %caller.member, "dropped a stale offset commit of a disconnected client");
+                return Err(ErrorCode::REQUEST_TIMED_OUT);
+            }
+            (group, changed) = check_commit(self.lock_group(id).await?, caller, changed, &mut stale)?;
+        }
+        if changed.is_empty() {
+            return Ok(AcceptedCommit { stale, written: None });
+        }
+        self.check_capacity(&group.committed, &changed)?;
+        self.ensure_node(&mut group).await?;
+        let changes = changed.into_iter().map(|(partition, record)| (partition, Some(record)));
+        let receiver = self.committer.submit(id, &group.committed, changes.collect())?;
+        // An accepted commit is written even if the group changes meanwhile, so release the lock.
+        Ok(AcceptedCommit { stale, written: Some(receiver) })
+    }
+
+    /// Sets the offsets of a member-run group that has no members.
+    async fn reset_member_run(
+        &self,
+        id: &GroupId,
+        connection: &ClientConnection,
+        offsets: Offsets,
+    ) -> Result<(), ErrorCode> {
+        if !connection.stays_open().await {
+            return Err(ErrorCode::REQUEST_TIMED_OUT);
+        }
+        let changes = offsets.into_iter().map(|(partition, record)| (partition, Some(record.to_bytes())));
+        let written = self.store.change_member_run_offsets(id, changes.collect()).await;
+        written.map_err(|error| member_run_code(&error, ErrorCode::UNKNOWN_MEMBER_ID))
+    }
+
+    /// A group of standalone consumers has no generations, so its first commit creates its node.
+    pub(super) async fn ensure_node(&self, group: &mut LockedGroup) -> Result<(), ErrorCode> {
+        if group.nodes.exist() {
+            return Ok(());
+        }
+        let change = Change { head: group.machine.head(), members: Default::default() };
+        Box::pin(self.persist(group, change)).await.map_err(|error| code_of(&error))
+    }
+
+    /// Every coordination server holds the registry in memory, so each broker has a bounded share of offsets.
+    pub(super) fn check_capacity(&self, committed: &Committed, changed: &Offsets) -> Result<(), ErrorCode> {
+        let added = changed.keys().filter(|partition| !committed.contains(partition)).count();
+        if added == 0 {
+            return Ok(());
+        }
+        let limit = (self.configs)().loggos_group_offsets_max;
+        let share = limit / self.metadata.view().brokers.len().max(1);
+        let count = self.offset_count.load(Ordering::Relaxed);
+        if count + added <= share {
+            return Ok(());
+        }
+        GROUP_COMMITS_REFUSED_TOTAL.increment(1);
+        Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
+    }
+
+    /// A group's committed offsets, of existing topics. A caller with a member id must be current (KIP-848).
+    ///
+    /// # Errors
+    /// As [`Groups::request`].
+    pub async fn committed(
+        &self,
+        id: &GroupId,
+        caller: Option<(MemberId, Generation)>,
+    ) -> Result<Offsets, ErrorCode> {
+        let mut offsets = self.stored_offsets(id, caller).await?;
+        offsets.retain(|_, record| record.is_committed());
+        Ok(offsets)
+    }
+
+    /// Like [`Groups::committed`], including the partitions that have only pending offsets.
+    pub(crate) async fn stored_offsets(
+        &self,
+        id: &GroupId,
+        caller: Option<(MemberId, Generation)>,
+    ) -> Result<Offsets, ErrorCode> {
+        let view = self.metadata.view();
+        let group = match self.lock_group(id).await {
+            Ok(group) => group,
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.is_none() => {
+                // A member-run group has no coordinator's cache, so read the registry.
+                let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
+                let offsets = member_run::offsets(&stored).into_iter();
+                return Ok(offsets
+                    .filter(|(partition, record)| is_current(&view, partition, record))
+                    .collect());
+            }
+            Err(code) => return Err(code),
+        };
+        if let Some((member, epoch)) = caller {
+            group.machine.may_fetch(&member, epoch).ok()?;
+        }
+        let committed = Arc::clone(&group.committed);
+        drop(group);
+        // A partition's new owner must see the last owner's commit, even if that is still in flight.
+        self.await_accepted(&committed).await?;
+        let offsets = committed.offsets();
+        self.verify_claim(id, &committed).await?;
+        Ok(offsets.into_iter().filter(|(partition, record)| is_current(&view, partition, record)).collect())
+    }
+
+    /// Waits for the commits accepted so far, but not for later ones: a busy group always has some in flight.
+    async fn await_accepted(&self, committed: &Committed) -> Result<(), ErrorCode> {
+        if committed.is_idle() {
+            return Ok(());
+        }
+        let barrier = tokio::time::timeout(IN_FLIGHT_TIMEOUT, self.committer.barrier());
+        barrier.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+    }
+
+    /// Verifies that no other broker has claimed the group since: it may have accepted newer commits, even if
+    /// our view still names us. Nothing else fences a response that writes nothing.
+    pub(super) async fn verify_claim(
+        &self,
+        id: &GroupId,
+        committed: &Arc<Committed>,
+    ) -> Result<(), ErrorCode> {
+        let before = committed.fence.version();
+        let stored = self.store.group_version(id).await.map_err(|error| code_of(&error))?;
+        // A group without a node has no offsets at any coordinator, and may be evicted at any moment.
+        if before.is_none() && stored.is_none() {
+            return Ok(());
+        }
+        // Our own rebalances may have raised the version meanwhile.
+        if !committed.is_invalid() && stored >= before && stored <= committed.fence.version() {
+            return Ok(());
+        }
+        // Or one of their writes is in flight; it has completed once the group's lock is free.
+        let group = self.lock_group(id).await?;
+        let is_same = Arc::ptr_eq(&group.committed, committed);
+        if is_same && stored >= before && stored <= committed.fence.version() {
+            return Ok(());
+        }
+        committed.invalidate();
+        Err(ErrorCode::NOT_COORDINATOR)
+    }
+
+    /// Deletes the offsets of partitions whose topics no member subscribes to.
+    ///
+    /// # Errors
+    /// For each partition; `GROUP_ID_NOT_FOUND` and `NON_EMPTY_GROUP` for all.
+    pub async fn delete_offsets(
+        &self,
+        id: &GroupId,
+        partitions: &[TopicNamePartition],
+    ) -> Result<Vec<Result<(), ErrorCode>>, ErrorCode> {
+        let group = match self.lock_group(id).await {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
+                let changes = partitions.iter().map(|partition| (partition.clone(), None));
+                let deleted = self.store.change_member_run_offsets(id, changes.collect()).await;
+                deleted.map_err(|error| member_run_code(&error, ErrorCode::NON_EMPTY_GROUP))?;
+                return Ok(vec![Ok(()); partitions.len()]);
+            }
+            entered => entered?,
+        };
+        if !group.nodes.exist() {
+            return Err(ErrorCode::GROUP_ID_NOT_FOUND);
+        }
+        let Some(subscribed) = group.machine.subscribed_topics() else {
+            return Err(ErrorCode::NON_EMPTY_GROUP);
+        };
+        let outcomes: Vec<Result<(), ErrorCode>> =
+            partitions
+                .iter()
+                .map(|(topic, _)| {
+                    if subscribed.contains(topic) {
+                        Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC)
+                    } else {
+                        Ok(())
+                    }
+                })
+                .collect();
+        let deletable = partitions.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
+        let deletable: BTreeSet<TopicNamePartition> =
+            deletable.map(|(partition, _)| partition.clone()).collect();
+        self.remove_offsets(id, &group.committed, deletable).await?;
+        Ok(outcomes)
+    }
+
+    /// Removes a group that has no members, with its offsets.
+    ///
+    /// # Errors
+    /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; the registry's.
+    pub async fn delete(&self, id: &GroupId) -> Result<(), ErrorCode> {
+        match self.remove(id, |_| true).await {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
+                let deleted = self.store.delete_member_run_group(id).await;
+                deleted.map_err(|error| member_run_code(&error, ErrorCode::NON_EMPTY_GROUP))
+            }
+            removed => removed,
+        }
+    }
+
+    /// Deletes an empty broker-run group, provided that `condition` holds once its commits are written.
+    pub async fn remove(&self, id: &GroupId, condition: fn(&Committed) -> bool) -> Result<(), ErrorCode> {
+        let mut group = self.lock_group(id).await?;
+        if !group.nodes.exist() {
+            return Err(ErrorCode::GROUP_ID_NOT_FOUND);
+        }
+        if !group.machine.is_empty() {
+            return Err(ErrorCode::NON_EMPTY_GROUP);
+        }
+        let committed = Arc::clone(&group.committed);
+        self.await_accepted(&committed).await?;
+        if !condition(&committed) {
+            return Err(ErrorCode::NON_EMPTY_GROUP);
+        }
+        let deleted = self.store.delete_group(&mut group.nodes).await;
+        committed.invalidate();
+        group.unload();
+        deleted.map_err(|error| code_of(&error))
+    }
+
+    /// Deletes offsets, and returns when that is durable.
+    pub(crate) async fn remove_offsets(
+        &self,
+        id: &GroupId,
+        committed: &Arc<Committed>,
+        deletable: BTreeSet<TopicNamePartition>,
+    ) -> Result<(), ErrorCode> {
+        if deletable.is_empty() {
+            return Ok(());
+        }
+        let changes = deletable.into_iter().map(|partition| (partition, None)).collect();
+        let written = self.committer.submit(id, committed, changes)?;
+        written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+    }
+
+    /// Offsets that have been unused for `offsets.retention.minutes`: those of an empty group, and in a
+    /// stable one those of topics that no member subscribes to.
+    pub(crate) fn expired(&self, group: &LockedGroup, now: Timestamp) -> BTreeSet<TopicNamePartition> {
+        let minutes = (self.configs)().offsets_retention_minutes;
+        let oldest = now.raw().saturating_sub(minutes.saturating_mul(60_000));
+        let is_due = if group.machine.is_empty() {
+            group.head.empty_since.is_some_and(|since| since.raw() <= oldest)
+        } else {
+            group.machine.phase() == Phase::Stable.name()
+        };
+        let Some(subscribed) = group.machine.subscribed_topics().filter(|_| is_due) else {
+            return BTreeSet::new();
+        };
+        let is_old = |record: OffsetRecord| record.timestamp.raw() <= oldest && record.pending().is_empty();
+        let partitions = group.committed.offsets().into_keys();
+        partitions
+            .filter(|partition| {
+                !subscribed.contains(&partition.0) && group.committed.latest(partition).is_some_and(is_old)
+            })
+            .collect()
+    }
+
+    /// The commit's time.
+    pub fn now() -> Timestamp {
+        clock::now()
+    }
+}
+
+/// Validates the caller, and returns the group with the offsets that changed.
+fn check_commit(
+    mut group: LockedGroup,
+    caller: &Caller,
+    mut offsets: Offsets,
+    stale: &mut BTreeSet<TopicNamePartition>,
+) -> Result<(LockedGroup, Offsets), ErrorCode> {
+    if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
+        return Err(ErrorCode::ILLEGAL_GENERATION);
+    }
+    match group.machine.may_commit(Instant::now(), caller) {
+        ErrorCode::STALE_MEMBER_EPOCH => {
+            let reassigned =
+                offsets.extract_if(.., |partition, _| !group.machine.has_held(caller, partition));
+            stale.extend(reassigned.map(|(partition, _)| partition));
+        }
+        code => code.ok()?,
+    }
+    let changed = without_unchanged(&group.committed, offsets);
+    Ok((group, changed))
+}
+
+/// The error for a failed change of a member-run group.
+fn member_run_code(error: &RegistryError, has_members: ErrorCode) -> ErrorCode {
+    if matches!(error.root(), RegistryError::NotEmpty) { has_members } else { code_of(error) }
+}
+
+/// The offsets that aren't committed already.
+fn without_unchanged(committed: &Committed, mut offsets: Offsets) -> Offsets {
+    let is_changed = |partition: &TopicNamePartition, record: &OffsetRecord| {
+        committed.get(partition).is_none_or(|stored| {
+            !stored.says_the_same(record)
+                || record.timestamp.raw() - stored.timestamp.raw() > REFRESH_AFTER_MS
+        })
+    };
+    // While commits are in flight, the stored offset may not be the latest.
+    if committed.is_idle() {
+        offsets.retain(|partition, record| is_changed(partition, record));
+    }
+    offsets
+}
+
+/// Whether the offset's topic exists and was not recreated.
+pub fn is_current(view: &View, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
+    view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
+}
+
+/// Topics with committed offsets that the view lacks, or has under another id.
+pub(crate) fn stale_topics(view: &View, offsets: &Offsets) -> BTreeSet<TopicName> {
+    let stale = offsets.iter().filter(|(partition, record)| !is_current(view, partition, record));
+    stale.map(|(partition, _)| partition.0.clone()).collect()
+}

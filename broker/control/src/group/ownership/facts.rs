@@ -1,0 +1,37 @@
+//! The facts about the groups that this broker has claimed. They come from memory, without a read of the
+//! registry.
+
+use std::time::Instant;
+
+use loggos_protocol::facts::GroupFacts;
+use loggos_protocol::ids::GroupId;
+use loggos_registry::clock;
+
+use super::table::Groups;
+use crate::group::offsets::requests::is_current;
+
+impl Groups {
+    /// A group's offsets and recent activity; `None` if it isn't claimed here.
+    pub async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
+        let slot = self.slots.lock().get(id).cloned()?;
+        let guard = slot.lock().await;
+        let group = guard.as_ref().filter(|group| self.coordinates(id) && !group.committed.is_invalid())?;
+        let mut facts = group.activity.facts(&group.machine, Instant::now(), clock::now());
+        facts.empty_since = group.head.empty_since;
+        let view = self.metadata.view();
+        for ((topic, partition), commit) in
+            group.committed.commits(|partition, record| is_current(&view, partition, record))
+        {
+            facts.commits.entry(topic).or_default().insert(partition, commit);
+        }
+        Some(facts)
+    }
+
+    /// Keeps the reason that a member gave for leaving (KIP-800).
+    pub async fn explain_departure(&self, id: &GroupId, member: &str, reason: &str) {
+        let Some(slot) = self.slots.lock().get(id).cloned() else { return };
+        if let Some(group) = slot.lock().await.as_mut() {
+            group.activity.explain(member, reason);
+        }
+    }
+}

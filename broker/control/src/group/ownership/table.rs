@@ -1,0 +1,416 @@
+//! The groups that this broker coordinates. A group is claimed in the registry and loaded from it, and each
+//! change is persisted there before any client sees it.
+//!
+//! Each group has its own lock, held while its machine steps and the change is written, so no group waits for
+//! another.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{BrokerId, GroupId, MemberId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::clock;
+use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, RegistryError};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, oneshot, watch};
+
+use super::liveness::{HasLease, Liveness};
+use super::routing::coordinator_of;
+use crate::group::TopicNamePartition;
+use crate::group::activity::Activity;
+use crate::group::assignor::Topics;
+use crate::group::config::{GroupConfig, config_of};
+use crate::group::event::{Action, Event, Reply, RequestId};
+use crate::group::machine::Machine;
+use crate::group::member_run;
+use crate::group::offsets::committed::{Committed, Offsets};
+use crate::group::offsets::committer::Committer;
+use crate::group::offsets::guards::CommitGuards;
+use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use crate::metadata::Metadata;
+use loggos_config::BrokerConfig;
+
+/// The longest wait for a response: the longest rebalance timeout that a client may request.
+const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
+
+pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
+
+/// A group that this broker has claimed.
+pub struct Group {
+    pub machine: Machine,
+    pub(crate) responders: HashMap<RequestId, oneshot::Sender<Reply>>,
+    pub nodes: GroupNodes,
+    pub committed: Arc<Committed>,
+    pub(crate) guards: CommitGuards,
+    /// The group's stored record, with the time when it became empty.
+    pub(crate) head: HeadRecord,
+    /// When the members that delay a rebalance are logged next.
+    pub report_at: Option<Instant>,
+    pub(crate) activity: Activity,
+    session: u64,
+}
+
+impl Group {
+    /// Whether it has no state at all.
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.nodes.exist() && self.responders.is_empty() && self.machine.is_untouched()
+    }
+}
+
+impl Drop for Group {
+    /// Fails accepted commits that aren't written yet: the next broker to claim the group, even this one,
+    /// continues from the registry.
+    fn drop(&mut self) {
+        self.committed.invalidate();
+    }
+}
+
+/// A group's slot: empty until the group is claimed, and again once it is unloaded. It stays in the table
+/// while any task holds it, so a broker never claims a group twice at a time.
+pub type Slot = Arc<tokio::sync::Mutex<Option<Group>>>;
+
+/// A loaded group, with its lock held.
+pub(crate) struct LockedGroup {
+    guard: OwnedMutexGuard<Option<Group>>,
+}
+
+impl std::ops::Deref for LockedGroup {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        self.guard.as_ref().expect("a locked group is loaded")
+    }
+}
+
+impl std::ops::DerefMut for LockedGroup {
+    fn deref_mut(&mut self) -> &mut Group {
+        self.guard.as_mut().expect("a locked group is loaded")
+    }
+}
+
+impl LockedGroup {
+    /// Unloads the group, because the registry may differ from it.
+    pub(crate) fn unload(mut self) {
+        *self.guard = None;
+    }
+}
+
+/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the
+/// registry.
+struct Unconfirmed<'a>(Option<&'a Committed>);
+
+impl Unconfirmed<'_> {
+    fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|committed| committed.invalidate());
+    }
+}
+
+pub struct GroupSnapshot {
+    /// Whether it has ever been used.
+    pub exists: bool,
+    pub machine: Machine,
+}
+
+pub struct Groups {
+    me: BrokerId,
+    pub store: GroupStore,
+    pub metadata: Metadata,
+    pub configs: CurrentConfigs,
+    pub slots: Mutex<HashMap<GroupId, Slot>>,
+    /// The topics for the machines, with the version of the view that they are from.
+    topics: Mutex<(u64, Arc<Topics>)>,
+    pub(crate) committer: Arc<Committer>,
+    pub(crate) liveness: Liveness,
+    sessions: watch::Receiver<u64>,
+    /// Wakes the timer task before its next tick.
+    pub(crate) wake_at: watch::Sender<Instant>,
+    /// The number of stored offsets of this broker's groups.
+    pub(crate) offset_count: Arc<AtomicUsize>,
+    next: AtomicU64,
+}
+
+pub fn code_of(error: &RegistryError) -> ErrorCode {
+    tracing::warn!(%error, "can't access a group's state in the registry; clients must retry");
+    ErrorCode::COORDINATOR_NOT_AVAILABLE
+}
+
+impl Groups {
+    /// A coordinator that has loaded no group yet.
+    pub fn new(
+        me: BrokerId,
+        store: GroupStore,
+        metadata: Metadata,
+        configs: CurrentConfigs,
+        has_lease: HasLease,
+    ) -> Self {
+        Self {
+            me,
+            committer: Arc::new(Committer::new(store.clone())),
+            liveness: Liveness::new(store.clone(), has_lease),
+            sessions: store.session().generation(),
+            store,
+            metadata,
+            configs,
+            slots: Mutex::default(),
+            topics: Mutex::default(),
+            wake_at: watch::Sender::new(Instant::now()),
+            offset_count: Arc::default(),
+            next: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether this broker coordinates the group.
+    pub fn coordinates(&self, id: &GroupId) -> bool {
+        coordinator_of(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
+    }
+
+    /// The current configs and topics, for the machines.
+    pub fn config(&self) -> GroupConfig {
+        let view = self.metadata.view();
+        let topics = {
+            let mut known = self.topics.lock();
+            if known.0 != view.version {
+                let each = view.topics.values().map(|topic| {
+                    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+                    (topic.name.clone(), topic.id, count)
+                });
+                let topics = Topics::new(each);
+                // Most views leave the topics unchanged.
+                if topics != *known.1 {
+                    known.1 = Arc::new(topics);
+                }
+                known.0 = view.version;
+            }
+            Arc::clone(&known.1)
+        };
+        config_of(&(self.configs)(), topics)
+    }
+
+    fn session(&self) -> u64 {
+        *self.sessions.borrow()
+    }
+
+    /// Locks the group, loading it if necessary. Fails unless this broker is its coordinator and has a valid
+    /// lease.
+    pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
+        self.liveness.ensure().await?;
+        if !self.coordinates(id) {
+            return Err(ErrorCode::NOT_COORDINATOR);
+        }
+        let slot = Arc::clone(self.slots.lock().entry(id.clone()).or_default());
+        let mut guard = slot.lock_owned().await;
+        let session = self.session();
+        if guard.as_ref().is_some_and(|group| group.committed.is_invalid() || group.session != session) {
+            *guard = None;
+        }
+        if guard.is_none() {
+            let connection = self.store.session().connection();
+            // Boxed, so that the future of every request doesn't carry its state.
+            *guard = Some(Box::pin(self.claim(id, session)).await?);
+            if self.store.session().connection() != connection {
+                // The last read may predate our claim.
+                *guard = None;
+                return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            }
+        }
+        // The group may have moved while we waited.
+        if !self.coordinates(id) {
+            *guard = None;
+            return Err(ErrorCode::NOT_COORDINATOR);
+        }
+        Ok(LockedGroup { guard })
+    }
+
+    /// Fences the previous coordinator and loads the group.
+    async fn claim(&self, id: &GroupId, session: u64) -> Result<Group, ErrorCode> {
+        let config = self.config();
+        let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
+        let (nodes, head, offsets, topics) = match claim {
+            Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
+            Claim::Ours { nodes, head, offsets, topics } => {
+                let read = offsets.into_iter();
+                let read =
+                    read.filter_map(|(partition, bytes)| Some((partition, OffsetRecord::read(&bytes)?)));
+                (nodes, head, read.collect(), topics)
+            }
+            Claim::Theirs => {
+                tracing::info!(group = %id, "group is run by its members, not by the broker");
+                return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            }
+        };
+        let committed =
+            Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.offset_count)));
+        let malformed = |error| {
+            tracing::error!(group = %id, %error, "a group's record in the registry is corrupt; delete its node to reset the group");
+            ErrorCode::UNKNOWN_SERVER_ERROR
+        };
+        let (machine, head) = if head.is_empty() {
+            let machine = Machine::new(&config);
+            let head = machine.head();
+            (machine, head)
+        } else {
+            let head = HeadRecord::from_bytes(&head).map_err(malformed)?;
+            let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
+            let members = members.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+            (Machine::restore(&config, head.clone(), members, Instant::now()), head)
+        };
+        tracing::debug!(group = %id, generation = %head.generation, "group claimed");
+        Ok(Group {
+            machine,
+            responders: HashMap::new(),
+            nodes,
+            committed,
+            guards: CommitGuards::default(),
+            head,
+            report_at: None,
+            activity: Activity::default(),
+            session,
+        })
+    }
+
+    /// Passes a request to its group, and waits for the response.
+    ///
+    /// # Errors
+    /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL`
+    /// for a member-run group.
+    pub async fn request(
+        &self,
+        id: &GroupId,
+        event: impl FnOnce(RequestId) -> Event,
+    ) -> Result<Reply, ErrorCode> {
+        if id.as_str().is_empty() {
+            return Err(ErrorCode::INVALID_GROUP_ID);
+        }
+        let group = self.lock_group(id).await?;
+        let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
+        let receiver = self.step(id, group, event, request).await;
+        match tokio::time::timeout(MAX_WAIT, receiver).await {
+            Ok(Ok(reply)) => Ok(reply),
+            _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+        }
+    }
+
+    async fn step(
+        &self,
+        id: &GroupId,
+        mut group: LockedGroup,
+        event: impl FnOnce(RequestId) -> Event,
+        request: RequestId,
+    ) -> oneshot::Receiver<Reply> {
+        let (sender, receiver) = oneshot::channel();
+        group.responders.insert(request, sender);
+        self.perform(id, group, event(request)).await;
+        receiver
+    }
+
+    /// Steps a group's machine and performs its actions in order. If a write fails, all waiting requests fail
+    /// and the group is reloaded, so no member has an assignment that the next coordinator doesn't know.
+    pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: Event) {
+        let mut actions = Vec::new();
+        let config = self.config();
+        let (Group { machine, activity, .. }, now) = (&mut *group, Instant::now());
+        activity.before(machine, &event, now, clock::now());
+        machine.step(now, &config, event, &mut actions);
+        if let Some(soon) = group.machine.new_members_due() {
+            self.wake_at.send_replace(soon);
+        }
+        for action in actions {
+            match action {
+                Action::Persist(change) => {
+                    if let Err(error) = self.persist(&mut group, change).await {
+                        tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
+                        group.unload();
+                        return;
+                    }
+                }
+                Action::Reply(request, reply) => {
+                    if let Some(sender) = group.responders.remove(&request) {
+                        // The receiver may be gone.
+                        let _ = sender.send(reply);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes a change: the group's head, its members and the partitions' owners.
+    pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
+        let is_empty = group.machine.is_empty();
+        change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
+        let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
+        let members =
+            change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
+        let change_of_nodes =
+            GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
+        let committed = Arc::clone(&group.committed);
+        let unconfirmed = Unconfirmed(Some(&committed));
+        let _changing = committed.changing.lock().await;
+        self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
+        unconfirmed.confirm();
+        if change.head.generation != group.head.generation {
+            group.activity.rebalanced(clock::now());
+        }
+        group.head = change.head;
+        Ok(())
+    }
+
+    /// A snapshot of a group.
+    ///
+    /// # Errors
+    /// As [`Groups::request`].
+    pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
+        let group = match self.lock_group(id).await {
+            Ok(group) => group,
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
+                let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
+                return Ok(GroupSnapshot {
+                    exists: true,
+                    machine: member_run::as_classic(&self.config(), &stored, Instant::now()),
+                });
+            }
+            Err(code) => return Err(code),
+        };
+        Ok(GroupSnapshot {
+            exists: group.nodes.exist() || !group.machine.is_untouched(),
+            machine: group.machine.clone(),
+        })
+    }
+
+    /// The groups that this broker coordinates.
+    pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
+        self.liveness.ensure().await?;
+        let mut all: BTreeSet<GroupId> = self.slots.lock().keys().cloned().collect();
+        all.extend(self.store.group_ids().await.map_err(|error| code_of(&error))?);
+        Ok(all.into_iter().filter(|id| self.coordinates(id)).collect())
+    }
+}
+
+/// The changes of partition ownership. In a consumer group only the changed members are examined: there may
+/// be thousands, each with a change of its own.
+fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
+    let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
+    let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
+    match group.nodes.held_by(change.members.keys()).filter(|_| stays_consumer) {
+        Some(before) => {
+            owners.extend(before.map(|partition| (partition.clone(), None)));
+            let now = group.machine.owners_among(change.members.keys());
+            owners.extend(now.into_iter().map(|(partition, id)| (partition, Some(id))));
+        }
+        // Clear all stored owners, then set the current ones.
+        None => {
+            owners.extend(group.nodes.owned().map(|partition| (partition.clone(), None)));
+            owners.extend(group.machine.owners().into_iter().map(|(partition, id)| (partition, Some(id))));
+        }
+    }
+    owners
+}

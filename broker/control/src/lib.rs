@@ -1,0 +1,28 @@
+//! The broker's control plane: all that acts through the registry, and touches no log.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`metadata`] | this broker's view of the cluster |
+//! | [`controller`] | leader elections and admin operations |
+//! | [`group`] | consumer groups |
+//! | [`transaction`] | the transaction coordinator |
+//! | [`security`] | ACLs, quotas, the audit log |
+//! | [`listeners`], [`authentication`] | where clients connect; who they are |
+//! | [`dialer`] | connections to other brokers |
+//! | [`client_metrics`] | the metrics that clients push |
+//! | [`features`] | what this broker supports and older ones lack |
+//! | [`rejection_log`] | rate-limited logging of rejected clients |
+//! | [`client_text`] | bounds text that clients chose |
+
+pub mod authentication;
+pub mod client_metrics;
+pub mod client_text;
+pub mod controller;
+pub mod dialer;
+pub mod features;
+pub mod group;
+pub mod listeners;
+pub mod metadata;
+pub mod rejection_log;
+pub mod security;
+pub mod transaction;

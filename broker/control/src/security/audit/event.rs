@@ -1,0 +1,86 @@
+//! What an audit entry says. Never config values, passwords or records.
+
+use std::net::SocketAddr;
+
+use serde::Serialize;
+
+use crate::client_text::{one_line, printable};
+use crate::security::identity::{Identity, Principal};
+
+/// Characters of an action, a reason, an error or a changed value.
+pub(super) const ITEM_LENGTH_MAX: usize = 2000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    /// An administrative request was handled, or a change was seen in the registry.
+    Change,
+    Denied,
+    Allowed,
+    LoginFailed,
+}
+
+/// One changed value; `None` where it didn't exist.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Transition {
+    subject: String,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl Transition {
+    pub fn new(subject: &str, before: Option<String>, after: Option<String>) -> Self {
+        let [before, after] = [before, after].map(|value| value.map(|text| one_line(&text, ITEM_LENGTH_MAX)));
+        Self { subject: printable(subject), before, after }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Event {
+    pub event: EventKind,
+    pub principal: String,
+    pub host: String,
+    pub listener: String,
+    pub mechanism: String,
+    pub client_id: String,
+    pub api: String,
+    pub actions: Vec<String>,
+    /// The deciding ACLs.
+    pub reasons: Vec<String>,
+    /// What failed of a change.
+    pub errors: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Transition>,
+}
+
+impl Event {
+    pub fn new(event: EventKind, identity: &Identity, peer: SocketAddr) -> Self {
+        Self {
+            event,
+            principal: printable(&identity.principal.to_string()),
+            host: peer.ip().to_canonical().to_string(),
+            listener: identity.listener.to_string(),
+            mechanism: identity.mechanism.to_owned(),
+            client_id: String::new(),
+            api: String::new(),
+            actions: Vec::new(),
+            reasons: Vec::new(),
+            errors: Vec::new(),
+            changes: Vec::new(),
+        }
+    }
+
+    /// A change that didn't come through this broker. Only a holder of the secret can have made it.
+    pub(super) fn observed(action: String, change: Transition) -> Self {
+        let identity = Identity { principal: Principal::Server, ..Identity::default() };
+        Self {
+            host: String::new(),
+            listener: String::new(),
+            mechanism: String::new(),
+            api: "Registry".to_owned(),
+            actions: vec![action],
+            changes: vec![change],
+            ..Self::new(EventKind::Change, &identity, SocketAddr::from(([0; 4], 0)))
+        }
+    }
+}

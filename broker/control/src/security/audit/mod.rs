@@ -1,0 +1,275 @@
+//! The audit log: administrative changes, denials and failed logins, as JSON in the log target `audit` and in
+//! a topic. Recording never waits: an entry that finds the topic's queue full is only logged, and counted.
+
+mod chain;
+mod event;
+mod topic;
+mod transition;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::ids::BrokerId;
+use loggos_registry::clock;
+use loggos_trust::{Mode, Notice, Trust};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::authorizer::{Action, Authorizer};
+use super::identity::{Identity, Principal};
+use crate::client_text::{one_line, printable};
+use chain::Link;
+pub use chain::{Chain, ChainError, Verifier};
+use event::ITEM_LENGTH_MAX;
+pub use event::{Event, EventKind, Transition};
+use loggos_config::AuditLevel;
+pub use topic::TopicWriter;
+pub use transition::Transitions;
+
+loggos_metrics::declare! {
+    AUDIT_DROPPED_TOTAL: Counter(Count) = "loggos_audit_dropped_total",
+        "Audit events that the audit topic will not get";
+}
+
+/// The topic of audit entries. It has one partition.
+pub const TOPIC: &str = "__loggos_audit";
+/// What [`protects`] enforces.
+pub const TOPIC_RULE: &str =
+    "only servers write or delete the audit topic, and anything else also needs alter on the cluster";
+
+/// Repeats of an event within this time become one entry.
+const MERGE_INTERVAL: Duration = Duration::from_secs(60);
+/// Distinct events of one kind that are recorded in that time. Changes have no limit.
+const DISTINCT_MAX: usize = 1000;
+/// How long a shutdown waits for the topic.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
+/// Bytes of entries that wait for the topic.
+const QUEUE_BYTES: usize = 8 << 20;
+/// Actions, reasons and errors in one entry. A larger change has several entries.
+const ITEMS_MAX: usize = 25;
+/// Changed values in one entry. With [`ITEM_LENGTH_MAX`], these keep an entry below the largest batch of the
+/// topic.
+const CHANGES_MAX: usize = 8;
+/// The listener in entries about the coordinator's port.
+const COORDINATOR: &str = "COORDINATOR";
+
+/// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
+pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<'_>) -> bool {
+    resource == Resource::topic(TOPIC)
+        && (!matches!(
+            action.operation,
+            Operation::Read | Operation::Describe | Operation::DescribeConfigs | Operation::AlterConfigs
+        ) || !authorizer
+            .decide(Action { operation: Operation::Alter, ..action }, Resource::CLUSTER)
+            .is_allowed())
+}
+
+/// How much is recorded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Level {
+    Off,
+    IfRequired,
+    On,
+    All,
+}
+
+impl Level {
+    /// From the config `loggos.audit`.
+    pub(super) fn new(config: AuditLevel, has_authorizer: bool) -> Self {
+        match config {
+            AuditLevel::Off => Self::Off,
+            AuditLevel::All => Self::All,
+            AuditLevel::Auto if !has_authorizer => Self::IfRequired,
+            AuditLevel::Auto | AuditLevel::On => Self::On,
+        }
+    }
+}
+
+/// Entries that the topic doesn't have yet.
+#[derive(Default)]
+struct Queue {
+    entries: VecDeque<String>,
+    bytes: usize,
+}
+
+/// The events of this interval, and how often each has happened since its entry.
+type Repeats = BTreeMap<EventKind, BTreeMap<Event, u64>>;
+
+pub struct Audit {
+    level: Level,
+    trust: Trust,
+    next: Mutex<Link>,
+    /// Held while an event is recorded, so that none follows the switch to mode `open`.
+    repeats: Mutex<Repeats>,
+    queue: watch::Sender<Queue>,
+}
+
+impl Audit {
+    pub(super) fn new(me: BrokerId, level: Level, trust: Trust) -> Self {
+        if trust.options().is_unused {
+            // The policy that a new server starts with is no change.
+            trust.take_notices();
+        }
+        let next = Mutex::new(Link::first(me.raw(), clock::now().raw()));
+        Self { level, trust, next, repeats: Mutex::default(), queue: watch::Sender::default() }
+    }
+
+    pub fn records(&self, kind: EventKind) -> bool {
+        match self.level {
+            Level::All => true,
+            _ if kind == EventKind::Allowed => false,
+            Level::On => true,
+            Level::IfRequired => self.trust.mode() == Mode::Required,
+            Level::Off => false,
+        }
+    }
+
+    pub fn login_failed(&self, peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) {
+        self.record(failed_login(peer, listener, mechanism, user));
+    }
+
+    /// Records a command that came through the HTTP port.
+    pub fn http_command(&self, identity: &Identity, peer: SocketAddr, command: &str, error: Option<String>) {
+        let (api, actions, errors) = ("HTTP".to_owned(), vec![printable(command)], Vec::from_iter(error));
+        self.record(Event { api, actions, errors, ..Event::new(EventKind::Change, identity, peer) });
+    }
+
+    /// Records a change that didn't come through this broker.
+    pub(super) fn observed(&self, action: String, change: Transition) {
+        self.record(Event::observed(action, change));
+    }
+
+    pub fn record(&self, event: Event) {
+        if self.records(event.event) {
+            let mut repeats = self.repeats.lock();
+            self.record_notices(&mut repeats);
+            self.record_locked(&mut repeats, event);
+        }
+    }
+
+    fn record_locked(&self, repeats: &mut Repeats, event: Event) {
+        match event.event {
+            kind if !self.records(kind) => {}
+            EventKind::Change => self.record_change(event),
+            kind => {
+                let seen = repeats.entry(kind).or_default();
+                if let Some(count) = seen.get_mut(&event) {
+                    *count += 1;
+                } else if seen.len() < DISTINCT_MAX {
+                    self.append(&event, 1);
+                    seen.insert(event, 0);
+                } else {
+                    count_dropped("too_many_events");
+                }
+            }
+        }
+    }
+
+    fn record_notices(&self, repeats: &mut Repeats) {
+        for notice in self.trust.take_notices() {
+            match notice {
+                Notice::LoginFailed { peer, mechanism, user } => {
+                    self.record_locked(repeats, failed_login(peer, COORDINATOR, mechanism, user.as_deref()));
+                }
+                Notice::PolicyChanged { modes, secrets } => self.record_policy(repeats, modes, secrets),
+            }
+        }
+    }
+
+    fn record_policy(&self, repeats: &mut Repeats, modes: [Mode; 2], [old, new]: [String; 2]) {
+        if self.level == Level::Off || (self.level == Level::IfRequired && !modes.contains(&Mode::Required)) {
+            return;
+        }
+        if old != new {
+            let change = Transition::new("cluster secret", Some(old), Some(new));
+            self.record_change(Event::observed("rotate the cluster secret".to_owned(), change));
+        }
+        let [before, after] = modes;
+        if before != after {
+            self.append_repeats(repeats);
+            let change = Transition::new("security mode", Some(before.to_string()), Some(after.to_string()));
+            self.record_change(Event::observed(format!("change the security mode to {after}"), change));
+        }
+    }
+
+    fn record_change(&self, mut event: Event) {
+        let mut lists = [&mut event.actions, &mut event.reasons, &mut event.errors]
+            .map(|list| std::mem::take(list).into_iter());
+        let mut changes = std::mem::take(&mut event.changes).into_iter();
+        while changes.len() > 0 || lists.iter().any(|list| !list.as_slice().is_empty()) {
+            event.changes = changes.by_ref().take(CHANGES_MAX).collect();
+            [event.actions, event.reasons, event.errors] = lists
+                .each_mut()
+                .map(|list| list.take(ITEMS_MAX).map(|item| one_line(&item, ITEM_LENGTH_MAX)).collect());
+            self.append(&event, 1);
+        }
+    }
+
+    fn append(&self, event: &Event, count: u64) {
+        // Held to the end, so that the log and the queue are in the chain's order.
+        let mut next = self.next.lock();
+        let entry = next.append(clock::now().raw(), event, count);
+        tracing::info!(target: "audit", "audit {entry}");
+        self.queue.send_modify(|queue| {
+            if queue.bytes + entry.len() > QUEUE_BYTES {
+                return count_dropped("queue_full");
+            }
+            queue.bytes += entry.len();
+            queue.entries.push_back(entry);
+        });
+    }
+
+    /// Records the server's notices, and the repeats of each interval.
+    pub(super) async fn run(&self) {
+        let mut next_merge = Instant::now() + MERGE_INTERVAL;
+        loop {
+            if tokio::time::timeout_at(next_merge, self.trust.noticed()).await.is_ok() {
+                self.record_notices(&mut self.repeats.lock());
+            }
+            if Instant::now() >= next_merge {
+                self.append_pending();
+                next_merge = Instant::now() + MERGE_INTERVAL;
+            }
+        }
+    }
+
+    /// Before a shutdown: writes the pending repeats, and gives the topic a moment to take everything.
+    pub async fn flush(&self) {
+        self.append_pending();
+        let mut queue = self.queue.subscribe();
+        if tokio::time::timeout(FLUSH_DEADLINE, queue.wait_for(|queue| queue.entries.is_empty()))
+            .await
+            .is_err()
+        {
+            tracing::warn!(topic = TOPIC, "the last audit entries are only in this log");
+        }
+    }
+
+    fn append_pending(&self) {
+        let mut repeats = self.repeats.lock();
+        self.record_notices(&mut repeats);
+        self.append_repeats(&mut repeats);
+    }
+
+    fn append_repeats(&self, repeats: &mut Repeats) {
+        for seen in repeats.values_mut() {
+            seen.retain(|_, count| *count > 0);
+            for (event, count) in seen {
+                self.append(event, std::mem::take(count));
+            }
+        }
+    }
+}
+
+fn failed_login(peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) -> Event {
+    let principal = user.map_or(Principal::Unauthenticated, Principal::user);
+    let identity = Identity { principal, listener: listener.into(), ..Identity::default() };
+    Event { mechanism: printable(mechanism), ..Event::new(EventKind::LoginFailed, &identity, peer) }
+}
+
+fn count_dropped(reason: &'static str) {
+    AUDIT_DROPPED_TOTAL.with([("reason", reason)]).increment(1);
+}

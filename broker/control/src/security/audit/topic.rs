@@ -1,0 +1,148 @@
+//! Writes queued audit entries to the audit topic, at least once and in order. Creates the topic at the first
+//! entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_client::{ClientError, Connection};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use loggos_protocol::kafka::messages::{self, ProduceRequest};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_registry::clock;
+use tokio::time::Instant;
+
+use super::chain::BATCH_ENTRIES;
+use super::{Queue, TOPIC};
+use crate::controller::{Admin, AdminError, Placement, TopicSpec};
+use crate::dialer::Dialer;
+use crate::metadata::{Metadata, TopicView};
+use crate::security::Security;
+use loggos_config::Configs;
+
+/// How long each step of a write may take.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Failures in a row after which a warning is logged. A new topic or leader causes a few.
+const FAILURES_TOLERATED: u64 = 20;
+/// A batch ends with the entry that passes this size.
+const BATCH_BYTES: usize = 256 << 10;
+/// 90 days or 1 GiB, whatever the brokers' defaults are.
+const CONFIGS: [(&str, &str); 5] = [
+    ("cleanup.policy", "delete"),
+    ("max.message.bytes", "1048588"),
+    ("retention.bytes", "1073741824"),
+    ("retention.ms", "7776000000"),
+    ("segment.bytes", "67108864"),
+];
+
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Create(#[from] AdminError),
+    #[error("the new topic is not visible yet")]
+    NotVisible,
+    #[error("the topic has no partition")]
+    NoPartition,
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("an empty response")]
+    EmptyResponse,
+    #[error("{0}")]
+    Rejected(ErrorCode),
+}
+
+pub struct TopicWriter {
+    metadata: Metadata,
+    admin: Admin,
+    dialer: Dialer,
+    leader: Option<(BrokerId, Connection)>,
+}
+
+impl TopicWriter {
+    pub const fn new(metadata: Metadata, admin: Admin, dialer: Dialer) -> Self {
+        Self { metadata, admin, dialer, leader: None }
+    }
+
+    /// Drains the queue until it is aborted.
+    pub async fn run(mut self, security: Arc<Security>) {
+        let queue = &security.audit.queue;
+        let (mut changes, mut failures) = (queue.subscribe(), 0);
+        loop {
+            let Ok((count, batch)) =
+                changes.wait_for(|queue| !queue.entries.is_empty()).await.map(|queue| first_batch(&queue))
+            else {
+                return;
+            };
+            if let Err(error) = self.write(batch).await {
+                failures += 1;
+                if failures == FAILURES_TOLERATED {
+                    tracing::warn!(topic = TOPIC, %error, "can't write audit entries; queueing them and retrying");
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            } else {
+                failures = 0;
+                queue.send_modify(|queue| {
+                    queue.bytes -= queue.entries.drain(..count).map(|entry| entry.len()).sum::<usize>()
+                });
+            }
+        }
+    }
+
+    async fn write(&mut self, batch: Bytes) -> Result<(), WriteError> {
+        let topic = self.topic().await?;
+        let leader = topic.partitions.values().next().ok_or(WriteError::NoPartition)?.leader;
+        let connection = match self.leader.take() {
+            Some((known, connection)) if known == leader && !connection.is_broken() => connection,
+            _ => self.dialer.connect(leader, Instant::now() + TIMEOUT).await?,
+        };
+        let data = TopicProduceData::default()
+            .with_name(messages::TopicName(StrBytes::from_static_str(TOPIC)))
+            .with_topic_id(topic.id.raw())
+            .with_partition_data(vec![PartitionProduceData::default().with_records(Some(batch))]);
+        let request = ProduceRequest::default()
+            .with_acks(-1)
+            .with_timeout_ms(TIMEOUT.as_millis() as i32)
+            .with_topic_data(vec![data]);
+        let response = connection.call(&request, 2 * TIMEOUT).await?;
+        let result = response.responses.first().and_then(|topic| topic.partition_responses.first());
+        ErrorCode::new(result.ok_or(WriteError::EmptyResponse)?.error_code)
+            .ok()
+            .map_err(WriteError::Rejected)?;
+        self.leader = Some((leader, connection));
+        Ok(())
+    }
+
+    async fn topic(&self) -> Result<Arc<TopicView>, WriteError> {
+        let (name, view) = (TopicName::new(TOPIC), self.metadata.view());
+        if !view.topics.contains_key(&name) {
+            let configs: Configs =
+                CONFIGS.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+            let spec = TopicSpec {
+                name: name.clone(),
+                placement: Placement::Automatic { partitions: 1, factor: -1 },
+                configs,
+                is_internal: true,
+            };
+            self.admin.create_topic(&self.admin.check_topic(&spec).await?).await?;
+        }
+        let view = self.metadata.wait_for(TIMEOUT, |view| view.topics.contains_key(&name)).await;
+        view.and_then(|view| view.topics.get(&name).cloned()).ok_or(WriteError::NotVisible)
+    }
+}
+
+/// The oldest entries as a record batch, and their number.
+fn first_batch(queue: &Queue) -> (usize, Bytes) {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let (mut count, mut bytes, timestamp) = (0, 0, clock::now());
+    for entry in queue.entries.iter().take(BATCH_ENTRIES) {
+        builder.push(&RecordView { timestamp, key: None, value: Some(entry.as_bytes()), headers: &[] });
+        (count, bytes) = (count + 1, bytes + entry.len());
+        if bytes >= BATCH_BYTES {
+            break;
+        }
+    }
+    (count, builder.build().to_bytes())
+}

@@ -1,0 +1,43 @@
+//! The broker configs of authorization, quotas and auditing, checked before the broker joins its cluster.
+
+use std::time::Duration;
+
+use loggos_trust::{Mode, Trust};
+
+use super::audit::Level;
+use super::authorizer::{Policy, SuperUsersError};
+use super::identity::Principal;
+use crate::listeners::ListenerSpec;
+use loggos_config::BrokerConfig;
+
+pub struct SecurityConfig {
+    pub(super) policy: Policy,
+    pub(super) has_authorizer: bool,
+    pub(super) quota_window: Duration,
+    pub(super) audit_level: Level,
+    /// Whether clients use the listener that follows the mode, and so will need TLS once security is
+    /// required.
+    pub(super) has_default_listener: bool,
+}
+
+impl SecurityConfig {
+    pub fn read(
+        configs: &BrokerConfig,
+        listeners: &[ListenerSpec],
+        trust: &Trust,
+    ) -> Result<Self, SuperUsersError> {
+        let policy = Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
+        if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
+            return Err(SuperUsersError::Anonymous);
+        }
+        let has_authorizer = !configs.authorizer_class_name.is_empty();
+        let seconds = configs.quota_window_num * configs.quota_window_size_seconds;
+        Ok(Self {
+            policy,
+            has_authorizer,
+            quota_window: Duration::from_secs(seconds),
+            audit_level: Level::new(configs.loggos_audit, has_authorizer),
+            has_default_listener: listeners.iter().any(|listener| listener.protocol.is_none()),
+        })
+    }
+}

@@ -1,0 +1,260 @@
+//! Client quotas: which one applies to a client, the buckets that clients share, and each connection's
+//! throttle.
+//!
+//! A request is served and then charged. Its response carries the throttle time (KIP-219), and the
+//! connection's next request of that type waits out the rest of it, so the quota also holds for clients that
+//! ignore the field.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_limits::TokenBucket;
+use loggos_protocol::quota::{ClientEntity, EntityName, QuotaType, Throttled};
+use loggos_registry::clock;
+use parking_lot::Mutex;
+
+use super::identity::Principal;
+use super::store::Store;
+use crate::client_text::printable;
+
+loggos_metrics::declare! {
+    QUOTA_THROTTLES_TOTAL: Counter(Count) = "loggos_quota_throttles_total",
+        "Requests after which a client was over its quota";
+}
+
+/// The longest throttle time: below the 30 s after which clients give a request up.
+const THROTTLE_MAX: Duration = Duration::from_secs(25);
+/// The longest for `request_percentage`, which also delays heartbeats.
+const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
+/// Buckets that are kept. Beyond that, new clients share one bucket for each default quota.
+const METERS_MAX: usize = 100_000;
+/// Throttled clients that are reported.
+const REPORTED_MAX: usize = 100;
+/// For how long after their last throttle time.
+const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The entities whose quotas can apply to a client, in Kafka's order of precedence.
+fn precedence(user: &EntityName, client: &EntityName) -> Vec<ClientEntity> {
+    let clients = || [client.clone(), EntityName::Default].into_iter();
+    let mut entities = Vec::new();
+    for user in [user, &EntityName::Default] {
+        entities.extend(clients().map(|client| ClientEntity::UserClient(user.clone(), client)));
+        entities.push(ClientEntity::User(user.clone()));
+    }
+    entities.extend(clients().map(ClientEntity::Client));
+    entities
+}
+
+/// Who shares a bucket under the quota of `entity`: a default gives each user or client id its own.
+fn sharers(entity: &ClientEntity, user: &EntityName, client: &EntityName) -> ClientEntity {
+    match entity {
+        ClientEntity::User(_) => ClientEntity::User(user.clone()),
+        ClientEntity::UserClient(..) => ClientEntity::UserClient(user.clone(), client.clone()),
+        _ => ClientEntity::Client(client.clone()),
+    }
+}
+
+/// A shared bucket, and what it has cost its clients.
+struct Meter {
+    bucket: TokenBucket,
+    limit: f64,
+    set_for: ClientEntity,
+    throttled: Duration,
+    last_throttled_ms: i64,
+}
+
+type Meters = BTreeMap<(QuotaType, ClientEntity), Arc<Mutex<Meter>>>;
+
+pub struct Quotas {
+    store: Store,
+    window: Duration,
+    meters: Mutex<Meters>,
+}
+
+impl Quotas {
+    pub(super) fn new(store: Store, window: Duration) -> Self {
+        Self { store, window, meters: Mutex::default() }
+    }
+
+    /// The throttle for a request. `cached` is the connection's, and is replaced when it is out of date.
+    pub fn throttle(&self, cached: &Mutex<Throttle>, principal: &Principal, client_id: &str) -> Throttle {
+        if !self.store.has_quotas() || matches!(principal, Principal::Server | Principal::Unauthenticated) {
+            return Throttle::default();
+        }
+        let (version, user) = (self.store.version(), principal.name());
+        let mut cached = cached.lock();
+        if !cached.0.as_ref().is_some_and(|known| {
+            known.version == version && known.user == user && known.client_id == client_id
+        }) {
+            let limits = self.limits(user, client_id);
+            cached.0 = Some(Arc::new(Resolved {
+                version,
+                user: user.to_owned(),
+                client_id: client_id.to_owned(),
+                limits,
+            }));
+        }
+        cached.clone()
+    }
+
+    fn limits(&self, user: &str, client_id: &str) -> BTreeMap<QuotaType, Limit> {
+        let (user, client) = (EntityName::new(Some(user)), EntityName::new(Some(client_id)));
+        // Clients choose their ids, of up to 32 KiB.
+        let short = EntityName::Named(printable(client_id));
+        let state = self.store.state();
+        let mut limits = BTreeMap::new();
+        for entity in precedence(&user, &client) {
+            for (quota, limit) in state.quotas.get(&entity).into_iter().flatten() {
+                limits
+                    .entry(*quota)
+                    .or_insert_with(|| self.limit(*quota, *limit, &entity, sharers(&entity, &user, &short)));
+            }
+        }
+        limits
+    }
+
+    /// A new connection begins with the bucket's debt, so that reconnecting gains nothing.
+    fn limit(&self, quota: QuotaType, limit: f64, set_for: &ClientEntity, sharers: ClientEntity) -> Limit {
+        let now = Instant::now();
+        let (mut meters, mut key) = (self.meters.lock(), (quota, sharers));
+        if meters.len() >= METERS_MAX && !meters.contains_key(&key) {
+            key.1 = set_for.clone();
+        }
+        let shared = meters.entry(key).or_insert_with(|| {
+            let (bucket, set_for) = (TokenBucket::new(limit, self.window, now), set_for.clone());
+            Arc::new(Mutex::new(Meter {
+                bucket,
+                limit,
+                set_for,
+                throttled: Duration::ZERO,
+                last_throttled_ms: 0,
+            }))
+        });
+        let mut meter = shared.lock();
+        (meter.limit, meter.set_for) = (limit, set_for.clone());
+        meter.bucket.set_rate(limit, now);
+        Limit {
+            meter: Arc::clone(shared),
+            until: Mutex::new(now + capped(quota, meter.bucket.take(0.0, now))),
+        }
+    }
+
+    /// Evicts idle buckets, until it is aborted.
+    pub(super) async fn expire(&self) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            let (now, since) = (Instant::now(), clock::now().raw() - REPORTED_FOR_MS);
+            self.meters.lock().retain(|_, shared| {
+                let mut meter = shared.lock();
+                if meter.last_throttled_ms <= since {
+                    meter.throttled = Duration::ZERO;
+                }
+                Arc::strong_count(shared) > 1 || !meter.throttled.is_zero() || !meter.bucket.is_full(now)
+            });
+        }
+    }
+
+    /// The clients that were throttled recently, the longest throttle time first.
+    pub fn throttled(&self) -> Vec<Throttled> {
+        let mut throttled = Vec::new();
+        for ((quota, sharers), shared) in self.meters.lock().iter() {
+            let meter = shared.lock();
+            throttled.extend((!meter.throttled.is_zero()).then(|| Throttled {
+                client: sharers.to_string(),
+                quota: quota.key().to_owned(),
+                limit: meter.limit,
+                set_for: meter.set_for.to_string(),
+                throttle_ms: meter.throttled.as_millis() as u64,
+                last_seen_ms: meter.last_throttled_ms,
+            }));
+        }
+        throttled.sort_by_key(|one| std::cmp::Reverse(one.throttle_ms));
+        throttled.truncate(REPORTED_MAX);
+        throttled
+    }
+}
+
+fn capped(quota: QuotaType, wait: Duration) -> Duration {
+    wait.min(if quota == QuotaType::Request { REQUEST_THROTTLE_MAX } else { THROTTLE_MAX })
+}
+
+/// One quota of one connection.
+struct Limit {
+    meter: Arc<Mutex<Meter>>,
+    /// The end of its throttle time. Others' later debts don't move it, so no connection starves.
+    until: Mutex<Instant>,
+}
+
+/// The quotas of a user and client id, at a version of the store.
+struct Resolved {
+    version: u64,
+    user: String,
+    client_id: String,
+    limits: BTreeMap<QuotaType, Limit>,
+}
+
+/// A connection's quotas. The default has none.
+#[derive(Clone, Default)]
+pub struct Throttle(Option<Arc<Resolved>>);
+
+impl Throttle {
+    fn of(&self, quota: QuotaType) -> Option<&Limit> {
+        self.0.as_ref()?.limits.get(&quota)
+    }
+
+    /// The quota's value, if there is one.
+    pub fn limit(&self, quota: QuotaType) -> Option<f64> {
+        self.of(quota).map(|limit| limit.meter.lock().limit)
+    }
+
+    /// Records usage, which may begin a throttle time.
+    pub fn charge(&self, quota: QuotaType, amount: f64) {
+        let Some(limit) = self.of(quota).filter(|_| amount > 0.0) else { return };
+        let (mut meter, now) = (limit.meter.lock(), Instant::now());
+        let until = now + capped(quota, meter.bucket.take(amount, now));
+        let before = std::mem::replace(&mut *limit.until.lock(), until);
+        if until > now {
+            meter.throttled += until.saturating_duration_since(before.max(now));
+            meter.last_throttled_ms = clock::now().raw();
+            QUOTA_THROTTLES_TOTAL.with([("quota", quota.key())]).increment(1);
+        }
+    }
+
+    /// What is left of the throttle time.
+    pub fn remaining(&self, quota: QuotaType) -> Duration {
+        self.of(quota)
+            .map_or(Duration::ZERO, |limit| limit.until.lock().saturating_duration_since(Instant::now()))
+    }
+
+    /// `throttle_time_ms` for a response that counts against `quota` and the request quota.
+    pub fn time_ms(&self, quota: QuotaType) -> i32 {
+        let remaining = self.remaining(quota).max(self.remaining(QuotaType::Request));
+        i32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn precedence_and_sharing_are_kafkas() {
+        let (user, client) = (EntityName::new(Some("u")), EntityName::new(Some("c")));
+        let lines = precedence(&user, &client)
+            .into_iter()
+            .map(|entity| format!("{entity} => {}", sharers(&entity, &user, &client)));
+        let expected = [
+            "user u, client-id c => user u, client-id c",
+            "user u, client-id <default> => user u, client-id c",
+            "user u => user u",
+            "user <default>, client-id c => user u, client-id c",
+            "user <default>, client-id <default> => user u, client-id c",
+            "user <default> => user u",
+            "client-id c => client-id c",
+            "client-id <default> => client-id c",
+        ];
+        assert_eq!(lines.collect::<Vec<_>>(), expected);
+    }
+}

@@ -1,0 +1,260 @@
+//! This broker's copy of the ACLs, users of both kinds and quotas in the registry, and the changes to them.
+//!
+//! Watches keep the copy current within milliseconds. A caller that is about to deny a client calls
+//! [`Store::refresh`] first, so a user or an ACL works on every broker as soon as its creation is
+//! acknowledged.
+
+mod state;
+mod watcher;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use loggos_protocol::acl::{Acl, AclEntry, ResourcePattern};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::quota::ClientEntity;
+use loggos_protocol::registry::access::{self, AclRecord};
+use loggos_protocol::registry::record::{ConfigRecord, Record};
+use loggos_registry::{Registry, RegistryError};
+use parking_lot::{RwLock, RwLockReadGuard};
+use tokio::sync::{Mutex, Notify, watch};
+
+use super::audit::Transitions;
+use super::authorizer::Policy;
+use crate::controller::AdminError;
+use loggos_config::Configs;
+pub use state::State;
+
+/// How long a refresh is waited for. After that, the known state decides.
+const REFRESH_DEADLINE: Duration = Duration::from_secs(2);
+/// Attempts at a change that conflicts with other brokers' changes.
+const ATTEMPTS: u64 = 20;
+/// Patterns that are written at the same time.
+const WRITES: usize = 32;
+/// The largest node of ACLs. ZooKeeper drops the connection of a client that sends a megabyte.
+const NODE_BYTES_MAX: usize = 900_000;
+/// The longest path of a user or client id.
+const PATH_BYTES_MAX: usize = 8192;
+
+/// A change to an entity's configs. It runs again after a conflict.
+pub type ConfigChange<'a> = &'a (dyn Fn(&mut Configs) -> Result<(), AdminError> + Sync);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AclChange {
+    Create,
+    Delete,
+}
+
+struct Shared {
+    cluster_id: String,
+    state: RwLock<State>,
+    has_quotas: AtomicBool,
+    version: watch::Sender<u64>,
+    /// Counts the requests for a refresh.
+    tickets: AtomicU64,
+    /// The last of them that has been served.
+    served: watch::Sender<u64>,
+    refresh_requested: Notify,
+    catch_up_requested: Notify,
+    /// Keeps this broker's own changes from conflicting with each other.
+    writing: Mutex<()>,
+}
+
+impl Shared {
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.write();
+        change(&mut state);
+        self.has_quotas.store(!state.quotas.is_empty(), Ordering::Release);
+        drop(state);
+        self.version.send_modify(|version| *version += 1);
+    }
+}
+
+/// The store's handle; clones share the state.
+#[derive(Clone)]
+pub struct Store {
+    registry: Registry,
+    shared: Arc<Shared>,
+}
+
+impl Store {
+    /// Reads everything. The returned future keeps it current.
+    pub(super) async fn load(
+        registry: Registry,
+        cluster_id: String,
+        policy: Policy,
+    ) -> Result<(Self, BoxFuture<'static, ()>), RegistryError> {
+        let mut attempt = 0;
+        let (watches, nodes) = loop {
+            match watcher::load(&registry).await {
+                Err(error) if error.retriable() && back_off(&mut attempt).await => {}
+                loaded => break loaded?,
+            }
+        };
+        let state = State::new(policy, nodes);
+        let shared = Arc::new(Shared {
+            cluster_id,
+            has_quotas: AtomicBool::new(!state.quotas.is_empty()),
+            state: RwLock::new(state),
+            version: watch::Sender::new(0),
+            tickets: AtomicU64::new(0),
+            served: watch::Sender::new(0),
+            refresh_requested: Notify::new(),
+            catch_up_requested: Notify::new(),
+            writing: Mutex::new(()),
+        });
+        let watching = Box::pin(watcher::run(Arc::clone(&shared), registry.clone(), watches));
+        Ok((Self { registry, shared }, watching))
+    }
+
+    /// The ACLs and quotas. Changes wait while the guard is held.
+    pub fn state(&self) -> RwLockReadGuard<'_, State> {
+        self.shared.state.read()
+    }
+
+    pub fn has_quotas(&self) -> bool {
+        self.shared.has_quotas.load(Ordering::Acquire)
+    }
+
+    /// A user's credentials and quotas.
+    pub fn user_config(&self, user: &str) -> Option<Configs> {
+        self.state().users.get(user).cloned()
+    }
+
+    /// Those of all users.
+    pub fn user_configs(&self) -> BTreeMap<String, Configs> {
+        self.state().users.clone()
+    }
+
+    /// The new connections per second that an address may open.
+    pub fn connection_creation_rate(&self, address: IpAddr) -> Option<f64> {
+        self.state().connection_creation_rate(address)
+    }
+
+    /// Counts the changes.
+    pub fn version(&self) -> u64 {
+        *self.shared.version.borrow()
+    }
+
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.shared.version.subscribe()
+    }
+
+    /// Waits until the state has every change that was acknowledged before the call, if the registry
+    /// responds. Callers share at most ten syncs a second.
+    pub async fn refresh(&self) {
+        self.request_sync(&self.shared.refresh_requested).await;
+    }
+
+    /// The same without the rate limit, for authorized requests. Returns whether the registry responded.
+    pub async fn catch_up(&self) -> bool {
+        self.request_sync(&self.shared.catch_up_requested).await
+    }
+
+    async fn request_sync(&self, requested: &Notify) -> bool {
+        let ticket = self.shared.tickets.fetch_add(1, Ordering::SeqCst) + 1;
+        requested.notify_one();
+        let mut served = self.shared.served.subscribe();
+        tokio::time::timeout(REFRESH_DEADLINE, served.wait_for(|served| *served >= ticket)).await.is_ok()
+    }
+
+    /// Changes an entity's configs by compare-and-set, and waits until the state has them.
+    pub async fn alter_entity(
+        &self,
+        entity: &ClientEntity,
+        change: ConfigChange<'_>,
+        log: &Transitions,
+    ) -> Result<(), AdminError> {
+        let path = access::entity_path(entity);
+        if path.len() > PATH_BYTES_MAX {
+            return Err(AdminError::new(ErrorCode::INVALID_REQUEST, "The name is too long."));
+        }
+        let (_writing, mut attempt) = (self.shared.writing.lock().await, 0);
+        loop {
+            // The parent of a user's client quotas has a version but no data.
+            let node = self.registry.session().get_latest(&path).await?;
+            let before = match node.as_ref().filter(|node| !node.data.is_empty()) {
+                Some(node) => ConfigRecord::from_bytes(&node.data).map_err(RegistryError::from)?.config,
+                None => Configs::new(),
+            };
+            let mut configs = before.clone();
+            change(&mut configs)?;
+            if configs == before {
+                break;
+            }
+            self.registry.create_parents(&path).await?;
+            match self.registry.set_configs(&path, &configs, node.map(|node| node.version)).await {
+                Err(RegistryError::Conflict) if back_off(&mut attempt).await => {}
+                written => {
+                    written?;
+                    break log.configs(entity, &before, &configs);
+                }
+            }
+        }
+        self.catch_up().await;
+        Ok(())
+    }
+
+    /// Creates or deletes ACLs, atomically for each pattern, and waits until the state shows it. Returns the
+    /// failures.
+    pub async fn alter_acls(
+        &self,
+        change: AclChange,
+        acls: Vec<Acl>,
+        log: &Transitions,
+    ) -> BTreeMap<ResourcePattern, AdminError> {
+        let mut patterns: BTreeMap<ResourcePattern, BTreeSet<AclEntry>> = BTreeMap::new();
+        for Acl { pattern, entry } in acls {
+            patterns.entry(pattern).or_default().insert(entry);
+        }
+        let _writing = self.shared.writing.lock().await;
+        let writes = futures::stream::iter(patterns).map(|(pattern, entries)| async move {
+            self.alter_pattern(change, &pattern, &entries, log).await.err().map(|error| (pattern, error))
+        });
+        let failures = writes.buffer_unordered(WRITES).filter_map(std::future::ready).collect().await;
+        if let Err(error) = self.registry.purge_acl_notifications().await {
+            tracing::debug!(%error, "old ACL notifications are left for the next change");
+        }
+        self.catch_up().await;
+        failures
+    }
+
+    async fn alter_pattern(
+        &self,
+        change: AclChange,
+        pattern: &ResourcePattern,
+        entries: &BTreeSet<AclEntry>,
+        log: &Transitions,
+    ) -> Result<(), AdminError> {
+        let mut attempt = 0;
+        loop {
+            let (before, version) = self.registry.acls(pattern).await?;
+            let before = BTreeSet::from_iter(before);
+            let after = if change == AclChange::Create { &before | entries } else { &before - entries };
+            if after == before {
+                return Ok(());
+            }
+            let record = AclRecord::new(after.iter().cloned().collect());
+            if change == AclChange::Create && record.to_bytes().len() > NODE_BYTES_MAX {
+                let message = format!("The ACLs of {pattern} would exceed {NODE_BYTES_MAX} bytes.");
+                return Err(AdminError::new(ErrorCode::POLICY_VIOLATION, message));
+            }
+            match self.registry.set_acls(pattern, &record, version).await {
+                Err(RegistryError::Conflict) if back_off(&mut attempt).await => {}
+                written => return Ok(written.map(|()| log.acls(pattern, &before, &after))?),
+            }
+        }
+    }
+}
+
+/// Pauses for a random, growing time. Returns whether another attempt is allowed.
+async fn back_off(attempt: &mut u64) -> bool {
+    *attempt += 1;
+    tokio::time::sleep(Duration::from_millis(rand::random_range(0..*attempt * 20))).await;
+    *attempt < ATTEMPTS
+}

@@ -1,0 +1,249 @@
+//! Work on all transactional ids, by scanning the registry: finishing a lost coordinator's transactions,
+//! evicting idle ids, listing, and recognizing orphans. No producer waits for a scan.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, TryStreamExt};
+use loggos_protocol::ids::{BrokerEpoch, ProducerId, Timestamp, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::transaction::{
+    Outcome, Participant, Producer, TransactionRecord, TransactionState,
+};
+use loggos_registry::{RegistryError, StoredTransaction, clock};
+
+use super::routing;
+use super::service::{Command, Transactions, unavailable};
+use crate::metadata::View;
+
+loggos_metrics::declare! {
+    TRANSACTIONAL_IDS_EVICTED_TOTAL: Counter(Count) = "loggos_transactional_ids_evicted_total",
+        "Idle transactional ids that were evicted at loggos.transaction.ids.max";
+}
+
+/// Buckets that are read at the same time.
+const BUCKETS_AT_ONCE: usize = 8;
+/// Ids that one write deletes.
+const DELETES_AT_ONCE: usize = 128;
+/// How often the need for a scan is checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A change of the brokers is followed by a second scan, for what the former coordinator wrote before it
+/// noticed.
+const RESCAN_AFTER: Duration = Duration::from_secs(5);
+/// The time between scans otherwise.
+const SCAN_EVERY: Duration = Duration::from_secs(600);
+/// The longest time between scans while there are too many ids.
+const EVICT_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Buckets {
+    Own,
+    All,
+}
+
+pub struct OpenTransaction {
+    pub producer: Producer,
+    pub participant: Participant,
+    /// The number in that producer's last marker there.
+    pub last_marker: Option<i32>,
+    /// The timestamp of its last batch.
+    pub written: Timestamp,
+}
+
+impl OpenTransaction {
+    /// The decision whose marker an unclean election has lost, if `record` proves it.
+    fn lost_outcome(&self, record: &TransactionRecord) -> Option<Outcome> {
+        // In protocol version 2 the epoch identifies the transaction.
+        if record.previous == Some(self.producer) && record.state.outcome().is_some() {
+            return record.state.outcome();
+        }
+        // Otherwise it is one of those after the last marker. A restored registry may lack it, but is then
+        // older than it.
+        let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
+        let decided = record.number - i32::from(record.state == TransactionState::Ongoing);
+        let is_committed =
+            (record.commits_since?..=decided).contains(&earliest) && self.written <= record.updated;
+        is_committed.then_some(Outcome::Commit)
+    }
+}
+
+fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
+    view.brokers.values().map(|broker| broker.epoch).collect()
+}
+
+impl Transactions {
+    /// Scans this broker's buckets whenever that is due, until the task is cancelled.
+    pub(super) async fn keep_inventory(&self) {
+        let (mut scanned_for, mut scanned_at, mut interval) = (Vec::new(), Instant::now(), SCAN_EVERY);
+        loop {
+            let brokers = broker_epochs(&self.metadata.view());
+            if self.ids.load(Ordering::Relaxed) > self.share_of_ids() {
+                interval =
+                    interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
+            }
+            let has_changed = brokers != scanned_for;
+            if (has_changed || scanned_at.elapsed() >= interval)
+                && self.try_enable().await
+                && self.take_inventory().await.is_ok()
+            {
+                interval = if has_changed { RESCAN_AFTER } else { SCAN_EVERY };
+                (scanned_for, scanned_at) = (brokers.clone(), Instant::now());
+            }
+            self.metadata.wait_for(CHECK_EVERY, |view| broker_epochs(view) != brokers).await;
+        }
+    }
+
+    /// Whether a new id may be created. Eviction begins at the limit, and rejection at twice the limit.
+    pub fn has_capacity(&self) -> bool {
+        self.ids.load(Ordering::Relaxed) < self.share_of_ids().saturating_mul(2)
+    }
+
+    fn share_of_ids(&self) -> usize {
+        let limit = (self.groups.configs)().loggos_transaction_ids_max;
+        limit.div_ceil(self.metadata.view().brokers.len().max(1))
+    }
+
+    /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that
+    /// have been idle longest.
+    async fn take_inventory(&self) -> Result<(), ErrorCode> {
+        let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
+        let idle_before = clock::now().raw().saturating_sub(min_idle.as_millis() as i64);
+        let (mut count, mut unfinished, mut idle) = (0_usize, Vec::new(), Vec::new());
+        let before = self.ids.load(Ordering::Relaxed);
+        let mut visit = |id, StoredTransaction { record, version }| {
+            count += 1;
+            if record.state.is_unfinished() {
+                unfinished.push(id);
+            } else if record.updated.raw() <= idle_before {
+                idle.push((record.updated, id, version));
+            }
+        };
+        self.scan(Buckets::Own, &mut visit).await?;
+        // Keeps the ids that were created during the scan.
+        self.ids.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+        for id in unfinished {
+            self.commands.send(Command::Adopt(id)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        }
+        idle.sort_unstable();
+        let excess = idle.into_iter().take(count.saturating_sub(self.share_of_ids()));
+        self.evict(&excess.map(|(_, id, version)| (id, version)).collect::<Vec<_>>()).await
+    }
+
+    async fn evict(&self, ids: &[(TransactionalId, i32)]) -> Result<(), ErrorCode> {
+        for chunk in ids.chunks(DELETES_AT_ONCE) {
+            self.registry.delete_transactions(chunk).await.map_err(|error| unavailable(&error))?;
+            self.ids.fetch_sub(chunk.len(), Ordering::Relaxed);
+            TRANSACTIONAL_IDS_EVICTED_TOTAL.increment(chunk.len() as u64);
+        }
+        if !ids.is_empty() {
+            tracing::info!(
+                ids = ids.len(),
+                "evicted the longest idle transactional ids to stay within loggos.transaction.ids.max"
+            );
+        }
+        Ok(())
+    }
+
+    /// Visits the ids that this broker coordinates.
+    pub async fn list(
+        &self,
+        visit: &mut (dyn FnMut(&TransactionalId, &TransactionRecord) + Send),
+    ) -> Result<(), ErrorCode> {
+        self.groups.liveness.ensure().await?;
+        let mut decided = Vec::new();
+        let mut sort = |id, stored: StoredTransaction| match stored.record.state {
+            TransactionState::Prepare(_) => decided.push((id, stored.record)),
+            _ => visit(&id, &stored.record),
+        };
+        self.scan(Buckets::Own, &mut sort).await?;
+        // Completion is written late, so the driver may know more than the registry.
+        let current =
+            futures::future::join_all(decided.iter().map(|(id, _)| self.describe(id.clone()))).await;
+        for ((id, stored), current) in decided.into_iter().zip(current) {
+            visit(&id, &current.unwrap_or(stored));
+        }
+        Ok(())
+    }
+
+    /// For transactions that are open in partitions: `None` if a coordinator will send the marker, else the
+    /// outcome with which the partition should end it. That holds only for a transaction that was open before
+    /// this call and still is.
+    ///
+    /// # Errors
+    /// `COORDINATOR_NOT_AVAILABLE`.
+    pub async fn find_orphans(&self, open: &[OpenTransaction]) -> Result<Vec<Option<Outcome>>, ErrorCode> {
+        let mut owners: BTreeMap<ProducerId, Vec<TransactionRecord>> =
+            open.iter().map(|open| (open.producer.id, Vec::new())).collect();
+        let mut visit = |_, StoredTransaction { record, .. }| {
+            let writer = match record.state {
+                TransactionState::Prepare(marker) => marker.producer,
+                _ => record.previous.unwrap_or(record.producer),
+            };
+            owners.entry(writer.id).and_modify(|records| records.push(record));
+        };
+        self.scan(Buckets::All, &mut visit).await?;
+        let verdicts = open.iter().map(|open| {
+            let records = &owners[&open.producer.id];
+            let outcome =
+                records.iter().find_map(|record| open.lost_outcome(record)).unwrap_or(Outcome::Abort);
+            records.iter().all(|record| !record.participants.contains(&open.participant)).then_some(outcome)
+        });
+        Ok(verdicts.collect())
+    }
+
+    /// Visits every readable record in these buckets.
+    async fn scan(
+        &self,
+        which: Buckets,
+        visit: &mut (dyn FnMut(TransactionalId, StoredTransaction) + Send),
+    ) -> Result<(), ErrorCode> {
+        let (view, connection) = (self.metadata.view(), self.registry.session().connection());
+        let mut buckets = self.registry.transaction_buckets().await.map_err(|error| unavailable(&error))?;
+        buckets.retain(|bucket| {
+            which == Buckets::All || routing::coordinator_of_bucket(&view, bucket) == Some(self.me)
+        });
+        let reads = buckets.into_iter().map(|bucket| async move {
+            let ids = self.registry.transactional_ids(&bucket).await?;
+            let records = self.registry.transactions(&ids).await?;
+            Ok::<_, RegistryError>(ids.into_iter().zip(records))
+        });
+        let mut reads = futures::stream::iter(reads).buffer_unordered(BUCKETS_AT_ONCE);
+        while let Some(bucket) = reads.try_next().await.map_err(|error| unavailable(&error))? {
+            bucket
+                .filter_map(|(id, read)| Some((id, read.ok()??)))
+                .for_each(|(id, stored)| visit(id, stored));
+        }
+        if self.registry.session().connection() == connection {
+            Ok(())
+        } else {
+            Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_orphan_of_protocol_version_1_is_committed_only_if_every_candidate_was() {
+        let producer = Producer::new(7, 0);
+        let mut record = TransactionRecord::new(producer, 1000, Timestamp::new(50));
+        (record.number, record.commits_since, record.state) =
+            (5, Some(3), TransactionState::Complete(Outcome::Commit));
+        let is_committed = |record: &TransactionRecord, last_marker, written| {
+            let participant = Participant::Group("g".into());
+            let open =
+                OpenTransaction { producer, participant, last_marker, written: Timestamp::new(written) };
+            open.lost_outcome(record) == Some(Outcome::Commit)
+        };
+        let by_last_marker = |record: &TransactionRecord| {
+            [None, Some(1), Some(2), Some(4), Some(5)].map(|last| is_committed(record, last, 40))
+        };
+        assert_eq!(by_last_marker(&record), [false, false, true, true, false]);
+        assert!(!is_committed(&record, Some(2), 60), "the registry is older than the transaction");
+        record.state = TransactionState::Ongoing;
+        assert_eq!(by_last_marker(&record), [false, false, true, false, false]);
+    }
+}

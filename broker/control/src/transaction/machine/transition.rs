@@ -1,0 +1,228 @@
+//! The rules of the protocol: how an operation changes a record, and its response.
+//!
+//! ```text
+//!            Add            End, Init, timeout           all markers acknowledged
+//!  Empty ---------> Ongoing ------------------> Prepare --------------------------> Complete
+//!    ^                 ^------------------------- Add ---------------------------------|
+//!    '------------------------------------------- Init --------------------------------'
+//! ```
+
+use loggos_protocol::ids::{ProducerEpoch, ProducerId, Timestamp};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::transaction::TransactionState::{Complete, Empty, Ongoing, Prepare};
+use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, Producer, TransactionRecord};
+
+use super::event::{Granted, Init, Operation, Protocol};
+
+/// The most bytes that a transaction's participants may take in its record: about 80,000 partitions.
+const PARTICIPANTS_BYTES_MAX: usize = 480 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Denied {
+    Error(ErrorCode),
+    /// It must wait until the last transaction is complete.
+    AwaitsMarkers,
+    /// It must wait for an unused producer id.
+    AwaitsProducerId,
+}
+
+impl From<ErrorCode> for Denied {
+    fn from(code: ErrorCode) -> Self {
+        Self::Error(code)
+    }
+}
+
+/// What transitions need besides the record.
+pub struct Transition<'a> {
+    pub now: Timestamp,
+    /// An unused producer id, taken for a new transactional id or when the epochs are exhausted.
+    pub spare: &'a mut Option<ProducerId>,
+}
+
+impl Transition<'_> {
+    /// Applies an operation. Only an `Init` may change the record and still have to wait.
+    pub(super) fn apply(
+        &mut self,
+        record: &mut Option<TransactionRecord>,
+        operation: &Operation,
+    ) -> Result<Granted, Denied> {
+        let Some(known) = record else {
+            let producer = record.insert(self.create(operation)?).producer;
+            return Ok(Granted { producer, record: None });
+        };
+        match operation {
+            Operation::Init(init) => self.init(known, init)?,
+            Operation::Add(producer, participants) => self.add(known, *producer, participants)?,
+            Operation::Verify(producer, participant) => verify(known, *producer, participant)?,
+            Operation::End(producer, outcome, protocol) => self.end(known, *producer, *outcome, *protocol)?,
+            Operation::Describe => {
+                return Ok(Granted { producer: known.producer, record: Some(Box::new(known.clone())) });
+            }
+        }
+        Ok(Granted { producer: known.producer, record: None })
+    }
+
+    /// Aborts the ongoing transaction. Its producer can learn the new epoch and continue.
+    pub(super) fn time_out(&mut self, record: &mut TransactionRecord) -> Result<(), Denied> {
+        let fence = self.bump(record, Some(record.producer))?;
+        record.timed_out = true;
+        decide(record, fence, Outcome::Abort);
+        Ok(())
+    }
+
+    fn create(&mut self, operation: &Operation) -> Result<TransactionRecord, Denied> {
+        match operation {
+            Operation::Init(init) if init.may_create => {
+                let mut record = TransactionRecord::new(self.new_producer()?, init.timeout_ms, self.now);
+                record.previous = init.expected;
+                Ok(record)
+            }
+            Operation::Init(_) => Err(ErrorCode::POLICY_VIOLATION.into()),
+            Operation::Describe => Err(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND.into()),
+            _ => Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING.into()),
+        }
+    }
+
+    fn init(&mut self, record: &mut TransactionRecord, init: &Init) -> Result<(), Denied> {
+        let is_retry = init.expected.is_some() && init.expected == record.previous;
+        if !is_retry && init.expected.is_some_and(|expected| expected != record.producer) {
+            return Err(ErrorCode::PRODUCER_FENCED.into());
+        }
+        match record.state {
+            Prepare(_) => return Err(Denied::AwaitsMarkers),
+            Ongoing => {
+                let fence = self.bump(record, init.expected)?;
+                decide(record, fence, Outcome::Abort);
+                return Err(Denied::AwaitsMarkers);
+            }
+            Empty | Complete(_) if is_retry => {}
+            Empty | Complete(_) => {
+                self.bump(record, init.expected)?;
+                (record.state, record.started) = (Empty, Timestamp::NONE);
+            }
+        }
+        record.timeout_ms = init.timeout_ms;
+        Ok(())
+    }
+
+    fn add(
+        &self,
+        record: &mut TransactionRecord,
+        producer: Producer,
+        added: &[Participant],
+    ) -> Result<(), Denied> {
+        check_producer(record, producer)?;
+        if matches!(record.state, Prepare(_)) {
+            return Err(Denied::AwaitsMarkers);
+        }
+        let new: Vec<_> = added.iter().filter(|one| !record.participants.contains(one)).collect();
+        new.iter().for_each(|&one| record.participants.insert(one.clone()));
+        if record.participants.weight() > PARTICIPANTS_BYTES_MAX {
+            new.iter().for_each(|one| record.participants.remove(one));
+            return Err(ErrorCode::POLICY_VIOLATION.into());
+        }
+        if record.state != Ongoing && !new.is_empty() {
+            record.number = record.number.wrapping_add(1) & i32::MAX;
+            (record.state, record.started, record.previous) = (Ongoing, self.now, None);
+        }
+        Ok(())
+    }
+
+    fn end(
+        &mut self,
+        record: &mut TransactionRecord,
+        producer: Producer,
+        outcome: Outcome,
+        protocol: Protocol,
+    ) -> Result<(), Denied> {
+        if record.previous == Some(producer) {
+            return Ok(end_after_bump(record, outcome, protocol)?);
+        }
+        check_producer(record, producer)?;
+        match (protocol, record.state) {
+            (Protocol::V1, Ongoing) => decide(record, producer, outcome),
+            (Protocol::V1, state) if state.outcome() == Some(outcome) => {}
+            (Protocol::V2, Ongoing) => {
+                let fence = self.bump(record, Some(producer))?;
+                decide(record, fence, outcome);
+            }
+            (Protocol::V2, Prepare(_)) => return Err(Denied::AwaitsMarkers),
+            // The producer can't know whether any of its writes arrived.
+            (Protocol::V2, _) if outcome == Outcome::Abort => {
+                self.bump(record, Some(producer))?;
+                (record.state, record.started) = (Complete(outcome), self.now);
+            }
+            _ => return Err(ErrorCode::INVALID_TXN_STATE.into()),
+        }
+        Ok(())
+    }
+
+    /// Bumps the epoch; only `previous` may repeat that request. Returns what markers must carry to fence the
+    /// old epoch.
+    fn bump(
+        &mut self,
+        record: &mut TransactionRecord,
+        previous: Option<Producer>,
+    ) -> Result<Producer, Denied> {
+        let epoch = record.producer.epoch.raw().saturating_add(1);
+        let fence = Producer { id: record.producer.id, epoch: ProducerEpoch::new(epoch) };
+        // No client gets the last epoch, because nothing could fence it.
+        let next = if epoch == i16::MAX { self.new_producer()? } else { fence };
+        assert!(
+            next != record.producer && next.epoch.raw() < i16::MAX,
+            "{next:?} is no fresh, fenceable epoch"
+        );
+        record.producer = next;
+        (record.previous, record.timed_out) = (previous, false);
+        Ok(fence)
+    }
+
+    fn new_producer(&mut self) -> Result<Producer, Denied> {
+        let id = self.spare.take().ok_or(Denied::AwaitsProducerId)?;
+        Ok(Producer { id, epoch: ProducerEpoch::new(0) })
+    }
+}
+
+fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) {
+    assert_eq!(record.state, Ongoing, "a transaction is decided only once");
+    record.state = Prepare(Marker { producer, number: record.number, outcome });
+    record.commits_since =
+        (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
+}
+
+/// Handles an EndTxn from a producer that missed its epoch bump: a retry, or the end of a transaction that
+/// timed out.
+fn end_after_bump(record: &TransactionRecord, outcome: Outcome, protocol: Protocol) -> Result<(), ErrorCode> {
+    match (protocol, record.state.outcome()) {
+        (Protocol::V2, Some(decided)) if decided == outcome => Ok(()),
+        // After a timeout the producer gets `PRODUCER_FENCED`, from which Kafka Streams recovers.
+        (Protocol::V2, Some(_)) if !record.timed_out => Err(ErrorCode::INVALID_TXN_STATE),
+        // Flink repeats a commit through a new client, which speaks version 1 until it is initialized.
+        (Protocol::V1, Some(Outcome::Commit)) if outcome == Outcome::Commit => Ok(()),
+        _ => Err(ErrorCode::PRODUCER_FENCED),
+    }
+}
+
+fn check_producer(record: &TransactionRecord, producer: Producer) -> Result<(), ErrorCode> {
+    if producer == record.producer {
+        Ok(())
+    } else if producer.id == record.producer.id || record.previous == Some(producer) {
+        Err(ErrorCode::PRODUCER_FENCED)
+    } else {
+        Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING)
+    }
+}
+
+/// Checks that `producer` has an ongoing transaction with this participant.
+///
+/// # Errors
+/// `INVALID_PRODUCER_ID_MAPPING`, `PRODUCER_FENCED`, `TRANSACTION_ABORTABLE`.
+pub fn verify(
+    record: &TransactionRecord,
+    producer: Producer,
+    participant: &Participant,
+) -> Result<(), ErrorCode> {
+    check_producer(record, producer)?;
+    let is_enlisted = record.state == Ongoing && record.participants.contains(participant);
+    if is_enlisted { Ok(()) } else { Err(ErrorCode::TRANSACTION_ABORTABLE) }
+}

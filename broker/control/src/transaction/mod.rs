@@ -1,0 +1,33 @@
+//! The transaction coordinator (KIP-98, KIP-360, KIP-447, KIP-890). Each transactional id is one node of the
+//! registry, changed by compare-and-set, so any broker can serve it at once (docs/decisions/0019).
+//!
+//! | file | job |
+//! |---|---|
+//! | [`machine`] | all decisions, pure |
+//! | `service` | [`Transactions`]: the entry point for handlers |
+//! | `driver` | the task that runs the machine and performs its actions |
+//! | `routing` | which broker coordinates an id, and which takes a marker |
+//! | `delivery` | WriteTxnMarkers requests |
+//! | `forwarder` | batched AddPartitionsToTxn requests to other coordinators |
+//! | `peers` | connections to other brokers |
+//! | `offsets` | offsets that are committed in a transaction |
+//! | `inventory` | scans of all ids: takeover, eviction, listing, orphans |
+
+mod delivery;
+mod driver;
+mod forwarder;
+mod inventory;
+pub mod machine;
+mod offsets;
+mod peers;
+mod routing;
+mod service;
+
+pub use delivery::{LocalMarkers, is_for_groups};
+pub use forwarder::Enlist;
+pub use inventory::OpenTransaction;
+pub use loggos_protocol::registry::transaction::{Outcome, Participant, Producer};
+pub use offsets::{FetchedOffsets, TransactionalCommit};
+pub use peers::Peers;
+pub use service::Transactions;
+pub use service::{CLIENT_WAIT, is_valid_name};

@@ -1,0 +1,161 @@
+//! Offsets in transactions, at the group's coordinator (KIP-447). It reads the transaction's record from the
+//! registry itself, so consumers never wait for a transaction coordinator once the decision is durable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use loggos_protocol::ids::{Generation, GroupId, MemberId, PartitionId, TopicName, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
+use loggos_protocol::registry::transaction::{Participant, Producer};
+use loggos_registry::clock;
+
+use super::forwarder::Enlist;
+use super::machine::verify;
+use super::service::{Transactions, is_valid_name, unavailable};
+use crate::group::TopicNamePartition;
+use crate::group::event::Caller;
+use crate::group::{ClientConnection, Offsets, PendingCommit};
+
+/// A `require_stable` fetch waits for pending offsets up to this age. Older ones belong to long transactions,
+/// and the wait would delay the heartbeats that follow on the connection.
+const STABLE_WAIT_MS: i64 = 500;
+
+/// A group's offsets, as one OffsetFetch request sees them.
+#[derive(Default)]
+pub struct FetchedOffsets {
+    pub offsets: Offsets,
+    /// The partitions that had to be stable, and are not.
+    pub unstable: BTreeSet<TopicNamePartition>,
+}
+
+impl FetchedOffsets {
+    pub fn get(&self, topic: &TopicName, partition: i32) -> Result<Option<&OffsetRecord>, ErrorCode> {
+        let topic_partition = (topic.clone(), PartitionId::new(partition));
+        if self.unstable.contains(&topic_partition) {
+            return Err(ErrorCode::UNSTABLE_OFFSET_COMMIT);
+        }
+        Ok(self.offsets.get(&topic_partition))
+    }
+
+    pub fn all(&self) -> Vec<(TopicName, Vec<i32>)> {
+        let mut topics: BTreeMap<TopicName, Vec<i32>> = BTreeMap::new();
+        for ((topic, partition), _) in self.offsets.iter().filter(|(topic_partition, record)| {
+            record.is_committed() || self.unstable.contains(topic_partition)
+        }) {
+            topics.entry(topic.clone()).or_default().push(partition.raw());
+        }
+        topics.into_iter().collect()
+    }
+}
+
+pub struct TransactionalCommit {
+    pub id: TransactionalId,
+    pub producer: Producer,
+    pub mode: Enlist,
+    pub group: GroupId,
+    pub caller: Caller,
+    pub offsets: Offsets,
+    pub connection: ClientConnection,
+}
+
+impl Transactions {
+    /// Stores offsets as pending, and returns when they are durable.
+    pub async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
+        let TransactionalCommit { id, producer, mode, group, caller, offsets, connection } = commit;
+        if !is_valid_name(group.as_str()) {
+            return Err(ErrorCode::INVALID_GROUP_ID);
+        }
+        if !is_valid_name(id.as_str()) {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+        let participant = Participant::Group(group.clone());
+        if mode == Enlist::Add {
+            self.enlist(&id, producer, participant.clone(), mode).await?;
+        }
+        // The guard comes before the read: a marker that passes in between would leave the offsets pending
+        // for ever.
+        let guard = self.groups.guard_commit(&group, &caller, producer.id).await?;
+        let read = self
+            .registry
+            .transactions(std::slice::from_ref(&id))
+            .await
+            .map_err(|error| unavailable(&error))?;
+        let stored =
+            read.into_iter().flatten().flatten().next().ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
+        verify(&stored.record, producer, &participant)?;
+        let key = TransactionKey { producer: producer.id, number: stored.record.number };
+        let epoch_per_transaction = mode == Enlist::Add;
+        self.groups
+            .commit_pending(
+                &group,
+                PendingCommit {
+                    guard,
+                    caller,
+                    transactional_id: id,
+                    key,
+                    offsets,
+                    connection,
+                    epoch_per_transaction,
+                },
+            )
+            .await
+    }
+
+    /// A group's offsets. Those of transactions that were decided before this call are no longer pending.
+    ///
+    /// For the partitions that `must_be_stable`, it waits briefly for the offsets that are pending on
+    /// arrival. Later ones count as having come after this fetch: a busy group is hardly ever without any.
+    pub async fn fetch_offsets(
+        &self,
+        group: &GroupId,
+        caller: Option<(MemberId, Generation)>,
+        must_be_stable: impl Fn(&TopicNamePartition) -> bool,
+    ) -> Result<FetchedOffsets, ErrorCode> {
+        let mut offsets = self.groups.stored_offsets(group, caller.clone()).await?;
+        let (mut awaited, now, mut age_ms) = (Vec::new(), clock::now().raw(), 0);
+        for (partition, record) in offsets
+            .iter()
+            .filter(|(partition, record)| !record.pending().is_empty() && must_be_stable(partition))
+        {
+            for pending in record.pending() {
+                awaited.push((partition.clone(), pending.key));
+                age_ms = age_ms.max(now.saturating_sub(pending.offset.timestamp.raw()));
+            }
+        }
+        let has_changed = self.end_decided(group, &offsets).await?;
+        if !awaited.is_empty() {
+            let max_wait = Duration::from_millis(u64::try_from(STABLE_WAIT_MS - age_ms).unwrap_or(0));
+            self.groups.await_ended(group, &awaited, max_wait).await?;
+        }
+        if has_changed || !awaited.is_empty() {
+            offsets = self.groups.stored_offsets(group, caller).await?;
+        }
+        awaited.retain(|(partition, key)| {
+            offsets.get(partition).is_some_and(|record| record.pending().iter().any(|one| one.key == *key))
+        });
+        Ok(FetchedOffsets {
+            offsets,
+            unstable: awaited.into_iter().map(|(partition, _)| partition).collect(),
+        })
+    }
+
+    /// Applies the decisions whose markers have not arrived yet, and returns whether there were any.
+    async fn end_decided(&self, group: &GroupId, offsets: &Offsets) -> Result<bool, ErrorCode> {
+        let pending: BTreeMap<TransactionKey, TransactionalId> = offsets
+            .values()
+            .flat_map(|record| record.pending())
+            .map(|one| (one.key, one.transactional_id.clone()))
+            .collect();
+        if pending.is_empty() {
+            return Ok(false);
+        }
+        let (keys, ids): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
+        let records = self.registry.transactions(&ids).await.map_err(|error| unavailable(&error))?;
+        let endings = keys.into_iter().zip(records).filter_map(|(key, read)| {
+            let outcome = key.resolve(read.ok()?.as_ref().map(|stored| &stored.record))?;
+            Some(self.groups.end_transaction(group, key, outcome))
+        });
+        Ok(!futures::future::try_join_all(endings).await?.is_empty())
+    }
+}

@@ -1,0 +1,193 @@
+//! The entry point of the transaction coordinator: checks that this broker is responsible, and passes
+//! requests to the `driver`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use loggos_protocol::ids::{BrokerId, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::transaction::{Participant, Producer, TransactionRecord};
+use loggos_registry::{Registry, RegistryError};
+use tokio::sync::{mpsc, oneshot};
+
+use super::forwarder::{Enlist, Enlistment, Forwarder};
+use super::machine::{Operation, Reply, Request};
+use super::peers::Peers;
+use super::routing;
+use crate::controller::Admin;
+use crate::group::ownership::table::Groups;
+use crate::metadata::{Metadata, View};
+
+/// How long a producer's request waits for the markers of its last transaction.
+pub const CLIENT_WAIT: Duration = Duration::from_secs(1);
+/// How long a request may take in all.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
+/// How long [`Transactions::enlist`] retries: longer than a failover.
+const ENLIST_DEADLINE: Duration = Duration::from_millis(1500);
+/// Its initial and maximum backoff.
+const ENLIST_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
+/// Commands that wait for the driver.
+pub(super) const QUEUE: usize = 4096;
+/// The longest transactional id, and the longest id of a group in a transaction, in bytes.
+const NAME_BYTES_MAX: usize = 4096;
+
+pub enum Command {
+    Request(Request, oneshot::Sender<Reply>),
+    /// Finish this id's transaction.
+    Adopt(TransactionalId),
+}
+
+/// This broker's transaction coordinator, and its client of the others.
+pub struct Transactions {
+    pub(super) me: BrokerId,
+    pub(super) registry: Registry,
+    pub(super) metadata: Metadata,
+    pub(super) admin: Admin,
+    pub(super) groups: Arc<Groups>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) commands: mpsc::Sender<Command>,
+    /// The ids in this broker's buckets: those of the last scan, and those created since.
+    pub(super) ids: AtomicUsize,
+    enabled: AtomicBool,
+    forwarder: Forwarder,
+}
+
+/// Whether a transactional id, or the id of a participating group, can be stored.
+pub const fn is_valid_name(name: &str) -> bool {
+    !name.is_empty() && name.len() <= NAME_BYTES_MAX
+}
+
+/// Logs a registry error, and returns the error code for clients.
+pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
+    // The broker's registration reports outages.
+    if error.retriable() {
+        tracing::debug!(%error, "can't reach the registry for a transaction");
+    } else {
+        tracing::warn!(%error, "the registry rejected access to a transaction's state; retrying");
+    }
+    ErrorCode::COORDINATOR_NOT_AVAILABLE
+}
+
+impl Transactions {
+    /// A coordinator on the same view and configs as `groups`, and the queue that `run` takes.
+    pub fn new(
+        me: BrokerId,
+        registry: Registry,
+        admin: Admin,
+        groups: Arc<Groups>,
+        peers: Peers,
+    ) -> (Arc<Self>, mpsc::Receiver<Command>) {
+        let (commands, queue) = mpsc::channel(QUEUE);
+        let peers = Arc::new(peers);
+        let transactions = Self {
+            me,
+            registry,
+            metadata: groups.metadata.clone(),
+            admin,
+            groups,
+            forwarder: Forwarder::new(Arc::clone(&peers)),
+            peers,
+            commands,
+            ids: AtomicUsize::new(0),
+            enabled: AtomicBool::new(false),
+        };
+        (Arc::new(transactions), queue)
+    }
+
+    /// Whether the cluster has finalized `transaction.version`.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.load(Ordering::Relaxed)
+    }
+
+    /// Finalizes `transaction.version` once every live broker supports it. Returns whether it is finalized.
+    pub async fn try_enable(&self) -> bool {
+        if self.is_enabled() {
+            return true;
+        }
+        let view = self.metadata.view();
+        let enabled = if view.brokers.contains_key(&self.me)
+            && routing::candidates(&view).count() == view.brokers.len()
+        {
+            self.registry.enable_transactions().await.map(|()| true)
+        } else {
+            self.registry.transactions_enabled().await
+        };
+        self.enabled.fetch_or(enabled.map_err(|error| unavailable(&error)) == Ok(true), Ordering::Relaxed);
+        self.is_enabled()
+    }
+
+    pub fn coordinator(&self, view: &View, id: &TransactionalId) -> Option<BrokerId> {
+        routing::coordinator_of_bucket(view, &path::transaction_bucket(id)).filter(|_| self.is_enabled())
+    }
+
+    /// Serves a request for an id that this broker coordinates.
+    pub async fn request(&self, request: Request) -> Reply {
+        if !is_valid_name(request.id.as_str()) {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+        // Safety doesn't need the lease, but without it the client is better served elsewhere.
+        self.groups.liveness.ensure().await?;
+        if self.coordinator(&self.metadata.view(), &request.id).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+            != self.me
+        {
+            return Err(ErrorCode::NOT_COORDINATOR);
+        }
+        let response = tokio::time::timeout(REQUEST_DEADLINE, async {
+            let (reply, receiver) = oneshot::channel();
+            self.commands.send(Command::Request(request, reply)).await.ok()?;
+            receiver.await.ok()
+        });
+        response.await.ok().flatten().unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
+    }
+
+    /// The current record of an id that this broker coordinates.
+    pub async fn describe(&self, id: TransactionalId) -> Result<TransactionRecord, ErrorCode> {
+        let request = Request { id, operation: Operation::Describe, connection: None, max_wait: CLIENT_WAIT };
+        self.request(request).await?.record.map(|record| *record).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
+    }
+
+    /// Adds a participant to a producer's transaction, or verifies that it is there, at whichever broker
+    /// coordinates it. After a success the participant is sure to get a marker that was decided after this
+    /// call began.
+    ///
+    /// # Errors
+    /// `PRODUCER_FENCED`, `INVALID_PRODUCER_ID_MAPPING`, `TRANSACTION_ABORTABLE`; `COORDINATOR_NOT_AVAILABLE`
+    /// if a retry may help.
+    pub async fn enlist(
+        &self,
+        id: &TransactionalId,
+        producer: Producer,
+        participant: Participant,
+        mode: Enlist,
+    ) -> Result<(), ErrorCode> {
+        let enlistment = Enlistment { id: id.clone(), producer, participant, mode };
+        let attempts = tokio::time::timeout(ENLIST_DEADLINE, async {
+            let (mut backoff, longest) = ENLIST_BACKOFF;
+            loop {
+                match self.enlist_once(enlistment.clone()).await {
+                    Err(ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::OPERATION_NOT_ATTEMPTED) => {}
+                    Err(code) if code.retriable() => {}
+                    result => return result,
+                }
+                tokio::time::sleep(backoff).await;
+                backoff = longest.min(backoff * 2);
+            }
+        });
+        attempts.await.unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
+    }
+
+    async fn enlist_once(&self, enlistment: Enlistment) -> Result<(), ErrorCode> {
+        let coordinator = self.coordinator(&self.metadata.view(), &enlistment.id);
+        if let Some(other) = coordinator.filter(|broker| *broker != self.me) {
+            return self.forwarder.send(other, enlistment).await;
+        }
+        let Enlistment { id, producer, participant, mode } = enlistment;
+        let operation = match mode {
+            Enlist::Add => Operation::Add(producer, vec![participant]),
+            Enlist::Verify => Operation::Verify(producer, participant),
+        };
+        self.request(Request { id, operation, connection: None, max_wait: CLIENT_WAIT }).await.map(drop)
+    }
+}
