@@ -42,6 +42,9 @@ enum Subcommands {
     Mirror(Box<loggos_mirror::Options>),
     /// Drain a topic into Parquet, JSON lines or raw files, each record once
     Load(Box<loggos_load::Options>),
+    /// Turn the files of a stopped Kafka or ZooKeeper into a data directory
+    #[command(subcommand)]
+    Import(loggos_import::Command),
     /// List the metrics of /metrics, with their descriptions
     Metrics,
     /// Write shell completions, man pages, a configuration file, alerts or a dashboard
@@ -104,6 +107,7 @@ pub enum Command {
     Agent(Box<loggos_agent::Options>),
     Mirror(Box<loggos_mirror::Options>),
     Load(Box<loggos_load::Options>),
+    Import(loggos_import::Command),
     Generate(crate::generate::Artifact),
     /// Print this text and exit.
     Print(String),
@@ -146,6 +150,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
         Some(Subcommands::Console(options)) => Ok(Command::Console(options)),
         Some(Subcommands::Load(options)) => Ok(Command::Load(options)),
         Some(Subcommands::Agent(options)) => Ok(Command::Agent(options)),
+        Some(Subcommands::Import(import)) => Ok(Command::Import(import)),
         Some(Subcommands::Metrics) => Ok(Command::Print(loggos_runtime::http::metrics::list())),
         Some(Subcommands::Generate(artifact)) => Ok(Command::Generate(artifact)),
         Some(Subcommands::Tool(tool)) => Ok(Command::Tool(tool)),

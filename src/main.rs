@@ -44,6 +44,7 @@ fn main() -> ExitCode {
         cli::Command::Mirror(options) => loggos_mirror::run(&options),
         cli::Command::Load(options) => loggos_load::run(&options),
         cli::Command::Agent(options) => loggos_agent::run(&options),
+        cli::Command::Import(import) => loggos_import::run(&import),
         cli::Command::Generate(artifact) => exit::code(generate::run(&artifact, cli::definition())),
         cli::Command::Print(text) => {
             exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into))

@@ -12,6 +12,7 @@ mod compaction;
 mod console;
 mod ensemble;
 mod groups;
+mod moving;
 mod partition_transactions;
 mod replication;
 mod secured_clients;

@@ -1,0 +1,1 @@
+//! Moving in from Kafka and ZooKeeper: their config files, their data, and `loggos migrate`.
