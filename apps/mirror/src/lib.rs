@@ -16,6 +16,8 @@ mod error;
 mod groups;
 mod plan;
 mod recreated;
+mod report;
+mod settings;
 mod source;
 mod status;
 
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::BoxFuture;
 use loggos_client::{ClusterConfig, ConsumerConfig, ProducerConfig, SimpleConsumer};
 use loggos_protocol::batch::Compression;
 use loggos_runtime::client_config::{self, Target};
@@ -35,10 +38,11 @@ use serde::{Deserialize, Deserializer, de};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::error::MirrorError;
-pub use self::plan::ORIGINS_GROUP;
-use self::plan::{Selection, whole};
+pub use self::error::MirrorError;
+pub use self::plan::{GAP_HEADER, ORIGINS_GROUP, Selection, SelectionError, whole};
 use self::recreated::OnRecreated;
+pub use self::report::{PartitionReport, Report, TopicReport, TopicState};
+pub use self::settings::{TopicPlan, config_differences, plan_topic};
 use self::source::{Source, reading};
 use self::status::Status;
 
@@ -47,6 +51,49 @@ const DEFAULT_SOURCE: &str = "source";
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The largest record that is mirrored.
 const RECORD_LIMIT: usize = 64 * 1024 * 1024;
+
+/// What [`copy`] mirrors.
+#[derive(Clone, Debug)]
+pub struct Spec {
+    pub from: Target,
+    pub to: Target,
+    pub selection: Selection,
+    /// The groups whose offsets are mirrored; see [`whole`].
+    pub groups: Option<regex::Regex>,
+    /// Whether to end when the copies have reached the ends that the source had at the start.
+    pub once: bool,
+    /// The way back: `from` holds opened copies of `to`'s topics, and what was written since returns there.
+    pub reverse: bool,
+}
+
+/// Mirrors until `stop` is true, or with `once` to the end. `progress` always has the latest report.
+///
+/// A topic's trouble is in the report and not an error: see [`Report::problems`].
+pub fn copy(
+    spec: Spec,
+    stop: watch::Receiver<bool>,
+    progress: watch::Sender<Report>,
+) -> BoxFuture<'static, Result<Report, MirrorError>> {
+    Box::pin(async move {
+        let Spec { from: Target { cluster, security }, to, selection, groups, once, .. } = spec;
+        let from = reading(ConsumerConfig { cluster, ..ConsumerConfig::default() });
+        let source = Source {
+            name: DEFAULT_SOURCE.to_owned(),
+            selection,
+            groups,
+            share: None,
+            member_group: None,
+            once,
+            on_recreated: OnRecreated::Pause,
+            from: SimpleConsumer::with_security(from, security),
+            to: ProducerConfig { cluster: to.cluster, ..ProducerConfig::default() },
+            to_security: to.security,
+            status: Arc::default(),
+        };
+        source.run(stop).await?;
+        Ok(progress.borrow().clone())
+    })
+}
 
 /// Options of `loggos mirror`.
 #[derive(Args, Clone, Debug)]

@@ -15,16 +15,16 @@ configs! {
             broker("log.cleanup.policy").mirrored();
         /// Stored only; batches stay as they were produced.
         compression_gzip_level: i64 = ("compression.gzip.level", Int(between(1, 9).or(-1)), "-1")
-            broker("compression.gzip.level");
+            broker("compression.gzip.level").mirrored();
         /// Stored only; batches stay as they were produced.
         compression_lz4_level: i64 = ("compression.lz4.level", Int(between(1, 17)), "9")
-            broker("compression.lz4.level");
+            broker("compression.lz4.level").mirrored();
         /// Stored only; batches stay as they were produced.
         compression_type: String = ("compression.type", OneOf(COMPRESSION_TYPES), "producer")
-            broker("compression.type");
+            broker("compression.type").mirrored();
         /// Stored only; batches stay as they were produced.
         compression_zstd_level: i64 = ("compression.zstd.level", Int(between(-131_072, 22)), "3")
-            broker("compression.zstd.level");
+            broker("compression.zstd.level").mirrored();
         /// How long a compacted topic keeps tombstones.
         delete_retention_ms: i64 = ("delete.retention.ms", Long(at_least(0)), "86400000")
             broker("log.cleaner.delete.retention.ms").mirrored();
@@ -41,7 +41,7 @@ configs! {
             ("follower.replication.throttled.replicas", Replicas, "");
         /// Bytes of log per index entry.
         index_interval_bytes: u64 = ("index.interval.bytes", Int(at_least(0)), "4096")
-            broker("log.index.interval.bytes");
+            broker("log.index.interval.bytes").mirrored();
         /// Leaders that throttle followers that are catching up: PARTITION:BROKER,… or *.
         leader_replication_throttled_replicas: ThrottledReplicas =
             ("leader.replication.throttled.replicas", Replicas, "");
@@ -72,11 +72,11 @@ configs! {
         /// How far in the past a record's time may lie.
         message_timestamp_before_max_ms: i64 =
             ("message.timestamp.before.max.ms", Long(at_least(0)), "9223372036854775807")
-            broker("log.message.timestamp.before.max.ms");
+            broker("log.message.timestamp.before.max.ms").mirrored();
         /// Whether the producer or the broker sets timestamps.
         message_timestamp_type: TimestampType =
             ("message.timestamp.type", OneOf(TimestampType::NAMES), "CreateTime")
-            broker("log.message.timestamp.type");
+            broker("log.message.timestamp.type").mirrored();
         /// The uncompacted share of a log at which it is compacted.
         min_cleanable_dirty_ratio: f64 = ("min.cleanable.dirty.ratio", Ratio, "0.5")
             broker("log.cleaner.min.cleanable.ratio").mirrored();
@@ -85,7 +85,7 @@ configs! {
             broker("log.cleaner.min.compaction.lag.ms").mirrored();
         /// Replicas that must be in sync for acks=all to be accepted.
         min_insync_replicas: usize = ("min.insync.replicas", Int(at_least(1)), "1")
-            .with_synonyms(MIN_INSYNC_REPLICAS);
+            .with_synonyms(MIN_INSYNC_REPLICAS).mirrored();
         /// Stored only; space is reserved as segments grow.
         preallocate: bool = ("preallocate", Boolean, "false") broker("log.preallocate");
         /// Stored only; there is no tiered storage.
@@ -101,18 +101,20 @@ configs! {
         retention_ms: Option<i64> = ("retention.ms", Long(at_least(-1)), "604800000")
             .with_synonyms(RETENTION_MS).mirrored();
         /// The largest segment file.
-        segment_bytes: u64 = ("segment.bytes", Int(at_least(14)), "1073741824") broker("log.segment.bytes");
+        segment_bytes: u64 = ("segment.bytes", Int(at_least(14)), "1073741824")
+            broker("log.segment.bytes").mirrored();
         /// Stored only; an index is as large as its segment needs.
         segment_index_bytes: i64 = ("segment.index.bytes", Int(at_least(4)), "10485760")
-            broker("log.index.size.max.bytes");
+            broker("log.index.size.max.bytes").mirrored();
         /// Stored only.
         segment_jitter_ms: i64 = ("segment.jitter.ms", Long(at_least(0)), "0")
-            .with_synonyms(SEGMENT_JITTER_MS);
+            .with_synonyms(SEGMENT_JITTER_MS).mirrored();
         /// How old a segment's first record may get before a new segment begins.
-        segment_ms: i64 = ("segment.ms", Long(at_least(1)), "604800000").with_synonyms(SEGMENT_MS);
+        segment_ms: i64 = ("segment.ms", Long(at_least(1)), "604800000")
+            .with_synonyms(SEGMENT_MS).mirrored();
         /// Whether a replica that isn't in sync may lead when no other is left, which may lose records.
         unclean_leader_election_enable: bool = ("unclean.leader.election.enable", Boolean, "false")
-            broker("unclean.leader.election.enable");
+            broker("unclean.leader.election.enable").mirrored();
     }
     with {
         /// The broker's `producer.id.expiration.ms`, which each log applies.
