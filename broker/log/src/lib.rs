@@ -21,6 +21,7 @@
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
 //! | `recovery`, `restore` | recovery of the directory, and of one log |
+//! | `import` | a log directory out of Kafka's partition directories |
 //!
 //! Synchronous: no tokio, no socket.
 
@@ -35,6 +36,7 @@ mod epochs;
 mod erasure;
 mod error;
 mod flush;
+pub mod import;
 mod index;
 mod integrity;
 mod journal_erasure;
