@@ -2,6 +2,8 @@
 //! only read.
 
 pub mod kafka;
+pub mod seed;
+pub mod staging;
 pub mod zookeeper;
 
 use std::process::ExitCode;

@@ -5,6 +5,7 @@
 //! | `identity` | the ensemble and the server that own this directory |
 //! | `block` | the few bytes of promise and identity, in two copies |
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
+//! | `seed` | an imported tree, until the ensemble is formed |
 //! | `snapshot` | files of snapshots: written, sent to and received from peers |
 //!
 //! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
@@ -12,6 +13,7 @@
 
 mod block;
 mod identity;
+mod seed;
 mod snapshot;
 mod votes;
 
@@ -33,6 +35,7 @@ use crate::paxos::ballot::{Ballot, Slot};
 use crate::paxos::event::{Record, SnapshotMeta, Ticket, Write};
 use block::Block;
 pub use identity::{Identity, IdentityFile};
+pub use seed::write_seed;
 use snapshot::SnapshotStore;
 pub use snapshot::{Received, Snapshot};
 pub(crate) use votes::ENTRY_BYTES_MAX;

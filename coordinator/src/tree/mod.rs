@@ -6,6 +6,7 @@
 //! | `command` | log entries and their encoding |
 //! | `apply` | one operation → its outcome and its events |
 //! | `acl`, `path`, `node` | access control, valid paths, one node |
+//! | `import` | a tree out of another system's nodes and sessions |
 //! | `linger` | ephemeral nodes that outlive their session for a while |
 //! | `quota` | how much a subtree may hold |
 //! | `recovery` | offline changes after the loss of a majority |
@@ -18,6 +19,7 @@
 mod acl;
 mod apply;
 mod command;
+mod import;
 mod linger;
 mod node;
 mod path;
@@ -42,6 +44,7 @@ pub use acl::digest_id;
 pub(crate) use acl::login_schemes_mark;
 pub use apply::CONFIG;
 pub use command::{Command, CreateKind, Entry, Write};
+pub use import::{ImportError, ImportedNode, ImportedSession, Lifetime};
 pub use quota::with_quotas;
 pub use sessions::{Fence, Stamp};
 pub use setting::Setting;

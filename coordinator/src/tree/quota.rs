@@ -137,6 +137,14 @@ impl Tree {
         }
     }
 
+    /// Counts the usage of every quota, as ZooKeeper does at its start.
+    pub(super) fn recount_quotas(&mut self) {
+        let limits = self.below(QUOTAS).map(|(path, _)| path).filter(|path| path.ends_with(LIMITS));
+        for path in limits.cloned().collect::<Vec<_>>() {
+            self.begin_quota(&path);
+        }
+    }
+
     pub(super) fn has_quotas(&self) -> bool {
         self.nodes.get(QUOTAS).is_some_and(|node| node.children != 0)
     }

@@ -78,7 +78,7 @@ impl Tree {
     }
 
     /// Nodes come sorted by path, parents before their children.
-    fn restore_node(&mut self, path: String, node: Node) -> Result<(), TreeError> {
+    pub(super) fn restore_node(&mut self, path: String, node: Node) -> Result<(), TreeError> {
         let key: Arc<str> = path.as_str().into();
         if let Some((parent, _)) = path::split(&path) {
             let parent = Self::node_mut(&mut self.nodes, parent).ok_or(TreeError::Malformed)?;

@@ -1,0 +1,151 @@
+//! Builds a tree from another system's nodes and sessions, with their stats.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdSet;
+use loggos_protocol::ids::{SessionId, Zxid};
+use loggos_protocol::zookeeper::Acl;
+
+use super::node::{Node, Owner};
+use super::sessions::{Fence, Session};
+use super::{CONFIG, Tree, path};
+
+/// A session id is a zxid below a tag of one byte. Half of that range stays free for new entries.
+const ZXID_LIMIT: i64 = 1 << 55;
+
+/// What deletes an imported node automatically.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lifetime {
+    Persistent,
+    Ephemeral(SessionId),
+    Container,
+    /// In milliseconds.
+    Ttl(i64),
+}
+
+/// A node with the stored fields of its stat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportedNode {
+    pub data: Option<Arc<[u8]>>,
+    pub acl: Arc<Vec<Acl>>,
+    pub czxid: Zxid,
+    pub mzxid: Zxid,
+    pub pzxid: Zxid,
+    pub ctime_ms: i64,
+    pub mtime_ms: i64,
+    pub version: i32,
+    pub aversion: i32,
+    /// Children ever created: the next sequential child's number.
+    pub creates: i32,
+    pub lifetime: Lifetime,
+}
+
+impl ImportedNode {
+    /// An open node that was created at `zxid`.
+    pub fn persistent(data: &[u8], zxid: Zxid) -> Self {
+        Self {
+            data: Some(data.into()),
+            acl: Arc::new(Acl::open()),
+            czxid: zxid,
+            mzxid: zxid,
+            pzxid: zxid,
+            ctime_ms: 0,
+            mtime_ms: 0,
+            version: 0,
+            aversion: 0,
+            creates: 0,
+            lifetime: Lifetime::Persistent,
+        }
+    }
+}
+
+/// A session that its client may resume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImportedSession {
+    pub id: SessionId,
+    pub timeout_ms: u32,
+    pub password: [u8; 16],
+}
+
+/// Why nodes and sessions make no tree.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    #[error("the zxid {0:#x} is out of range")]
+    Zxid(i64),
+    #[error("{0:?} is not a valid path")]
+    InvalidPath(String),
+    #[error("the node {0:?} has no parent that can have children")]
+    NoParent(String),
+    #[error("the ephemeral node {0:?} has no session")]
+    NoSession(String),
+}
+
+impl Tree {
+    /// A tree whose last zxid is `zxid`. Built-in nodes are added if they are missing, and
+    /// `/zookeeper/config` is always the built-in one.
+    pub fn import(
+        zxid: Zxid,
+        sessions: impl IntoIterator<Item = ImportedSession>,
+        nodes: BTreeMap<String, ImportedNode>,
+    ) -> Result<Self, ImportError> {
+        if !(0..ZXID_LIMIT).contains(&zxid.raw()) {
+            return Err(ImportError::Zxid(zxid.raw()));
+        }
+        let mut tree = Self { zxid, ..Self::empty() };
+        for ImportedSession { id, timeout_ms, password } in sessions {
+            let (fence, ephemerals) = (Fence(1), OrdSet::new());
+            let session =
+                Session { timeout_ms, password, fence, next_number: 1, linger_ms: 0, beside: 0, ephemerals };
+            tree.sessions.insert(id, session);
+            tree.passwords.insert(password, id);
+        }
+        let mut nodes = nodes;
+        for (path, node) in &Self::default().nodes {
+            let given = nodes.remove(&**path).filter(|_| &**path != CONFIG).map(Node::from);
+            let node = Node { owner: Owner::None, children: 0, ..given.unwrap_or_else(|| Node::clone(node)) };
+            tree.import_node(path, node)?;
+        }
+        for (path, node) in nodes {
+            tree.import_node(&path, node.into())?;
+        }
+        tree.recount_quotas();
+        Ok(tree)
+    }
+
+    fn import_node(&mut self, path: &str, node: Node) -> Result<(), ImportError> {
+        if !path::is_valid(path) {
+            return Err(ImportError::InvalidPath(path.to_owned()));
+        }
+        if let Some((parent, _)) = path::split(path)
+            && self.find(parent).is_none_or(|parent| parent.owner.is_ephemeral())
+        {
+            return Err(ImportError::NoParent(path.to_owned()));
+        }
+        self.restore_node(path.to_owned(), node).map_err(|_| ImportError::NoSession(path.to_owned()))
+    }
+}
+
+impl From<ImportedNode> for Node {
+    fn from(node: ImportedNode) -> Self {
+        Self {
+            data: node.data,
+            acl: node.acl,
+            czxid: node.czxid,
+            mzxid: node.mzxid,
+            pzxid: node.pzxid,
+            ctime_ms: node.ctime_ms,
+            mtime_ms: node.mtime_ms,
+            version: node.version,
+            aversion: node.aversion,
+            creates: node.creates,
+            owner: match node.lifetime {
+                Lifetime::Persistent => Owner::None,
+                Lifetime::Ephemeral(session) => Owner::Ephemeral(session),
+                Lifetime::Container => Owner::Container,
+                Lifetime::Ttl(ttl_ms) => Owner::Ttl(ttl_ms),
+            },
+            children: 0,
+        }
+    }
+}
