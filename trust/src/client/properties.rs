@@ -93,6 +93,47 @@ impl Properties {
     }
 }
 
+/// A key and its value, as they stand in a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// Where the key is, counted from 1.
+    pub line: usize,
+    /// In its own spelling.
+    pub key: String,
+    /// Without the white space around it.
+    pub value: Password,
+}
+
+/// The entries of a file exactly as Java reads it. A server's file must not be read more leniently than
+/// that, since a guess could swallow the line of a security setting.
+///
+/// # Errors
+/// It is not such a file.
+pub fn java_entries(bytes: &[u8]) -> Result<Vec<Entry>, PropertiesError> {
+    let text = Zeroizing::new(text::decode(bytes)?);
+    let (mut lines, mut entries) = ((1..).zip(text.lines().map(str::trim_start)), Vec::new());
+    while let Some((line, mut last)) = lines.next() {
+        if last.is_empty() || last.starts_with(['#', '!']) {
+            continue;
+        }
+        let mut whole = Zeroizing::new(last.to_owned());
+        while is_continued(last) {
+            whole.pop();
+            last = lines.next().map_or("", |(_, next)| next);
+            whole.push_str(last);
+        }
+        let (key, value) = split(&whole);
+        let (key, value) = unescape(key).zip(unescape(value)).ok_or(PropertiesError::Escape(line))?;
+        entries.push(Entry { line, key, value: Zeroizing::new(value).trim().into() });
+    }
+    Ok(entries)
+}
+
+fn is_continued(line: &str) -> bool {
+    line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
+}
+
 /// A value as a Java properties file has it: ASCII, with one continued line for each of its own.
 pub fn escape(value: &str) -> String {
     let escape = |unit: u16| match u8::try_from(unit) {
@@ -128,7 +169,7 @@ fn join_continuation<'a>(
         let last = &value[start..];
         let (begin, end) = (last.rfind("-----BEGIN "), last.rfind("-----END "));
         in_pem = if begin == end { in_pem } else { begin > end };
-        if has_escapes && last.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
+        if has_escapes && is_continued(last) {
             value.pop();
         } else if !in_pem && !lines.clone().next().is_some_and(|(_, next)| next.starts_with("-----BEGIN ")) {
             return;
@@ -199,6 +240,14 @@ mod tests {
         let properties = parse(&format!("ssl.ca.pem={block}{block}a=b"));
         assert_eq!(properties.get("ssl.ca.pem"), Some(block.repeat(2).replace('\n', "").as_str()));
         assert_eq!(properties.get("a"), Some("b"));
+    }
+
+    #[test]
+    fn java_entries_keep_their_spelling_and_only_a_final_backslash_continues() {
+        let text = "# a \\\nA_b-\\\n  c = 'x',\\\r\n  \\u00fc\\:1\nd:C\\\\\ne f\\ \ng=\\";
+        let entries = java_entries(text.as_bytes()).expect("valid");
+        let found: Vec<_> = entries.iter().map(|one| (one.line, &*one.key, one.value.expose())).collect();
+        assert_eq!(found, [(2, "A_b-c", "'x',ü:1"), (5, "d", "C\\"), (6, "e", "f"), (7, "g", "")]);
     }
 
     proptest::proptest! {
