@@ -77,7 +77,7 @@ pub use dir::{DiskStatus, LogDir, LogDirOptions, ScrubPosition};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::Uncertain;
-pub use loggos_config::{CleanupPolicy, TopicConfig};
+pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use producers::precedes;
 pub use producers::{
@@ -263,7 +263,14 @@ impl Log {
 
     /// Sets the configs; they hold from the next append on.
     pub fn set_config(&self, config: impl Into<Arc<TopicConfig>>) {
-        *self.config.write() = config.into();
+        let config = config.into();
+        let before = std::mem::replace(&mut *self.config.write(), Arc::clone(&config));
+        let flush_policy =
+            |config: &TopicConfig| (config.flush_messages, config.flush_ms, config.loggos_expose);
+        if flush_policy(&before) != flush_policy(&config) {
+            // The new policy may have no timer for the records that wait.
+            self.flush();
+        }
     }
 
     /// The largest leader epoch not above `epoch` that this log knows, and where it ends (KIP-101).

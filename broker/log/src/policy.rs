@@ -19,15 +19,18 @@ pub(super) trait FlushPolicy {
 
 impl FlushPolicy for TopicConfig {
     fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool {
-        records >= self.flush_messages || now.raw().saturating_sub(since.raw()) >= self.flush_ms
+        self.flushes_each_append()
+            || records >= self.flush_messages
+            || now.raw().saturating_sub(since.raw()) >= self.flush_ms
     }
 
     fn never_flushes(&self) -> bool {
-        self.flush_messages >= i64::MAX as u64 && self.flush_ms == i64::MAX
+        self.flush_messages >= i64::MAX as u64 && self.flush_ms == i64::MAX && self.exposes_appended()
     }
 
     fn flushes_each_append(&self) -> bool {
-        (self.flush_messages <= 1 || self.flush_ms == 0) && !self.exposes_appended()
+        // With a count and no time, producers and consumers could wait for the last records for ever.
+        (self.flush_messages <= 1 || matches!(self.flush_ms, 0 | i64::MAX)) && !self.exposes_appended()
     }
 
     fn flush_in(&self, since: Timestamp, now: Timestamp) -> Option<Duration> {
@@ -205,6 +208,18 @@ mod tests {
         assert!(must_roll(active, batch(11, 20), &config));
         assert!(must_roll(active, batch(1, 60), &config));
         assert!(!must_roll(segments(&[(0, 10)])[0], batch(1000, 60), &config));
+    }
+
+    #[test]
+    fn a_count_without_a_time_delays_only_a_flush_that_nobody_waits_for() {
+        let at = Timestamp::new(0);
+        for flush_messages in [10_000, i64::MAX as u64] {
+            let waited_for = TopicConfig { flush_messages, ..TopicConfig::default() };
+            assert!(waited_for.flush_due(1, at, at) && !waited_for.never_flushes());
+            let exposed = TopicConfig { loggos_expose: loggos_config::Expose::Appended, ..waited_for };
+            assert!(!exposed.flush_due(1, at, at));
+            assert_eq!(exposed.never_flushes(), flush_messages > 10_000);
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ configs! {
         /// Stored only; files are deleted at once, and reads in progress continue.
         file_delete_delay_ms: i64 = ("file.delete.delay.ms", Long(at_least(0)), "60000")
             broker("log.segment.delete.delay.ms");
-        /// Number of records that triggers a flush, which exposes them; 1 flushes at once, by group commit.
+        /// Number of records that triggers a flush. Above 1 it needs flush.ms or loggos.expose=appended.
         flush_messages: u64 = ("flush.messages", Long(at_least(1)), "1")
             broker("log.flush.interval.messages");
         /// How long a record may wait for others before it is flushed, and so exposed.

@@ -179,7 +179,11 @@ fn a_batch_larger_than_a_journal_file_is_whole_or_absent_after_any_crash() {
 #[test]
 fn a_killed_process_keeps_the_records_after_the_new_start_of_a_log_that_never_flushes() {
     let world = World::new();
-    world.log.set_config(TopicConfig { flush_messages: u64::MAX, ..TopicConfig::default() });
+    world.log.set_config(TopicConfig {
+        flush_messages: u64::MAX,
+        loggos_expose: Expose::Appended,
+        ..TopicConfig::default()
+    });
     (0..3).for_each(|batch| drop(world.append(batch * 10, 10)));
     world.log.delete_records_before(Offset::new(15)).expect("deleted");
     // The page cache outlives a process.

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_log::{Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
+use loggos_log::{Expose, Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records, split};
 use loggos_protocol::ids::{
     LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId, TopicName,
@@ -321,10 +321,14 @@ fn batch_start(log: &Log, offset: i64) -> Option<i64> {
 /// A log that never flushes has no second copy of what a full disk loses.
 fn draw_config(may_be_full: bool, rng: &mut SmallRng) -> TopicConfig {
     let never = if may_be_full { 10 } else { u64::MAX };
+    let segment_bytes = [3000, 30_000][rng.random_range(0..2)];
+    let flush_messages = [1, 1, 1, 10, never][rng.random_range(0..5)];
     TopicConfig {
-        segment_bytes: [3000, 30_000][rng.random_range(0..2)],
+        segment_bytes,
         index_interval_bytes: 200,
-        flush_messages: [1, 1, 1, 10, never][rng.random_range(0..5)],
+        flush_messages,
+        // Only then does a count alone delay the flush.
+        loggos_expose: if flush_messages > 1 { Expose::Appended } else { Expose::Flushed },
         ..TopicConfig::default()
     }
 }
