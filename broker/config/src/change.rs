@@ -4,7 +4,7 @@
 use loggos_protocol::kafka::ErrorCode;
 
 use crate::keys::topic::{max_compaction_lag_ms, min_compaction_lag_ms, remote_storage_enable};
-use crate::keys::{REMOVED_TOPIC_CONFIGS, broker_key, topic_key};
+use crate::keys::{REMOVED_TOPIC_CONFIGS, UNSAFE_TO_IGNORE, broker_key, ignored_key, topic_key};
 use crate::value::{InvalidValue, list_items};
 use crate::{Configs, Key, UpdateMode, scope};
 
@@ -39,6 +39,9 @@ pub enum ChangeError {
     /// No broker config has this name.
     #[error("Unknown broker config name: {0}")]
     UnknownBrokerConfig(String),
+    /// Kafka has this broker config, and storing it without effect would weaken security.
+    #[error("Loggos does not support {0}, and cannot ignore it without weakening security.")]
+    Unsupported(String),
     /// This broker config is read at startup only.
     #[error("Cannot update these configs dynamically: [{0}]")]
     ReadOnly(String),
@@ -68,9 +71,10 @@ impl ChangeError {
     /// The error code. Kafka reports an invalid broker config as an invalid request.
     pub const fn code(&self) -> ErrorCode {
         match self {
-            Self::UnknownBrokerConfig(_) | Self::ReadOnly(_) | Self::Value(ConfigResourceType::Broker, _) => {
-                ErrorCode::INVALID_REQUEST
-            }
+            Self::UnknownBrokerConfig(_)
+            | Self::Unsupported(_)
+            | Self::ReadOnly(_)
+            | Self::Value(ConfigResourceType::Broker, _) => ErrorCode::INVALID_REQUEST,
             _ => ErrorCode::INVALID_CONFIG,
         }
     }
@@ -110,11 +114,17 @@ impl ConfigResourceType {
     }
 
     fn dynamic_key(self, name: &str) -> Result<&'static Key, ChangeError> {
+        if let Some(key) = ignored_key(name).filter(|_| self == Self::Broker) {
+            return Ok(key);
+        }
         match self {
             Self::Topic => topic_key(name).ok_or_else(|| ChangeError::UnknownTopicConfig(name.to_owned())),
             Self::Broker => match scope::any_broker_key(name) {
                 Some(key) if key.update_mode == UpdateMode::Dynamic && key.name == name => Ok(key),
                 Some(_) => Err(ChangeError::ReadOnly(name.to_owned())),
+                None if UNSAFE_TO_IGNORE.iter().any(|known| name.ends_with(known)) => {
+                    Err(ChangeError::Unsupported(name.to_owned()))
+                }
                 None => Err(ChangeError::UnknownBrokerConfig(name.to_owned())),
             },
         }
@@ -213,6 +223,21 @@ mod tests {
             rejected(Topic, "remote.storage.enable", Change::Set("True")),
             (ErrorCode::INVALID_CONFIG, _)
         ));
+    }
+
+    #[test]
+    fn kafkas_unused_dynamic_configs_are_stored_unless_security_depends_on_them() {
+        let set = |name| Broker.change(Configs::new(), [(name, Change::Set("58000"))]);
+        for name in ["sasl.kerberos.min.time.before.relogin", "listener.name.out.num.network.threads"] {
+            assert_eq!(set(name).expect("stored")[name], "58000");
+            assert!(!crate::is_sensitive(name));
+        }
+        for name in ["ssl.provider", "listener.name.out.ssl.engine.factory.class", "config.providers"] {
+            assert_eq!(set(name), Err(ChangeError::Unsupported(name.to_owned())));
+        }
+        for name in ["ssl.keystore.password", "listener.name.out.plain.sasl.jaas.config", "ssl.client.auth"] {
+            assert_eq!(set(name), Err(ChangeError::ReadOnly(name.to_owned())));
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use loggos_protocol::kafka::RequestHeader;
 use loggos_registry::Registry;
 
 use super::{Connection, DepartedBrokers};
-use crate::config::Configs;
+use crate::config::{Configs, keys};
 use crate::controller::{Admin, AdminError, Entity};
 use crate::dialer::Dialer;
 use crate::facts::Collector;
@@ -94,6 +94,13 @@ impl Context {
         validate_only: bool,
     ) -> Result<(), AdminError> {
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
+            for key in after
+                .keys()
+                .filter(|_| matches!(entity, Entity::Broker(_)))
+                .filter_map(|name| keys::ignored_key(name))
+            {
+                tracing::warn!(config = key.name, why = key.doc, "a dynamic broker config has no effect");
+            }
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
         Ok(())

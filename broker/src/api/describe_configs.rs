@@ -109,7 +109,8 @@ fn describe(
                 synonyms.retain(|synonym| synonym.source == Source::ClusterDefault);
                 ConfigEntry::of_broker(key, synonyms)
             });
-            Ok(entries.filter(|entry| !entry.synonyms.is_empty()).collect())
+            let prefixed = of_prefixed(&brokers.sources().cluster_default, Source::ClusterDefault);
+            Ok(entries.filter(|entry| !entry.synonyms.is_empty()).chain(prefixed).collect())
         }
         BROKER | BROKER_LOGGER if name.parse() != Ok(context.me.raw()) => invalid(format!(
             "Unexpected broker id, expected {} or empty string, but received {name}",
@@ -128,7 +129,9 @@ fn describe(
             let entry = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
             let known =
                 OPTION_KEYS.iter().chain(IGNORED_KEYS).map(entry).filter(|entry| !entry.synonyms.is_empty());
-            Ok(BROKER_KEYS.iter().map(entry).chain(known).chain(of_listeners(&sources.startup)).collect())
+            let listeners =
+                of_listeners(&sources.startup).chain(of_prefixed(&sources.broker, Source::Broker));
+            Ok(BROKER_KEYS.iter().map(entry).chain(known).chain(listeners).collect())
         }
         GROUP if name.is_empty() => invalid("Group name must not be empty".to_owned()),
         GROUP => {
@@ -196,6 +199,18 @@ fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
             read_only: true,
             ..ConfigEntry::of_broker(key, alone.broker_synonyms(key))
         })
+    })
+}
+
+/// The dynamic configs with a listener's prefix, all of which are stored without effect.
+fn of_prefixed(dynamic: &Configs, source: Source) -> impl Iterator<Item = ConfigEntry> {
+    dynamic.iter().filter_map(move |(name, value)| {
+        let key = keys::ignored_key(name).filter(|key| key.name != name)?;
+        let alone =
+            ConfigSources { broker: [(key.name.to_owned(), value.clone())].into(), ..Default::default() };
+        let mut synonyms = alone.broker_synonyms(key);
+        synonyms.iter_mut().for_each(|synonym| (synonym.source, synonym.name) = (source, None));
+        Some(ConfigEntry { name: name.clone(), ..ConfigEntry::of_broker(key, synonyms) })
     })
 }
 

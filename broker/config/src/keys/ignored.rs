@@ -3,7 +3,7 @@
 //! control, encryption) are rejected.
 
 use super::Key;
-use crate::value::Kind::{Boolean, Double, Int, Long, Text};
+use crate::value::Kind::{Boolean, Double, Int, List, Long, Text};
 use crate::value::{ANY, at_least};
 
 const THREADS: &str = "Stored only; there are no such thread pools.";
@@ -19,15 +19,26 @@ const MOVES: &str = "Stored only; there is one log directory.";
 const STOP: &str = "Stored only; a stop always transfers leadership.";
 const PURGATORY: &str = "Stored only; there is no purgatory to purge.";
 const VERSIONS: &str = "Stored only; there is one format, and ApiVersions says what is served.";
+const TIERS: &str = "Stored only; there is no tiered storage.";
+const ASSIGNMENTS: &str = "Stored only; a group's assignment is computed whenever it changes.";
+const METRICS: &str = "Stored only; metrics are served on the HTTP port.";
+const KERBEROS: &str = "Stored only; no listener can offer Kerberos.";
+const LOGINS: &str = "Stored only; brokers need no token from an identity provider.";
 
 /// Configs that are only stored and reported.
 pub const IGNORED_KEYS: &[Key] = &[
     Key::new("background.threads", Int(at_least(1)), THREADS),
     Key::new("controlled.shutdown.enable", Boolean, STOP),
+    Key::new("cordoned.log.dirs", List(&[]), MOVES),
     Key::new("delete.records.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
     Key::new("fetch.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
+    Key::new("follower.fetch.last.tiered.offset.enable", Boolean, TIERS),
+    Key::new("group.consumer.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
     Key::new("group.coordinator.background.threads", Int(at_least(1)), THREADS),
+    Key::new("group.coordinator.cached.buffer.max.bytes", Int(at_least(524_288)), BUFFERS),
     Key::new("group.coordinator.threads", Int(at_least(1)), THREADS),
+    Key::new("group.share.assignment.interval.ms", Int(at_least(0)), SHARES),
+    Key::new("group.streams.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
     Key::new("inter.broker.protocol.version", Text, VERSIONS),
     Key::new("log.cleaner.io.buffer.load.factor", Double, COMPACTION),
     Key::new("log.cleaner.io.buffer.size", Int(at_least(0)), COMPACTION),
@@ -38,6 +49,7 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("log.message.downconversion.enable", Boolean, VERSIONS),
     Key::new("log.message.format.version", Text, VERSIONS),
     Key::new("max.incremental.fetch.session.cache.slots", Int(at_least(0)), BUFFERS),
+    Key::new("metric.reporters", List(&[]), METRICS),
     Key::new("num.io.threads", Int(at_least(1)), THREADS),
     Key::new("num.network.threads", Int(at_least(1)), THREADS),
     Key::new("num.recovery.threads.per.data.dir", Int(at_least(1)), THREADS),
@@ -51,6 +63,15 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("offsets.topic.segment.bytes", Int(at_least(1)), OFFSETS),
     Key::new("producer.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
     Key::new("queued.max.requests", Int(at_least(1)), BUFFERS),
+    Key::new("remote.fetch.max.wait.ms", Int(at_least(1)), TIERS),
+    Key::new("remote.list.offsets.request.timeout.ms", Long(at_least(1)), TIERS),
+    Key::new("remote.log.index.file.cache.total.size.bytes", Long(at_least(1)), TIERS),
+    Key::new("remote.log.manager.copier.thread.pool.size", Int(at_least(1)), TIERS),
+    Key::new("remote.log.manager.copy.max.bytes.per.second", Long(at_least(1)), TIERS),
+    Key::new("remote.log.manager.expiration.thread.pool.size", Int(at_least(1)), TIERS),
+    Key::new("remote.log.manager.fetch.max.bytes.per.second", Long(at_least(1)), TIERS),
+    Key::new("remote.log.manager.follower.thread.pool.size", Int(at_least(1)), TIERS),
+    Key::new("remote.log.reader.threads", Int(at_least(1)), TIERS),
     Key::new("replica.alter.log.dirs.io.max.bytes.per.second", Long(at_least(0)), MOVES),
     Key::new("replica.fetch.backoff.ms", Int(at_least(0)), REPLICATION),
     Key::new("replica.fetch.max.bytes", Int(at_least(0)), REPLICATION),
@@ -60,6 +81,17 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("replica.high.watermark.checkpoint.interval.ms", Long(ANY), CHECKPOINTS),
     Key::new("replica.socket.receive.buffer.bytes", Int(ANY), BUFFERS),
     Key::new("replica.socket.timeout.ms", Int(ANY), REPLICATION),
+    Key::new("sasl.kerberos.kinit.cmd", Text, KERBEROS),
+    Key::new("sasl.kerberos.min.time.before.relogin", Long(ANY), KERBEROS),
+    Key::new("sasl.kerberos.principal.to.local.rules", List(&[]), KERBEROS),
+    Key::new("sasl.kerberos.service.name", Text, KERBEROS),
+    Key::new("sasl.kerberos.ticket.renew.jitter", Double, KERBEROS),
+    Key::new("sasl.kerberos.ticket.renew.window.factor", Double, KERBEROS),
+    Key::new("sasl.login.refresh.buffer.seconds", Int(ANY), LOGINS),
+    Key::new("sasl.login.refresh.min.period.seconds", Int(ANY), LOGINS),
+    Key::new("sasl.login.refresh.window.factor", Double, LOGINS),
+    Key::new("sasl.login.refresh.window.jitter", Double, LOGINS),
+    Key::new("share.coordinator.cached.buffer.max.bytes", Int(at_least(524_288)), SHARES),
     Key::new("share.coordinator.state.topic.min.isr", Int(at_least(1)), SHARES),
     Key::new("share.coordinator.state.topic.num.partitions", Int(at_least(1)), SHARES),
     Key::new("share.coordinator.state.topic.replication.factor", Int(at_least(1)), SHARES),
@@ -80,4 +112,15 @@ pub const IGNORED_KEYS: &[Key] = &[
         Int(at_least(1)),
         "Stored only; see loggos.transaction.ids.max.",
     ),
+];
+
+/// Kafka's dynamic configs that choose the code behind TLS or supply secrets. Ignoring one would leave a
+/// broker less protected than its operator believes.
+pub(crate) const UNSAFE_TO_IGNORE: &[&str] = &[
+    "config.providers",
+    "ssl.engine.factory.class",
+    "ssl.keymanager.algorithm",
+    "ssl.provider",
+    "ssl.secure.random.implementation",
+    "ssl.trustmanager.algorithm",
 ];

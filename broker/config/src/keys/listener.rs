@@ -139,6 +139,6 @@ pub fn is_sensitive(name: &str) -> bool {
     ];
     let is_misspelled = !name.contains(".max.connection")
         && (name.contains("ssl.") || name.contains("sasl."))
-        && !LISTENER_KEYS.iter().any(|key| name.ends_with(key.name));
+        && !LISTENER_KEYS.iter().chain(super::IGNORED_KEYS).any(|key| name.ends_with(key.name));
     is_misspelled || parts.iter().any(|part| name.contains(part))
 }

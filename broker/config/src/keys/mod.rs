@@ -18,6 +18,7 @@ use std::sync::LazyLock;
 
 use crate::key::Key;
 pub use ignored::IGNORED_KEYS;
+pub(crate) use ignored::UNSAFE_TO_IGNORE;
 pub use listener::{LISTENER_KEYS, is_sensitive};
 pub use option::{LISTENER, OPTION_KEYS};
 pub use topic::TOPIC_KEYS;
@@ -107,6 +108,13 @@ pub fn broker_key(name: &str) -> Option<&'static Key> {
     [BROKER_KEYS.as_slice(), IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS]
         .into_iter()
         .find_map(|keys| find(keys, name))
+}
+
+/// The config of that name, with or without a listener's prefix, if it is stored without effect.
+pub fn ignored_key(name: &str) -> Option<&'static Key> {
+    let of_listener = || name.strip_prefix("listener.name.")?.split_once('.').map(|(_, rest)| rest);
+    let is_scoped = |name: &&str| name.starts_with("sasl.") || *name == "num.network.threads";
+    find(IGNORED_KEYS, of_listener().filter(is_scoped).unwrap_or(name))
 }
 
 fn find(sorted: &'static [Key], name: &str) -> Option<&'static Key> {
