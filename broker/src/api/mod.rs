@@ -66,6 +66,7 @@ mod offset_for_leader_epoch;
 mod operations;
 mod produce;
 mod produce_transaction;
+mod record_errors;
 mod replicas;
 mod request_order;
 mod sync_group;

@@ -12,7 +12,7 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::produce_response::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_registry::clock;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_transaction::{Transaction, explain};
+use super::record_errors::{self, Rejection, Rules};
 use super::replicas::Topic;
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, leader_hints, names};
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
@@ -54,6 +55,7 @@ struct Appended {
     index: i32,
     result: Result<Accepted, ErrorCode>,
     message: Option<String>,
+    record_errors: Vec<BatchIndexAndErrorMessage>,
     /// For the leader hint.
     partition: Option<Arc<Partition>>,
 }
@@ -111,19 +113,28 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let options = AppendOptions { acks, now: clock::now(), transaction: transaction.as_ref() };
     let mut topics = Vec::with_capacity(body.topic_data.len());
     let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+    let mut nameable =
+        if context.version() >= record_errors::SINCE_VERSION { record_errors::NAMED_MAX } else { 0 };
     blocking_if_wide(width, || {
         for mut topic in body.topic_data {
             let mut partitions = Vec::with_capacity(topic.partition_data.len());
             for data in &topic.partition_data {
-                let appended = match request_error {
-                    Some(code) => {
-                        Appended { index: data.index, result: Err(code), message: None, partition: None }
-                    }
+                let mut appended = match request_error {
+                    Some(code) => Appended {
+                        index: data.index,
+                        result: Err(code),
+                        message: None,
+                        record_errors: Vec::new(),
+                        partition: None,
+                    },
                     None => append(context, &topic, data, options),
                 };
                 if let Err(code) = appended.result {
                     context.log_error(code, fmt::from_fn(|f| appended.describe(f)));
                 }
+                appended.record_errors.truncate(nameable);
+                appended.record_errors.shrink_to_fit();
+                nameable -= appended.record_errors.len();
                 partitions.push(appended);
             }
             // The response needs only the names, so the records can be freed as soon as they are written.
@@ -190,7 +201,12 @@ fn append(
         index: data.index,
         result: Err(result),
         message,
+        record_errors: Vec::new(),
         partition: found.clone().ok(),
+    };
+    let invalid = |Rejection { code, message, records }| Appended {
+        record_errors: records,
+        ..failed(code, Some(message))
     };
     let partition = match &found {
         Ok(partition) => partition,
@@ -210,22 +226,25 @@ fn append(
     if !config.uses_append_time() {
         limits = limits.with_timestamps(Timestamp::new(oldest), Timestamp::new(newest));
     }
+    let rules = Rules::new(&config, &limits);
     let bytes = data.records.clone().unwrap_or_default();
     let batch = match batch::validate(bytes, &limits).map(|mut batches| batches.pop()) {
         Ok(Some(batch)) => batch,
         Ok(None) => return failed(ErrorCode::INVALID_RECORD, None),
-        Err(error) => return failed(code_of(&error), Some(error.to_string())),
+        Err(error) => {
+            let code = code_of(&error);
+            let mistimed = data.records.as_ref().filter(|_| code == ErrorCode::INVALID_TIMESTAMP);
+            let named =
+                mistimed.and_then(|bytes| rules.rejection(&batch::Batch::from_bytes(bytes).ok()?).ok()?);
+            return named.map_or_else(|| failed(code, Some(error.to_string())), invalid);
+        }
     };
     let predecessor = early.lock().predecessor(topic, data.index, &batch.header, clock::moment);
     if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
     }
-    // A mirrored topic accepts whatever its source holds.
-    if config.cleanup_policy.compact
-        && !config.offsets_given()
-        && let Err(error) = check_keys(&batch)
-    {
-        return failed(ErrorCode::INVALID_RECORD, Some(error.to_string()));
+    if let Err(rejection) = rules.check(&batch) {
+        return invalid(rejection);
     }
     let rejected = |code, why: &str| failed(code, Some(why.to_owned()));
     let (records, bytes) = (batch.header.record_count, batch.len());
@@ -251,23 +270,7 @@ fn append(
     if result.is_ok() {
         partition.traffic.produced(records, bytes);
     }
-    Appended { index: data.index, result, message: None, partition: found.ok() }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum KeyError {
-    #[error("Compacted topic cannot accept message without key (record {index} of the batch)")]
-    Missing { index: usize },
-    #[error(transparent)]
-    Batch(#[from] BatchError),
-}
-
-/// Checks that every record has a key, as a compacted topic requires.
-fn check_keys(batch: &batch::Batch) -> Result<(), KeyError> {
-    for (index, record) in batch::Decompressed::new(batch)?.records().enumerate() {
-        record?.key.ok_or(KeyError::Missing { index })?;
-    }
-    Ok(())
+    Appended { index: data.index, result, message: None, record_errors: Vec::new(), partition: found.ok() }
 }
 
 /// The endpoints of the leaders that a response hints at.
@@ -293,7 +296,8 @@ async fn complete(
         .with_index(appended.index)
         .with_base_offset(-1)
         .with_log_append_time_ms(-1)
-        .with_log_start_offset(-1);
+        .with_log_start_offset(-1)
+        .with_record_errors(appended.record_errors);
     let mut message = appended.message;
     let ticket = match appended.result {
         Ok(Accepted::Plain(ticket)) => Ok(ticket),

@@ -24,6 +24,13 @@ pub struct RawRecord<'a> {
     content: &'a [u8],
 }
 
+impl RawRecord<'_> {
+    /// The timestamp that its producer gave it.
+    pub const fn created(&self) -> Timestamp {
+        self.created
+    }
+}
+
 /// A batch with its records decompressed.
 #[derive(Clone, Debug)]
 pub struct Decompressed {
