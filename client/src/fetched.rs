@@ -3,13 +3,68 @@
 //! Nothing is decompressed, checked or decoded until its record is requested. Prefetched data thus keeps its
 //! wire size, and the consuming thread does the work.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use loggos_protocol::batch::{Batch, Marker, Record, Records, records, split};
+use loggos_protocol::batch::{Batch, Marker, Record, Records, records, split_any_format};
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_protocol::kafka::messages::fetch_response::{AbortedTransaction, PartitionData};
 
 use crate::config::{ConsumerConfig, Isolation};
 use crate::error::ClientError;
+
+/// The result of fetching one partition, with its batches as they are stored.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FetchedRaw {
+    /// The visible batches that have records. The first may begin before the fetch offset.
+    pub batches: Vec<Batch>,
+    /// The offsets of transaction markers and aborted batches, in order.
+    pub hidden: Vec<Range<Offset>>,
+    /// Whether offsets before `next` have no record at all, as after compaction.
+    pub has_gaps: bool,
+    /// The next offset to fetch.
+    pub next: Offset,
+    /// Up to where this consumer may read: with `ReadCommitted` the last stable offset.
+    pub readable_end: Offset,
+    /// The high watermark, in any isolation.
+    pub high_watermark: Offset,
+}
+
+impl FetchedRaw {
+    pub(crate) fn of(mut fetched: FetchedBatches) -> Result<Self, ClientError> {
+        let (mut batches, mut hidden, mut has_gaps, mut end) = (Vec::new(), Vec::new(), false, fetched.from);
+        for batch in fetched.batches {
+            if fetched.check_crcs {
+                batch.check_crc()?;
+            }
+            let header = batch.header;
+            has_gaps |= header.base_offset > end || header.is_sparse();
+            end = header.next_offset();
+            if fetched.aborted.hides(&batch) {
+                hidden.push(header.base_offset..end);
+            } else if header.record_count > 0 {
+                batches.push(batch);
+            }
+        }
+        let (readable_end, high_watermark) = (fetched.high_watermark, fetched.uncommitted_end);
+        Ok(Self { batches, hidden, has_gaps, next: fetched.next, readable_end, high_watermark })
+    }
+
+    /// Decodes the records from `offset` on.
+    ///
+    /// # Errors
+    /// `Batch` if one can't be decoded.
+    pub fn records_from(&self, offset: Offset) -> Result<Vec<Record>, ClientError> {
+        let mut found = Vec::new();
+        for batch in &self.batches {
+            for record in records(batch)? {
+                found.extend(Some(record?).filter(|record| record.offset >= offset));
+            }
+        }
+        Ok(found)
+    }
+}
 
 /// The batches of one partition in a fetch response.
 #[derive(Debug)]
@@ -22,6 +77,7 @@ pub struct FetchedBatches {
     pub log_start: Offset,
     /// The size of the batches on the wire.
     pub bytes: usize,
+    uncommitted_end: Offset,
     from: Offset,
     batches: std::vec::IntoIter<Batch>,
     aborted: Aborted,
@@ -51,13 +107,14 @@ impl FetchedBatches {
             _ => data.high_watermark,
         };
         let bytes: Bytes = data.records.clone().unwrap_or_default();
-        let batches: Vec<Batch> = split(bytes).collect::<Result<_, _>>()?;
+        let batches: Vec<Batch> = split_any_format(bytes)?;
         let next = batches.iter().map(|batch| batch.header.next_offset()).fold(offset, Offset::max);
         Ok(Self {
             next,
             high_watermark: Offset::new(end),
             log_start: Offset::new(data.log_start_offset),
             bytes: batches.iter().map(Batch::len).sum(),
+            uncommitted_end: Offset::new(data.high_watermark),
             from: offset,
             batches: batches.into_iter(),
             aborted,

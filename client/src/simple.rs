@@ -19,6 +19,7 @@ use crate::cluster::{Cluster, Lane};
 use crate::config::{ConsumerConfig, Isolation};
 use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
+pub use crate::fetched::FetchedRaw;
 use crate::metadata::{LeaderHint, Metadata};
 use crate::wire::{by_topic, check, millis};
 
@@ -112,10 +113,31 @@ impl SimpleConsumer {
         max_bytes: usize,
         max_wait: Duration,
     ) -> Result<Fetched, ClientError> {
+        Fetched::decode(self.fetch_batches(partition, offset, max_bytes, max_wait).await?)
+    }
+
+    /// As [`fetch`](Self::fetch), without decompressing the batches.
+    pub async fn fetch_raw(
+        &self,
+        partition: &TopicPartition,
+        offset: Offset,
+        max_bytes: usize,
+        max_wait: Duration,
+    ) -> Result<FetchedRaw, ClientError> {
+        FetchedRaw::of(self.fetch_batches(partition, offset, max_bytes, max_wait).await?)
+    }
+
+    async fn fetch_batches(
+        &self,
+        partition: &TopicPartition,
+        offset: Offset,
+        max_bytes: usize,
+        max_wait: Duration,
+    ) -> Result<FetchedBatches, ClientError> {
         let partitions = [FetchFrom { partition: partition.clone(), offset, max_bytes }];
         self.retrying(&partition.topic, self.deadline() + max_wait, || async {
             let leader = self.cluster.leader(partition).await?;
-            let mut fetched = self.fetch_from(leader, &partitions, max_wait).await?;
+            let mut fetched = self.fetch_batches_from(leader, &partitions, max_wait).await?;
             fetched.pop().map_or_else(|| Err(missing(partition)), |(_, outcome)| outcome)
         })
         .await
@@ -133,6 +155,17 @@ impl SimpleConsumer {
     ) -> Result<Vec<(TopicPartition, Result<Fetched, ClientError>)>, ClientError> {
         let outcomes = self.fetch_batches_from(broker, partitions, max_wait).await?;
         Ok(outcomes.into_iter().map(|(at, outcome)| (at, outcome.and_then(Fetched::decode))).collect())
+    }
+
+    /// As [`fetch_from`](Self::fetch_from), without decompressing the batches.
+    pub async fn fetch_raw_from(
+        &self,
+        broker: BrokerId,
+        partitions: &[FetchFrom],
+        max_wait: Duration,
+    ) -> Result<Vec<(TopicPartition, Result<FetchedRaw, ClientError>)>, ClientError> {
+        let outcomes = self.fetch_batches_from(broker, partitions, max_wait).await?;
+        Ok(outcomes.into_iter().map(|(at, outcome)| (at, outcome.and_then(FetchedRaw::of))).collect())
     }
 
     /// As `fetch_from`, without decoding the batches.

@@ -60,7 +60,10 @@ pub enum LogError {
     /// A replicated batch doesn't follow the log's end.
     #[error("a batch at {found} doesn't follow the log's end at {expected}")]
     Gap { expected: Offset, found: Offset },
-    /// With `loggos.append.offsets=given`, a produced batch doesn't start at the log end.
+    /// With `loggos.append.offsets=given`, a produced batch has no given offset.
+    #[error("the topic is a mirror's copy")]
+    OffsetNotGiven,
+    /// A batch's given offset is not the log end, or the topic assigns offsets.
     #[error("a batch for offset {given} can't go to {next}")]
     NotNext { next: Offset, given: Offset },
     /// The log is being deleted or the broker stops.

@@ -312,7 +312,7 @@ impl Log {
     /// the disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
     ///
     /// # Errors
-    /// `Sequence`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
+    /// `Sequence`, `OffsetNotGiven`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
     #[inline]
     pub fn append_as_leader(
         &self,
@@ -345,10 +345,12 @@ impl Log {
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
         }
         let (next, given) = (self.log_end(), batch.header.base_offset);
-        if config.offsets_given() && given != next {
-            return Err(LogError::NotNext { next, given });
+        match (config.offsets_given(), batch.header.has_given_offset()) {
+            (true, false) => Err(LogError::OffsetNotGiven),
+            // A late batch of a mirror must not get into a copy that has been opened.
+            (is_copy, true) if !is_copy || given != next => Err(LogError::NotNext { next, given }),
+            _ => self.append_at_end(&mut writer, batch, epoch, &config, now),
         }
-        self.append_at_end(&mut writer, batch, epoch, &config, now)
     }
 
     /// Gives a batch its offsets and its leader epoch, and writes it.

@@ -1,5 +1,6 @@
 //! ApiVersions: the served keys and versions (KIP-35, KIP-511), and the enabled features (KIP-584).
 
+use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
 };
@@ -23,7 +24,10 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_min_version(api.advertised_min)
             .with_max_version(api.versions.max)
     });
-    let response = ApiVersionsResponse::default().with_api_keys(keys.collect());
+    let mut response = ApiVersionsResponse::default().with_api_keys(keys.collect());
+    if request.unknown_tagged_fields.contains_key(&VERBATIM_TAG) {
+        response.unknown_tagged_fields.insert(VERBATIM_TAG, Default::default());
+    }
     if context.version() < FEATURES {
         return response.with_finalized_features_epoch(-1);
     }

@@ -35,6 +35,7 @@ const LEADER_HINTS: i16 = 10;
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// The most partitions that are appended to while other tasks wait for the thread.
 const INLINE_PARTITIONS: usize = 256;
+const FENCED: &str = "the topic is a mirror's copy, and takes records once loggos.append.offsets is assigned";
 
 /// What all batches of a request have in common.
 #[derive(Clone, Copy)]
@@ -222,8 +223,10 @@ fn append(
         now.raw().saturating_sub(config.message_timestamp_before_max_ms),
         now.raw().saturating_add(config.message_timestamp_after_max_ms),
     );
-    let mut limits = Limits::produced(config.max_message_bytes).with_offsets_given(config.offsets_given());
-    if !config.uses_append_time() {
+    // A copy accepts whatever its source holds.
+    let max_bytes = if config.offsets_given() { usize::MAX } else { config.max_message_bytes };
+    let mut limits = Limits::produced(max_bytes).with_offsets_given(config.offsets_given());
+    if !config.uses_append_time() && !config.offsets_given() {
         limits = limits.with_timestamps(Timestamp::new(oldest), Timestamp::new(newest));
     }
     let rules = Rules::new(&config, &limits);
@@ -248,8 +251,15 @@ fn append(
     }
     let rejected = |code, why: &str| failed(code, Some(why.to_owned()));
     let (records, bytes) = (batch.header.record_count, batch.len());
+    let batch = if config.offsets_given() { with_implied_offset(context, batch) } else { batch };
+    let is_given = batch.header.has_given_offset();
     let result = match transaction {
-        _ if !batch.header.is_transactional() => partition.append(batch, acks, now).map(Accepted::Plain),
+        _ if !batch.header.is_transactional() => match partition.append(batch, acks, now) {
+            Err(code @ ErrorCode::NOT_ENOUGH_REPLICAS) if config.offsets_given() && !is_given => {
+                return rejected(code, FENCED);
+            }
+            appended => appended.map(Accepted::Plain),
+        },
         None => {
             return rejected(
                 ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
@@ -259,7 +269,7 @@ fn append(
         Some(_) if acks == Acks::None => {
             return rejected(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
         }
-        Some(_) if config.offsets_given() => {
+        Some(_) if is_given => {
             return rejected(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
         }
         Some(transaction) => {
@@ -271,6 +281,16 @@ fn append(
         partition.traffic.produced(records, bytes);
     }
     Appended { index: data.index, result, message: None, record_errors: Vec::new(), partition: found.ok() }
+}
+
+/// Ordinary producers send the base offset 0, so any other is given. So is a 0 from Loggos' client 0.1.0,
+/// whose mirror has no way to say so.
+fn with_implied_offset(context: &RequestContext, mut batch: batch::Batch) -> batch::Batch {
+    let is_old_client = || context.connection.client.software() == ("loggos".into(), "0.1.0".into());
+    if !batch.header.has_given_offset() && (batch.header.base_offset > Offset::ZERO || is_old_client()) {
+        batch.header.give_offset(batch.header.base_offset);
+    }
+    batch
 }
 
 /// The endpoints of the leaders that a response hints at.

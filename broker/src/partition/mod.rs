@@ -391,8 +391,10 @@ impl Partition {
         now: Timestamp,
     ) -> Result<Ticket, ErrorCode> {
         let (header, config, moment) = (batch.header, self.config(), clock::moment());
-        let append_time = if config.uses_append_time() { now } else { Timestamp::NONE };
-        if config.uses_append_time() {
+        // A copy keeps the append times of its source.
+        let restamps = config.uses_append_time() && !header.has_given_offset();
+        let append_time = if restamps { now } else { Timestamp::NONE };
+        if restamps {
             batch.restamp_append_time(now);
         }
         let mut rejections = self.rejections.lock();
@@ -558,6 +560,8 @@ pub fn code_of(error: &LogError) -> ErrorCode {
             ErrorCode::TRANSACTION_COORDINATOR_FENCED
         }
         LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
+        // Every client retries this code, so producers can wait for a copy to be opened.
+        LogError::OffsetNotGiven => ErrorCode::NOT_ENOUGH_REPLICAS,
         LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,
         LogError::Closed => ErrorCode::NOT_LEADER_OR_FOLLOWER,
     }

@@ -45,7 +45,7 @@ impl OutgoingBatch {
             }
         }
         if let Some(base) = self.base {
-            batch.header.base_offset = base;
+            batch.header.give_offset(base);
         }
         Self { body: Body::Sealed(batch), ..self }
     }

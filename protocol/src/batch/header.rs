@@ -27,7 +27,10 @@ pub const CRC_START: usize = 21;
 /// The only message format since Kafka 4.0.
 pub const MAGIC: i8 = 2;
 
-const MAGIC_AT: usize = 16;
+/// In a produced batch, this leader epoch says that the base offset is meant, even if it is 0.
+const OFFSET_GIVEN: LeaderEpoch = LeaderEpoch::new(-0x4c67);
+
+pub(super) const MAGIC_AT: usize = 16;
 const CODEC_MASK: i16 = 0b111;
 const APPEND_TIME: i16 = 1 << 3;
 const TRANSACTIONAL: i16 = 1 << 4;
@@ -289,6 +292,17 @@ impl BatchHeader {
             TimestampType::LogAppendTime => true,
             TimestampType::CreateTime => max > 0 && (max >= base || self.attributes.has_delete_horizon()),
         }
+    }
+
+    /// Makes a produced batch one for `loggos.append.offsets=given`: it is appended at `offset` or not at
+    /// all. The CRC stays valid.
+    pub const fn give_offset(&mut self, offset: Offset) {
+        (self.base_offset, self.leader_epoch) = (offset, OFFSET_GIVEN);
+    }
+
+    /// Whether [`give_offset`](Self::give_offset) has set the base offset.
+    pub const fn has_given_offset(&self) -> bool {
+        self.leader_epoch.raw() == OFFSET_GIVEN.raw()
     }
 
     /// Whether some of its offsets have no record.

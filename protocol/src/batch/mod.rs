@@ -8,6 +8,7 @@
 //! | `records` | one batch into records |
 //! | `marker` | the control batch that ends a transaction |
 //! | `rewrite` | a stored batch with fewer records |
+//! | `legacy` | message formats 0 and 1, for reading |
 //! | `codec` | the four compressions |
 //!
 //! The broker's hot path is `validate`, then setting two fields of the header: payloads are slices of what
@@ -16,6 +17,7 @@
 mod builder;
 mod codec;
 mod header;
+mod legacy;
 mod marker;
 mod records;
 mod rewrite;
@@ -31,6 +33,7 @@ pub use codec::decompress;
 pub use header::{
     Attributes, BatchHeader, CRC_START, Compression, HEADER_LEN, LENGTH_PREFIX, MAGIC, TimestampType,
 };
+pub use legacy::split_any_format;
 pub use marker::Marker;
 pub use records::{DEFAULT_RECORDS_LIMIT, Record, RecordHeader, Records, records, records_within};
 pub use rewrite::{Decompressed, RawRecord};

@@ -99,7 +99,8 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     } else {
         header.base_offset != Offset::ZERO
     };
-    if misplaced {
+    // No source reaches the upper half, and there the log's end could overflow.
+    if misplaced || header.base_offset.raw() > i64::MAX / 2 {
         return Err(InvalidBatch::BaseOffset.into());
     }
     if batch.len() > limits.max_batch_bytes {
@@ -109,6 +110,9 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     header.compression()?;
     if header.attributes.has_unknown_bits() || header.attributes.has_delete_horizon() {
         return Err(InvalidBatch::Attributes.into());
+    }
+    if limits.offsets_given && is_padding(batch) {
+        return Ok(());
     }
     if header.record_count <= 0 {
         return Err(InvalidBatch::Empty.into());
@@ -130,6 +134,13 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
         return Err(InvalidBatch::Timestamp.into());
     }
     Ok(())
+}
+
+/// Whether a batch only stands for offsets without a record, as a mirror sends it.
+fn is_padding(batch: &Batch) -> bool {
+    let header = &batch.header;
+    (0..i32::MAX).contains(&header.last_offset_delta)
+        && *batch == Batch::placeholder(header.base_offset, header.last_offset_delta, header.leader_epoch)
 }
 
 fn check_producer(batch: &Batch) -> Result<(), InvalidBatch> {
@@ -173,6 +184,21 @@ mod tests {
             let late = limits.with_timestamps(Timestamp::new(0), Timestamp::new(49));
             let rejected = validate(batch.to_bytes(), &late);
             assert_eq!(rejected, Err(InvalidBatch::Timestamp.into()), "{codec}: it counts for the limits");
+        }
+    }
+
+    #[test]
+    fn only_given_offsets_may_be_padded_and_only_with_a_blank_batch() {
+        let ordinary = Limits::produced(1 << 20);
+        let given = ordinary.with_offsets_given(true);
+        let padding = |delta| Batch::placeholder(Offset::ZERO, delta, crate::ids::LeaderEpoch::NONE);
+        assert_eq!(validate(padding(4).to_bytes(), &given), Ok(vec![padding(4)]));
+        let mut with_payload = Batch { payload: Bytes::from_static(b"x"), ..padding(4) };
+        with_payload.seal();
+        for (batch, limits) in
+            [(padding(4), ordinary), (padding(-1), given), (padding(i32::MAX), given), (with_payload, given)]
+        {
+            assert_eq!(validate(batch.to_bytes(), &limits), Err(InvalidBatch::Empty.into()));
         }
     }
 

@@ -25,6 +25,7 @@ pub mod corruption;
 pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;
+pub mod given_offsets;
 mod guard;
 pub mod messages;
 mod schema;
