@@ -36,6 +36,7 @@ use crate::lifecycle::registration::LeaseRenewer;
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, View};
+use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
 use crate::repair;
@@ -205,6 +206,9 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let facts =
         Arc::new(Collector::new(registry.clone(), metadata.clone(), Arc::clone(&table), Arc::clone(&groups)));
     transactions.try_enable().await;
+    let offsets_topic =
+        Arc::new(OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), Arc::clone(&table)));
+    tasks.push(tokio::spawn(Arc::clone(&offsets_topic).run()));
     let context = Arc::new(Context {
         me: id,
         trust: trust.clone(),
@@ -217,6 +221,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),
         groups,
+        offsets_topic,
         transactions: Arc::clone(&transactions),
         listeners: listeners.clone(),
         dialer: dialer.clone(),

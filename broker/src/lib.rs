@@ -11,6 +11,7 @@
 //! | `cleaner` | schedules log compaction |
 //! | `repair` | finds and repairs corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
+//! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | `health` | partition health: metrics and messages |
@@ -28,6 +29,7 @@ pub mod error;
 pub mod facts;
 mod health;
 pub mod lifecycle;
+mod offsets_topic;
 mod options;
 mod orphans;
 pub mod partition;

@@ -87,6 +87,9 @@ impl Metadata {
         let mut topics = if requested.is_some() { self.topics.clone() } else { BTreeMap::new() };
         for topic in &response.topics {
             let Some(name) = &topic.name else { continue };
+            if requested.is_none() && is_placeholder(topic) {
+                continue;
+            }
             let name = TopicName::from(name.as_str());
             let updated = topic_of(topic, self.topics.get(&name));
             topics.insert(name, updated);
@@ -124,6 +127,14 @@ impl Metadata {
     pub fn leader(&self, topic: &TopicName, partition: PartitionId) -> Option<BrokerId> {
         self.topics.get(topic)?.partitions.get(&partition)?.leader
     }
+}
+
+/// Whether it is the `__consumer_offsets` that a Loggos broker lists before anybody has read it. It has no
+/// replicas to count or move, and a request for its offsets would create it.
+fn is_placeholder(topic: &MetadataResponseTopic) -> bool {
+    topic.name.as_ref().is_some_and(|name| name.as_str() == "__consumer_offsets")
+        && topic.topic_id.as_bytes() == b"consumer_offsets"
+        && topic.partitions.iter().all(|partition| partition.leader_epoch == LeaderEpoch::NONE.raw())
 }
 
 fn known_broker(raw: i32) -> Option<BrokerId> {

@@ -19,6 +19,7 @@ use loggos_protocol::kafka::messages::{AddPartitionsToTxnRequest, AddPartitionsT
 
 use super::guard::{Check, Verdict};
 use super::{Context, RequestContext};
+use crate::offsets_topic;
 use crate::transaction::machine::{Operation, Request};
 use crate::transaction::{Participant, Producer, is_valid_name};
 
@@ -68,7 +69,9 @@ pub(super) async fn handle(
     let topics = &request.v3_and_below_topics;
     let added =
         participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
-    let codes = if let Some(codes) = check_exist(context, &added) {
+    let codes = if topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
+        vec![ErrorCode::TOPIC_AUTHORIZATION_FAILED; added.len()]
+    } else if let Some(codes) = check_exist(context, &added) {
         codes
     } else {
         let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);

@@ -69,7 +69,7 @@ async fn alter(
 ) -> Result<(), AdminError> {
     let given = || resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     check_names(given().map(|(name, value)| (name, value.is_none())))?;
-    let entity = entity(context, resource.resource_type, resource.resource_name.as_str())?;
+    let entity = entity(context, resource.resource_type, resource.resource_name.as_str()).await?;
     let sets = given().map(|(name, value)| (name, Change::Set(value.unwrap_or_default())));
     let all = entity.of().change(Configs::new(), sets)?;
     context.change_configs(&entity, |_| Ok(all.clone()), validate_only).await

@@ -67,6 +67,7 @@ pub(super) async fn handle(
     let deadline = Instant::now() + admin_timeout(request.timeout_ms);
     for topic in &request.topics {
         let name = names::topic(&topic.name);
+        context.offsets_topic.create_if_named(name.as_str()).await;
         let (targets, mut results) = targets(&context.metadata.view(), topic, &name, may_resize);
         if !targets.is_empty() {
             results.extend(context.admin.reassign(&name, &targets, deadline).await);

@@ -44,6 +44,10 @@ pub(super) async fn handle(
     if let Err(message) = check(&request, context.version()) {
         return failure((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
+    // The broker assigns only topics that exist.
+    for topic in request.subscribed_topic_names.iter().flatten() {
+        context.offsets_topic.create_if_named(topic.as_str()).await;
+    }
     let heartbeat = heartbeat(request, context);
     match context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await {
         Ok(Reply::ConsumerHeartbeat(Ok(reply))) => success(reply),

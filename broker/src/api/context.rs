@@ -18,6 +18,7 @@ use crate::group::ownership::table::Groups;
 use crate::listeners::ListenerSpec;
 use crate::log::Backpressure;
 use crate::metadata::Metadata;
+use crate::offsets_topic::{self, OffsetsTopic};
 use crate::partition::{Partition, Table};
 use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
@@ -39,6 +40,7 @@ pub struct Context {
     /// Delays producers while the disk lags.
     pub backpressure: Backpressure,
     pub groups: Arc<Groups>,
+    pub(crate) offsets_topic: Arc<OffsetsTopic>,
     pub transactions: Arc<Transactions>,
     pub listeners: Vec<ListenerSpec>,
     pub dialer: Dialer,
@@ -69,7 +71,8 @@ impl Context {
                 .and_then(|known| known.rack.as_deref())
                 .is_some_and(|known| known == rack)
         };
-        if !partition.leads() || is_near(&self.me) {
+        // The offsets topic is written only while its leader sees readers.
+        if !partition.leads() || is_near(&self.me) || partition.topic().as_str() == offsets_topic::TOPIC {
             return None;
         }
         partition.replicas_with(offset).into_iter().find(is_near)

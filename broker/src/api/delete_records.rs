@@ -18,6 +18,7 @@ use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
 use super::{Context, RequestContext, admin_timeout, names};
+use crate::offsets_topic;
 use crate::partition::Partition;
 
 /// The interval between checks of the followers' log start offsets.
@@ -101,6 +102,9 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
 
 fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecordsPartition) -> Deleted {
     let name = names::topic(&topic.name);
+    if name.as_str() == offsets_topic::TOPIC {
+        return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
+    }
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
     let start = partition.delete_records(Offset::new(requested.offset))?;
     Ok((partition, start))

@@ -10,6 +10,7 @@ use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, admin_timeout, code_and_message, names, no_topic};
 use crate::controller::AdminError;
+use crate::offsets_topic;
 
 pub(super) fn guard(
     request: &mut DeleteTopicsRequest,
@@ -58,7 +59,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     let by_name = request.topic_names.iter().map(|name| (Some(names::topic(name)), None));
     let by_either = request.topics.iter().map(|topic| {
         let id = TopicId::new(topic.topic_id);
-        let found = view.topic_by_id(id).map(|topic| topic.name.clone());
+        let found = offsets_topic::listed_by_id(&view, id).map(|topic| topic.name.clone());
         (topic.name.as_ref().map(names::topic).or(found), Some(id).filter(|id| *id != TopicId::NONE))
     });
     let requested: Vec<(Option<TopicName>, Option<TopicId>)> = by_name.chain(by_either).collect();
@@ -91,6 +92,13 @@ async fn delete(context: &RequestContext, name: &TopicName, id: Option<TopicId>)
     if !context.table.configs().delete_topic_enable {
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
+    }
+    // One that an earlier release created has another id, and can be deleted.
+    if offsets_topic::listed(&context.metadata.view(), name)
+        .is_some_and(|topic| topic.id == offsets_topic::ID)
+    {
+        let message = format!("Cannot delete internal topic {name}");
+        return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
     }
     let partitions = context.metadata.view().topics.get(name).ok_or_else(|| no_topic(name))?.partitions.len();
     context.check_mutation_quota()?;

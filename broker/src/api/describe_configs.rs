@@ -19,6 +19,7 @@ use crate::config::{
 use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
 use crate::listeners::address::shown;
+use crate::offsets_topic;
 
 /// Kafka's config resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -100,8 +101,8 @@ fn describe(
         TOPIC => {
             let view = context.metadata.view();
             let topic = TopicName::new(name);
-            let own = &view.topics.get(&topic).ok_or_else(|| no_topic(&topic))?.configs;
-            Ok(of_topic(own, &brokers))
+            let found = offsets_topic::listed(&view, &topic).ok_or_else(|| no_topic(&topic))?;
+            Ok(of_topic(&found.configs, &brokers))
         }
         BROKER if name.is_empty() => {
             let entries = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(|key| {

@@ -9,6 +9,7 @@ use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
 use super::{RequestContext, names};
 use crate::log::ProducerState;
+use crate::offsets_topic;
 
 pub(super) fn guard(
     request: &mut DescribeProducersRequest,
@@ -37,6 +38,12 @@ pub(super) fn handle(
                 Ok(partition) => response.with_active_producers(
                     partition.log().producers().states().map(|(id, state)| describe(*id, state)).collect(),
                 ),
+                Err(_)
+                    if name.as_str() == offsets_topic::TOPIC
+                        && offsets_topic::placeholder(&context.metadata.view()).is_some() =>
+                {
+                    response
+                }
                 Err(absent) => response.with_error_code(absent.code.raw()),
             }
         });

@@ -14,7 +14,7 @@ use loggos_protocol::kafka::messages::{DescribeTopicPartitionsRequest, DescribeT
 use super::guard::{Check, Verdict, restrict};
 use super::{RequestContext, metadata, names, operations};
 use crate::metadata::{PartitionView, View};
-use crate::security::audit;
+use crate::offsets_topic;
 
 /// The most partitions in one response: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
@@ -53,7 +53,7 @@ pub(super) fn handle(
     }
     let is_visible = |name: &&TopicName| context.access.allows(Describe, Resource::topic(name.as_str()));
     if topic_names.is_empty() {
-        topic_names.extend(view.topics.keys().filter(is_visible).cloned());
+        topic_names.extend(view.topics.keys().chain([&*offsets_topic::NAME]).filter(is_visible).cloned());
     }
     let (first_topic, first_index) = cursor.unwrap_or((TopicName::new(""), 0));
     let mut remaining = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
@@ -62,7 +62,7 @@ pub(super) fn handle(
             response.topics.push(entry(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
             continue;
         }
-        let Some(topic) = view.topics.get(name) else {
+        let Some(topic) = offsets_topic::listed(&view, name) else {
             response.topics.push(entry(name, metadata::unknown_code(name)));
             continue;
         };
@@ -89,7 +89,7 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(names::wire_topic(name)))
         .with_error_code(code.raw())
-        .with_is_internal(name.as_str() == audit::TOPIC)
+        .with_is_internal(metadata::is_internal(name))
         .with_topic_authorized_operations(operations::TOPIC)
 }
 

@@ -26,6 +26,7 @@ use super::{
     throttling,
 };
 use crate::log::LogSlice;
+use crate::offsets_topic;
 use crate::partition::FetchOrigin;
 use crate::rejection_log::{self, Kind, Reason};
 use crate::security::{Principal, Throttle};
@@ -108,6 +109,10 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
             body.isolation_level == READ_COMMITTED,
             session.due_positions(),
         );
+        if reads_offsets_topic(context, &session) {
+            context.offsets_topic.note_reader().await;
+            session.absent().into_iter().for_each(|requested| look_up(context, &mut session, requested));
+        }
     }
     let allowance = throttling::fetch_allowance(throttle).await;
     let max_bytes = usize::try_from(body.max_bytes)
@@ -154,6 +159,20 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
     let (error, session_id) = (ErrorCode::NONE, session.id);
     let (topics, transactions) = group_by_topic(results);
     reply(header, FetchAnswer { error, session_id, topics, endpoints }, transactions)
+}
+
+/// Whether the session has `__consumer_offsets`, and the client may read it.
+fn reads_offsets_topic(context: &RequestContext, session: &Session) -> bool {
+    use offsets_topic::{ID, NAME, PARTITION, TOPIC};
+    let key = match session.partitions.first_key_value() {
+        None => return false,
+        Some(((_, TopicId::NONE, _), _)) => (NAME.clone(), TopicId::NONE, PARTITION),
+        Some(((no_name, ..), _)) => {
+            let id = context.metadata.view().topics.get(&*NAME).map_or(ID, |topic| topic.id);
+            (no_name.clone(), id, PARTITION)
+        }
+    };
+    session.partitions.contains_key(&key) && context.access.allows(Read, Resource::topic(TOPIC))
 }
 
 async fn session_for(

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::fetch_session::{CachedPartition, FetchPartition, PartitionKey, Session};
 use super::{Context, Outcome, leader_hints};
 use crate::log::LogSlice;
+use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::Access;
 
@@ -273,7 +274,8 @@ fn may_read(
         }
         (_, Some(partition)) => allows(partition.topic()),
         _ if requested.topic_id == TopicId::NONE => allows(&requested.topic),
-        _ => context.metadata.view().names.get(&requested.topic_id).is_none_or(allows),
+        _ => offsets_topic::listed_by_id(&context.metadata.view(), requested.topic_id)
+            .is_none_or(|topic| allows(&topic.name)),
     }
 }
 

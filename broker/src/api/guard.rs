@@ -9,6 +9,7 @@ use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 
 use super::Context;
+use crate::offsets_topic;
 use crate::security::{Access, Enforcement, Ruling};
 
 pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
@@ -125,7 +126,8 @@ impl Check<'_> {
     }
 
     pub(super) fn topic_name(&self, id: uuid::Uuid) -> Option<TopicName> {
-        self.context.metadata.view().names.get(&TopicId::new(id)).cloned()
+        offsets_topic::listed_by_id(&self.context.metadata.view(), TopicId::new(id))
+            .map(|topic| topic.name.clone())
     }
 }
 

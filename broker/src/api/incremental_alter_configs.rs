@@ -81,7 +81,7 @@ async fn alter(
     if resource.resource_type == CLIENT_METRICS {
         return super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await;
     }
-    let entity = entity(context, resource.resource_type, resource.resource_name.as_str())?;
+    let entity = entity(context, resource.resource_type, resource.resource_name.as_str()).await?;
     let of = entity.of();
     let change = |configs| Ok(of.change(configs, changes.iter().copied())?);
     context.change_configs(&entity, change, validate_only).await
@@ -126,7 +126,10 @@ pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) ->
 }
 
 /// The topic or broker that a request names.
-pub(super) fn entity(context: &Context, resource_type: i8, name: &str) -> Result<Entity, AdminError> {
+pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> Result<Entity, AdminError> {
+    if resource_type == TOPIC {
+        context.offsets_topic.create_if_named(name).await;
+    }
     let view = context.metadata.view();
     match resource_type {
         TOPIC if name.is_empty() => Err(invalid_request("Default topic resources are not allowed.")),

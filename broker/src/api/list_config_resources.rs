@@ -9,6 +9,7 @@ use loggos_protocol::kafka::messages::{ListConfigResourcesRequest, ListConfigRes
 use super::describe_configs::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
+use crate::offsets_topic;
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
@@ -44,6 +45,7 @@ pub(super) async fn handle(
     }
     if types.contains(&TOPIC) {
         resources.extend(view.topics.keys().map(|name| resource(TOPIC, name.as_str())));
+        resources.extend(offsets_topic::placeholder(&view).map(|topic| resource(TOPIC, topic.name.as_str())));
     }
     if types.contains(&CLIENT_METRICS) {
         let Ok(stored) = context.facts.pushed.reload().await else {

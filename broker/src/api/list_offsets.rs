@@ -15,6 +15,7 @@ use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
 use super::{READ_COMMITTED, RequestContext, names};
 use crate::log::{Log, LogError, TimedOffset};
+use crate::offsets_topic;
 use crate::partition::{Partition, code_of};
 
 /// The first version with leader epochs.
@@ -51,6 +52,9 @@ pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> 
 pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let version = context.version();
     let read_committed = request.isolation_level == READ_COMMITTED;
+    if request.topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
+        context.offsets_topic.catch_up().await;
+    }
     // A timestamp lookup reads files, which must not block a network thread.
     let context = Arc::clone(&context.broker);
     let work = move || {

@@ -17,6 +17,7 @@ use super::{RequestContext, departed, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{BrokerView, PartitionView, TopicView, View};
+use crate::offsets_topic;
 use crate::security::audit::{self, Event, EventKind};
 
 /// The first version in which a topic's name may be null.
@@ -81,7 +82,7 @@ fn deny_topic(
     };
     let denial = check.deny_topic(Describe, name).or_else(|| {
         let creates = auto_creates
-            && !check.context.metadata.view().topics.contains_key(&names::topic(name))
+            && offsets_topic::listed(&check.context.metadata.view(), &names::topic(name)).is_none()
             && check.context.table.configs().auto_create_topics_enable;
         if creates { check.deny_topic_and_cluster(Create, name) } else { None }
     })?;
@@ -93,14 +94,17 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
     let mut topics = Vec::new();
     // Version 0 has no null list, so an empty one means all topics.
     match request.topics.as_ref().filter(|requested| context.version() > 0 || !requested.is_empty()) {
-        None => topics.extend(view.topics.values().map(|topic| described(topic, &view))),
+        None => {
+            let placeholder = offsets_topic::placeholder(&view);
+            topics.extend(view.topics.values().chain(&placeholder).map(|topic| described(topic, &view)));
+        }
         Some(requested) => {
             for topic in requested {
                 let id = TopicId::new(topic.topic_id);
                 // A request by topic id may carry an empty name, as Java's client does.
                 let by_name = topic.name.as_ref().filter(|_| id == TopicId::NONE).map(names::topic);
                 if let Some(name) = &by_name
-                    && !view.topics.contains_key(name)
+                    && offsets_topic::listed(&view, name).is_none()
                     && request.allow_auto_topic_creation
                     && context.table.configs().auto_create_topics_enable
                     && TopicName::is_valid(name.as_str())
@@ -109,12 +113,12 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
                     view = context.metadata.view();
                 }
                 topics.push(match by_name {
-                    Some(name) => match view.topics.get(&name) {
-                        Some(topic) => described(topic, &view),
+                    Some(name) => match offsets_topic::listed(&view, &name) {
+                        Some(topic) => described(&topic, &view),
                         None => unknown(&name),
                     },
-                    None => match view.topic_by_id(id) {
-                        Some(topic) => described(topic, &view),
+                    None => match offsets_topic::listed_by_id(&view, id) {
+                        Some(topic) => described(&topic, &view),
                         None => MetadataResponseTopic::default()
                             .with_error_code(ErrorCode::UNKNOWN_TOPIC_ID.raw())
                             .with_name(None)
@@ -214,6 +218,10 @@ pub(super) fn unknown_code(name: &TopicName) -> ErrorCode {
     }
 }
 
+pub(super) fn is_internal(name: &TopicName) -> bool {
+    [audit::TOPIC, offsets_topic::TOPIC].contains(&name.as_str())
+}
+
 fn unknown(name: &TopicName) -> MetadataResponseTopic {
     MetadataResponseTopic::default()
         .with_error_code(unknown_code(name).raw())
@@ -225,7 +233,7 @@ fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
     MetadataResponseTopic::default()
         .with_name(Some(names::wire_topic(&topic.name)))
         .with_topic_id(topic.id.raw())
-        .with_is_internal(topic.name.as_str() == audit::TOPIC)
+        .with_is_internal(is_internal(&topic.name))
         .with_partitions(partitions.collect())
 }
 

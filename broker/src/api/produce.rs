@@ -25,6 +25,7 @@ use super::produce_transaction::{Transaction, explain};
 use super::record_errors::{self, Rejection, Rules};
 use super::replicas::Topic;
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, leader_hints, names};
+use crate::offsets_topic;
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
@@ -209,6 +210,14 @@ fn append(
         record_errors: records,
         ..failed(code, Some(message))
     };
+    let is_offsets_topic = match &found {
+        Ok(partition) => partition.topic().as_str() == offsets_topic::TOPIC,
+        Err(_) => topic.name.as_str() == offsets_topic::TOPIC || topic.topic_id == offsets_topic::ID.raw(),
+    };
+    if is_offsets_topic {
+        let message = format!("Cannot append to internal topic {}", offsets_topic::TOPIC);
+        return failed(ErrorCode::INVALID_TOPIC_EXCEPTION, Some(message));
+    }
     let partition = match &found {
         Ok(partition) => partition,
         Err(absent) => {

@@ -6,6 +6,7 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicNam
 use loggos_protocol::kafka::ErrorCode;
 
 use super::Context;
+use crate::offsets_topic;
 use crate::partition::Partition;
 
 /// How a request names a topic.
@@ -42,9 +43,12 @@ impl Context {
     pub(super) fn absent(&self, topic: Topic<'_>, id: PartitionId) -> Absent {
         let view = self.metadata.view();
         let known = match topic {
-            Topic::Name(name) => view.topics.get(name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-            Topic::Id(topic) => view.topic_by_id(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID),
+            Topic::Name(name) => {
+                offsets_topic::listed(&view, name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+            }
+            Topic::Id(topic) => offsets_topic::listed_by_id(&view, topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID),
         };
+        let known = known.as_ref().map_err(|code| *code);
         match known.and_then(|known| known.partitions.get(&id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) {
             Ok(partition) => {
                 let is_elsewhere =

@@ -31,6 +31,7 @@ use loggos_registry::{NewTopic, Registry, RegistryError};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::group::offsets_topic;
 use crate::metadata::{Metadata, View};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::{ChangeError, Configs};
@@ -141,7 +142,8 @@ impl Admin {
             let message = format!("Topic name is invalid: {problem}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
-        if view.topics.contains_key(&spec.name) || view.deletions.contains(&spec.name) {
+        let is_reserved = name == offsets_topic::TOPIC && !spec.is_internal;
+        if is_reserved || view.topics.contains_key(&spec.name) || view.deletions.contains(&spec.name) {
             return Err(AdminError::new(
                 ErrorCode::TOPIC_ALREADY_EXISTS,
                 format!("Topic '{name}' already exists."),
@@ -150,7 +152,7 @@ impl Admin {
         // Metrics of both would have one name.
         let unified = |byte| if byte == b'.' { b'_' } else { byte };
         let alike = |other: &&TopicName| other.as_str().bytes().map(unified).eq(name.bytes().map(unified));
-        if let Some(other) = view.topics.keys().find(alike) {
+        if let Some(other) = view.topics.keys().find(alike).filter(|_| !spec.is_internal) {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
@@ -225,6 +227,10 @@ impl Admin {
         assigned: Option<Vec<Vec<BrokerId>>>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
+        if name.as_str() == offsets_topic::TOPIC {
+            let message = "The number of partitions for the offsets topic cannot be changed.";
+            return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
+        }
         let view = self.metadata.view();
         let unknown = || AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "There is no such topic.");
         let topic = view.topics.get(name).ok_or_else(unknown)?;

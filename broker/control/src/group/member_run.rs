@@ -18,6 +18,12 @@ const STRATEGY: &str = "registry";
 
 /// Presents the group as a classic one.
 pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant) -> Machine {
+    let (head, members) = records(stored);
+    Machine::restore(config, head, members, now)
+}
+
+/// The records that a classic group with the same members and assignments would have.
+pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
     let mut head = HeadRecord::new(Kind::Classic, Generation::new(0));
     head.protocol_type = CONSUMER.to_owned();
     head.protocol = Some(STRATEGY.to_owned());
@@ -33,7 +39,7 @@ pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant)
         }
         member(id, bytes, &owned)
     });
-    Machine::restore(config, head, members.collect(), now)
+    (head, members.collect())
 }
 
 fn member(id: &MemberId, bytes: &[u8], owned: &Partitions) -> MemberRecord {

@@ -12,6 +12,7 @@
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
 //! | `offsets` | committed offsets |
+//! | `offsets_topic` | their copy in `__consumer_offsets` |
 //! | `ownership` | the groups that this broker coordinates: claims, I/O, timers |
 //! | `member_run` | a member-run group, as Kafka's tools show it |
 
@@ -26,6 +27,7 @@ pub mod event;
 pub mod machine;
 mod member_run;
 mod offsets;
+pub mod offsets_topic;
 pub mod ownership;
 pub mod record;
 

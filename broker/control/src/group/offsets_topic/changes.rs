@@ -1,0 +1,233 @@
+//! Follows the groups in the registry, whichever brokers coordinate them, and yields the records that bring
+//! `__consumer_offsets` up to date. It keeps a key and a hash per offset, and no values: a key that changes
+//! several times before it is read yields one record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use loggos_protocol::ids::{GroupId, PartitionId, TopicId, TopicName};
+use loggos_protocol::kafka::consumer_protocol::write_assignment;
+use loggos_protocol::registry::group::{GroupMark, OffsetRecord, RunBy};
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Registry, RegistryError, TreeWatch};
+
+use super::layout::{self, Key};
+use crate::group::member_run;
+use crate::group::record::{HeadRecord, MemberRecord};
+use crate::metadata::View;
+
+/// The most offsets that are read at once.
+const OFFSET_READS: usize = 128;
+/// The most members that are read at once.
+const MEMBER_READS: usize = 16;
+/// How often everything is read from a ZooKeeper without persistent watches.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A record's key, and its value unless it is a tombstone.
+pub type Change = (Vec<u8>, Option<Vec<u8>>);
+
+/// The hash of each key's last value in the topic; `None` for a node that has nothing to show yet.
+#[derive(Debug, Default)]
+pub struct Written(BTreeMap<Key, Option<u64>>);
+
+impl Written {
+    /// Adds the topic's next record. Those of other writers, from before the name was reserved, don't count.
+    pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
+        match (Key::decode(key), value) {
+            (Some(key), Some(value)) => drop(self.0.insert(key, Some(hash(value)))),
+            (Some(key), None) => drop(self.0.remove(&key)),
+            (None, _) => {}
+        }
+    }
+}
+
+/// What the registry has for a key.
+enum Found {
+    Absent,
+    /// Only pending offsets, an offset of a deleted topic, or a group without a protocol.
+    Hidden,
+    /// Like Kafka, the topic keeps a group's last complete generation.
+    Rebalancing,
+    Value(Vec<u8>),
+}
+
+pub struct Changes {
+    registry: Registry,
+    watch: TreeWatch,
+    /// Whether the watch has ended, so that changes may have been missed.
+    is_lost: bool,
+    written: Written,
+    /// The keys to read again.
+    stale: BTreeSet<Key>,
+    view: Arc<View>,
+    listed_at: Instant,
+}
+
+impl Changes {
+    /// Starts from what the topic has. Every key is compared once.
+    pub async fn start(registry: Registry, view: Arc<View>, written: Written) -> Result<Self, RegistryError> {
+        let watch = registry.session().watch_tree(path::GROUPS).await?;
+        let (stale, listed_at) = (BTreeSet::new(), Instant::now());
+        let mut changes = Self { registry, watch, is_lost: false, written, stale, view, listed_at };
+        changes.list().await?;
+        Ok(changes)
+    }
+
+    /// Waits for a change in the registry. It may be cancelled.
+    pub async fn changed(&mut self) {
+        let path = self.watch.changed().await;
+        self.note(path);
+    }
+
+    /// Collects the changes so far; if `is_exact`, all that were acknowledged before this call.
+    pub async fn collect(&mut self, view: Arc<View>, is_exact: bool) -> Result<(), RegistryError> {
+        if is_exact {
+            // A session gets the events of earlier writes before this response.
+            self.registry.session().sync().await?;
+        }
+        while !self.is_lost && !self.watch.is_polling() {
+            let Some(path) = tokio::task::coop::unconstrained(self.watch.changed()).now_or_never() else {
+                break;
+            };
+            self.note(path);
+        }
+        if self.is_lost {
+            self.watch = self.registry.session().watch_tree(path::GROUPS).await?;
+        }
+        if self.is_lost || self.watch.is_polling() && (is_exact || self.listed_at.elapsed() >= POLL_INTERVAL)
+        {
+            self.list().await?;
+        }
+        let before = std::mem::replace(&mut self.view, view);
+        if before.version != self.view.version && before.names != self.view.names {
+            // A deleted topic's offsets get tombstones before their nodes are removed.
+            let id = |view: &View, topic: &TopicName| view.topics.get(topic).map(|known| known.id);
+            let is_affected = |key: &&Key| matches!(key, Key::Offset(_, topic, _) if id(&before, topic) != id(&self.view, topic));
+            let affected: Vec<Key> = self.written.0.keys().filter(is_affected).cloned().collect();
+            self.stale.extend(affected);
+        }
+        Ok(())
+    }
+
+    /// The next records to append, which may be none; `None` once the collected changes are done. If the
+    /// append fails, start again.
+    pub async fn next_records(&mut self) -> Result<Option<Vec<Change>>, RegistryError> {
+        let offsets = self.stale.iter().take(OFFSET_READS).map_while(|key| match key {
+            Key::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),
+            Key::Group(_) => None,
+        });
+        let paths: Vec<String> = offsets.collect();
+        let found = match self.stale.first().cloned() {
+            None => return Ok(None),
+            Some(Key::Group(group)) => vec![read_group(&self.registry, &self.view, &group).await?],
+            Some(Key::Offset(..)) => {
+                let nodes = self.registry.session().get_many(&paths).await?;
+                let found = self.stale.iter().zip(nodes).map(|(key, node)| {
+                    node.map_or(Found::Absent, |node| offset_of(&self.view, key, &node.data))
+                });
+                found.collect()
+            }
+        };
+        let records = found.into_iter().filter_map(|found| {
+            let key = self.stale.pop_first()?;
+            self.apply(key, found)
+        });
+        Ok(Some(records.collect()))
+    }
+
+    fn apply(&mut self, key: Key, found: Found) -> Option<Change> {
+        let bytes = key.encode()?;
+        let written = &mut self.written.0;
+        let (before, value) = match found {
+            Found::Rebalancing => return None,
+            Found::Absent => (written.remove(&key), None),
+            Found::Hidden => (written.insert(key, None), None),
+            Found::Value(value) => (written.insert(key, Some(hash(&value))), Some(value)),
+        };
+        (before.flatten() != value.as_deref().map(hash)).then_some((bytes, value))
+    }
+
+    fn note(&mut self, path: Option<String>) {
+        match path {
+            Some(path) => self.stale.extend(key_of(&path)),
+            None => self.is_lost = !self.watch.is_polling(),
+        }
+    }
+
+    /// Marks as stale every key of the topic and of the registry.
+    async fn list(&mut self) -> Result<(), RegistryError> {
+        let session = self.registry.session();
+        session.sync().await?;
+        self.stale.extend(self.written.0.keys().cloned());
+        for group in self.registry.group_ids().await? {
+            for topic in session.children(&path::offsets(&group)).await? {
+                let parent = path::topic_offsets(&group, &TopicName::new(topic));
+                let partitions = session.children(&parent).await?;
+                self.stale.extend(partitions.iter().filter_map(|name| key_of(&format!("{parent}/{name}"))));
+            }
+            self.stale.insert(Key::Group(group));
+        }
+        (self.is_lost, self.listed_at) = (false, Instant::now());
+        Ok(())
+    }
+}
+
+fn hash(value: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The key whose value depends on this node.
+fn key_of(node: &str) -> Option<Key> {
+    let mut names = node.strip_prefix(path::GROUPS)?.strip_prefix('/')?.split('/');
+    let group = path::group_of(names.next()?)?;
+    if names.next() != Some("offsets") {
+        return Some(Key::Group(group));
+    }
+    let topic = TopicName::new(names.next()?);
+    Some(Key::Offset(group, topic, PartitionId::new(names.next()?.parse().ok()?)))
+}
+
+fn offset_of(view: &View, key: &Key, data: &[u8]) -> Found {
+    let Key::Offset(_, topic, _) = key else { return Found::Hidden };
+    let is_current =
+        |record: &OffsetRecord| view.topics.get(topic).is_some_and(|topic| record.is_of(topic.id));
+    let record = OffsetRecord::read(data).filter(|record| record.is_committed() && is_current(record));
+    record.map_or(Found::Hidden, |record| Found::Value(layout::offset_value(&record)))
+}
+
+/// Any kind of group as a classic one, which is the only kind that lag monitors read.
+async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result<Found, RegistryError> {
+    let session = registry.session();
+    let Some(node) = session.get(&path::group(group)).await? else { return Ok(Found::Absent) };
+    let (head, mut members) = match HeadRecord::from_bytes(&node.data) {
+        _ if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) => {
+            member_run::records(&registry.see_group(group).await?)
+        }
+        Ok(head) if head.rebalancing => return Ok(Found::Rebalancing),
+        Ok(head) if !head.protocol_type.is_empty() => (head, read_members(registry, group).await?),
+        _ => return Ok(Found::Hidden),
+    };
+    for member in &mut members {
+        let Some(part) = &member.reconciling else { continue };
+        let named = part.assigned.iter().filter_map(|(id, partitions)| {
+            Some((view.names.get(&TopicId::parse(id)?)?.clone(), partitions.clone()))
+        });
+        member.assignment = write_assignment(&named.collect());
+    }
+    Ok(layout::group_value(&head, &members).map_or(Found::Hidden, Found::Value))
+}
+
+async fn read_members(registry: &Registry, group: &GroupId) -> Result<Vec<MemberRecord>, RegistryError> {
+    let parent = path::members(group);
+    let names = registry.session().children(&parent).await?;
+    let paths: Vec<String> = names.iter().map(|name| format!("{parent}/{name}")).collect();
+    let reads = paths.into_iter().map(|path| async move { registry.session().get(&path).await });
+    let nodes: Vec<_> = futures::stream::iter(reads).buffered(MEMBER_READS).try_collect().await?;
+    Ok(nodes.iter().flatten().filter_map(|node| MemberRecord::from_bytes(&node.data).ok()).collect())
+}

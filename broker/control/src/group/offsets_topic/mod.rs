@@ -1,0 +1,63 @@
+//! `__consumer_offsets`: a copy of the registry's groups in Kafka's layout, for lag monitors. Until it is
+//! first read, it is only a placeholder in Metadata (docs/decisions/0038).
+//!
+//! | file | job |
+//! |---|---|
+//! | `layout` | Kafka's keys and values (pure) |
+//! | `changes` | follows the registry, and yields the records that the topic lacks |
+
+mod changes;
+mod layout;
+
+use std::sync::{Arc, LazyLock};
+
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+
+use super::ownership::routing::coordinator_of;
+use crate::metadata::{PartitionView, TopicView, View};
+
+pub use changes::{Changes, Written};
+
+pub const TOPIC: &str = "__consumer_offsets";
+pub static NAME: LazyLock<TopicName> = LazyLock::new(|| TopicName::new(TOPIC));
+/// A constant, because clients learn it from the placeholder.
+pub const ID: TopicId = TopicId::from_bytes(*b"consumer_offsets");
+/// The partition that has all groups.
+pub const PARTITION: PartitionId = PartitionId::new(0);
+
+const CONFIGS: [(&str, &str); 7] = [
+    ("cleanup.policy", "compact"),
+    ("delete.retention.ms", "86400000"),
+    ("flush.messages", "1"),
+    ("loggos.append.offsets", "assigned"),
+    ("min.compaction.lag.ms", "0"),
+    // The registry has every offset, so one replica may go on alone.
+    ("min.insync.replicas", "1"),
+    ("segment.bytes", "16777216"),
+];
+
+/// What clients are shown while the topic doesn't exist. Its leader has no epoch.
+pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
+    if view.topics.contains_key(&*NAME) {
+        return None;
+    }
+    let leader = coordinator_of(view.brokers.keys().copied(), TOPIC)?;
+    let partition = PartitionView { replicas: vec![leader], leader, isr: vec![leader], ..Default::default() };
+    Some(Arc::new(TopicView {
+        name: NAME.clone(),
+        id: ID,
+        configs: CONFIGS.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        partitions: [(PARTITION, partition)].into(),
+        version: 0,
+    }))
+}
+
+/// The topic of that name, which may be the placeholder.
+pub fn listed(view: &View, name: &TopicName) -> Option<Arc<TopicView>> {
+    view.topics.get(name).cloned().or_else(|| (name.as_str() == TOPIC).then(|| placeholder(view))?)
+}
+
+/// The same by id.
+pub fn listed_by_id(view: &View, id: TopicId) -> Option<Arc<TopicView>> {
+    view.topic_by_id(id).cloned().or_else(|| (id == ID).then(|| placeholder(view))?)
+}

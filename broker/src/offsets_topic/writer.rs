@@ -1,0 +1,140 @@
+//! Appends the registry's changes to `__consumer_offsets`. It starts by comparing the whole log with the
+//! registry, so a pause, a restart or a new leader loses no current offset and no tombstone.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use loggos_protocol::batch::{self, BatchBuilder, BatchError, BatchOptions, RecordView};
+use loggos_protocol::ids::LeaderEpoch;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::{RegistryError, clock};
+use tokio::time::{Instant, sleep};
+
+use super::{DEADLINE, OffsetsTopic, TOPIC};
+use crate::group::offsets_topic::{Changes, Written};
+use crate::log::{Log, LogError};
+use crate::partition::{Acks, Partition};
+
+/// How long it goes on after the last read: more than a fetch can wait.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long changes are gathered, which bounds the reads of the registry per offset.
+const LINGER: Duration = Duration::from_millis(100);
+/// How often it looks for deleted topics and a lost leadership.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const READ_BYTES: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    #[error("{0}")]
+    Partition(ErrorCode),
+}
+
+impl OffsetsTopic {
+    /// Sleeps until the topic has a reader, writes while it has, and so on until it is aborted.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut is_failing = false;
+        loop {
+            self.has_reader.notified().await;
+            let result = match self.led() {
+                Some(partition) => self.write(&partition, &mut is_failing).await,
+                None => Ok(()),
+            };
+            match result {
+                // One failure is usual when a leader changes.
+                Err(_) if !is_failing => {
+                    is_failing = true;
+                    self.has_reader.notify_one();
+                }
+                Err(error) => {
+                    tracing::warn!(topic = TOPIC, %error, "can't append the latest commits; retrying");
+                    self.release_requests();
+                    sleep(RETRY_PAUSE).await;
+                }
+                Ok(()) if self.led().is_none() => self.release_requests(),
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Ends the wait of requests for which this broker can't write.
+    fn release_requests(&self) {
+        self.completed.send_replace(self.requested.load(Ordering::Acquire));
+    }
+
+    /// Returns once there are no readers, or retention has removed records that have to be written again.
+    async fn write(&self, partition: &Partition, is_failing: &mut bool) -> Result<(), WriteError> {
+        let epoch = partition.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
+        let (log, log_start) = (Arc::clone(partition.log()), partition.log().log_start());
+        let written =
+            tokio::task::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
+        let mut changes = Changes::start(self.registry.clone(), self.metadata.view(), written).await?;
+        let mut read_at = Instant::now();
+        while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
+            let requested = self.requested.load(Ordering::Acquire);
+            let is_awaited = requested > *self.completed.borrow();
+            partition.check_committed(epoch).map_err(WriteError::Partition)?;
+            changes.collect(self.metadata.view(), is_awaited).await?;
+            while let Some(records) = changes.next_records().await? {
+                append(partition, &records).await.map_err(WriteError::Partition)?;
+            }
+            self.completed.send_replace(requested);
+            *is_failing = false;
+            let (now, mut has_changed) = (Instant::now(), false);
+            while self.requested.load(Ordering::Acquire) == requested {
+                let deadline = now + if has_changed { LINGER } else { CHECK_INTERVAL };
+                tokio::select! {
+                    () = self.has_reader.notified() => read_at = Instant::now(),
+                    () = changes.changed(), if !has_changed => has_changed = true,
+                    () = tokio::time::sleep_until(deadline) => break,
+                }
+            }
+            if self.requested.load(Ordering::Acquire) != requested {
+                read_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -> Result<(), ErrorCode> {
+    if records.is_empty() {
+        return Ok(());
+    }
+    let (mut builder, timestamp) = (BatchBuilder::new(BatchOptions::default()), clock::now());
+    for (key, value) in records {
+        builder.push(&RecordView { timestamp, key: Some(key), value: value.as_deref(), headers: &[] });
+    }
+    let mut ticket = partition.append(builder.build(), Acks::All, timestamp)?;
+    ticket.acknowledged(Instant::now() + DEADLINE).await
+}
+
+/// Reads the whole log. Waits for the disk.
+fn replay(log: &Log) -> Result<Written, WriteError> {
+    let (mut written, mut next, end) = (Written::default(), log.log_start(), log.log_end());
+    while let Some(mut slice) = log.read(next, end, (READ_BYTES, true))? {
+        slice.check()?;
+        let from = next;
+        for batch in batch::split(slice.read()?) {
+            let batch = batch?;
+            next = batch.header.next_offset();
+            // Earlier releases let producers write anything here, also records that can't be decoded.
+            for record in batch::records(&batch).into_iter().flatten().flatten() {
+                written.replay(record.key.as_deref().unwrap_or_default(), record.value.as_deref());
+            }
+        }
+        if next <= from {
+            return Err(WriteError::Partition(ErrorCode::CORRUPT_MESSAGE));
+        }
+    }
+    Ok(written)
+}
