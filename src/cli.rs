@@ -40,6 +40,9 @@ enum Subcommands {
     Agent(Box<loggos_agent::Options>),
     /// Copy topics of another cluster, record by record at the same offsets
     Mirror(Box<loggos_mirror::Options>),
+    /// Move from a running Kafka cluster to Loggos, and back
+    #[command(subcommand)]
+    Migrate(Box<loggos_migrate::Step>),
     /// Drain a topic into Parquet, JSON lines or raw files, each record once
     Load(Box<loggos_load::Options>),
     /// Turn the files of a stopped Kafka or ZooKeeper into a data directory
@@ -106,6 +109,7 @@ pub enum Command {
     Console(Box<loggos_console::standalone::Options>),
     Agent(Box<loggos_agent::Options>),
     Mirror(Box<loggos_mirror::Options>),
+    Migrate(Box<loggos_migrate::Step>),
     Load(Box<loggos_load::Options>),
     Import(loggos_import::Command),
     Generate(crate::generate::Artifact),
@@ -147,6 +151,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
             resolve(role, role_matches, |options| Command::Coordinator(Box::new(options)))
         }
         Some(Subcommands::Mirror(options)) => Ok(Command::Mirror(options)),
+        Some(Subcommands::Migrate(step)) => Ok(Command::Migrate(step)),
         Some(Subcommands::Console(options)) => Ok(Command::Console(options)),
         Some(Subcommands::Load(options)) => Ok(Command::Load(options)),
         Some(Subcommands::Agent(options)) => Ok(Command::Agent(options)),

@@ -42,6 +42,7 @@ fn main() -> ExitCode {
                 .unwrap_or_else(|error| Failure::Usage(origins.annotate(&error.to_string())).report())
         }
         cli::Command::Mirror(options) => loggos_mirror::run(&options),
+        cli::Command::Migrate(step) => loggos_migrate::run(&step),
         cli::Command::Load(options) => loggos_load::run(&options),
         cli::Command::Agent(options) => loggos_agent::run(&options),
         cli::Command::Import(import) => loggos_import::run(&import),

@@ -13,6 +13,7 @@ pub mod progress;
 pub mod share;
 pub mod signals;
 pub mod systemd;
+pub mod table;
 pub mod telemetry;
 pub mod terminal;
 

@@ -19,7 +19,7 @@
 //! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
 //! | `ends` | independent offset lookups in many partitions |
-//! | `table`, `json` | output formats |
+//! | `json` | output as JSON |
 //!
 //! All but `dump-log`, `ensemble` and `recover` are clients like any other: they see Kafka's wire, or
 //! ZooKeeper's, and nothing else.
@@ -46,7 +46,6 @@ mod registry;
 mod registry_access;
 mod registry_user;
 mod security;
-pub mod table;
 mod topic;
 mod transaction;
 mod user;
@@ -55,6 +54,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use loggos_runtime::exit::{self, Failure};
+pub use loggos_runtime::table;
 use loggos_runtime::telemetry;
 
 /// A command about topics, brokers, records, groups, users or transactions.

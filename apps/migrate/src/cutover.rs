@@ -1,0 +1,152 @@
+//! `promote`, and the part of it that `reverse` shares: waiting for a quiet source and a verified copy.
+
+use std::time::Duration;
+
+use clap::Args;
+use futures::{StreamExt, TryStreamExt, stream};
+use loggos_runtime::instant;
+use tokio::time::{Instant, sleep};
+
+use crate::access::Access;
+use crate::error::{MigrateError, require_none};
+use crate::finding::Finding;
+use crate::migration::{Direction, Migration, Until, problems, selection_of};
+use crate::model::{Names, OPEN, Phase, Snapshot, Stage};
+use crate::output::{self, count};
+use crate::side::IN_FLIGHT;
+use crate::{checks, groups, plan, state};
+
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+
+#[derive(Args, Debug)]
+pub struct CutoverOptions {
+    /// How long the topics must have had no write and no commit
+    #[arg(long, value_name = "DURATION", value_parser = instant::duration, default_value = "1s")]
+    quiet_for: Duration,
+
+    /// How long to wait for producers, transactions and consumers to stop
+    #[arg(long, value_name = "DURATION", value_parser = instant::duration, default_value = "60s")]
+    timeout: Duration,
+
+    /// Don't wait for stopped consumers to leave their groups, as Kafka Streams does only at its session
+    /// timeout
+    #[arg(long)]
+    ignore_members: bool,
+}
+
+/// Both sides of topics that were quiet and equal.
+pub struct Verified {
+    pub source: Snapshot,
+    pub target: Snapshot,
+}
+
+pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Result<(), MigrateError> {
+    const NOT_PROMOTED: &str = "no topic was promoted";
+    let survey = migration.survey(Direction::Forward).await?;
+    let mut conflicts = checks::conflicts(&survey);
+    // A failover is waited out below.
+    conflicts.retain(|finding| !finding.is_transient());
+    require_none(NOT_PROMOTED, conflicts)?;
+    let mut topics = survey.old_topics(Phase::awaits_promotion);
+    topics.extend(survey.old.unreadable.keys().cloned());
+    if topics.is_empty() {
+        if survey.old.topics.is_empty() {
+            return Err(MigrateError::NoTopic("is selected"));
+        }
+        output::line("all topics were promoted before");
+        return Ok(());
+    }
+    // A copy that can't be described may be open already, and must not be written.
+    require_none(NOT_PROMOTED, checks::unreadable(&survey.new).collect())?;
+    require_none(NOT_PROMOTED, Vec::from_iter(migration.copy_access(&mut Access::default()).await.err()))?;
+    let (verified, left_behind) = tokio::try_join!(
+        settle(migration, Direction::Forward, &topics, options, NOT_PROMOTED),
+        plan::left_behind(migration, &survey)
+    )?;
+    state::store(&migration.new, &migration.old_cluster_id, Stage::Promoted, &verified.target).await?;
+    migration.new.set_append_offsets(&topics, OPEN).await?;
+    output::line(format_args!("opened {} in the new cluster", count(topics.len(), "topic")));
+    output::section("stays behind", left_behind);
+    // Nothing fences the old cluster, so a producer may have returned meanwhile.
+    let after = migration.survey(Direction::Forward).await?;
+    let mut findings = checks::conflicts(&after);
+    let unopened = after.old_topics(Phase::awaits_promotion).into_iter();
+    findings.extend(unopened.map(Finding::Late));
+    require_none("the topics are open, but", findings)?;
+    output::line("promoted; start the applications on the new cluster");
+    Ok(())
+}
+
+/// Repeats catching up and verifying until the source is quiet and the target equals it. Fails with
+/// `outcome` at the timeout, or at once if waiting can't help.
+pub async fn settle(
+    migration: &Migration<'_>,
+    direction: Direction,
+    topics: &Names,
+    options: &CutoverOptions,
+    outcome: &'static str,
+) -> Result<Verified, MigrateError> {
+    let (source, _) = migration.sides(direction);
+    output::line(format_args!("catching up with {} in {}", count(topics.len(), "topic"), source.name));
+    // The timeout starts after the first attempt, which may have much to copy.
+    let (mut since, mut shown) = (None, Vec::new());
+    loop {
+        let findings = match attempt(migration, direction, topics, options).await {
+            Err(MigrateError::Findings { findings, .. }) => findings,
+            other => return other,
+        };
+        let waited = since.get_or_insert_with(Instant::now).elapsed();
+        if waited >= options.timeout || !findings.iter().all(Finding::is_transient) {
+            return Err(MigrateError::Findings { outcome, findings });
+        }
+        if findings != shown {
+            output::section("waiting", &findings);
+            shown = findings;
+        }
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+async fn attempt(
+    migration: &Migration<'_>,
+    direction: Direction,
+    topics: &Names,
+    options: &CutoverOptions,
+) -> Result<Verified, MigrateError> {
+    let (from, to) = migration.sides(direction);
+    let check = |findings| require_none("", findings);
+    let unsettled = |before: &Snapshot, now: &Snapshot| {
+        let in_use = checks::in_use(now, options.ignore_members);
+        [checks::absent(topics, now, from.name), checks::changes(before, now), in_use].concat()
+    };
+    let before = migration.snapshot(from, topics).await?;
+    check(unsettled(&before, &before))?;
+    let copied = migration.mirror(direction, selection_of(topics)?, Until::RecordsCopied);
+    let (report, ()) = tokio::join!(copied, sleep(options.quiet_for));
+    let (source, target) =
+        tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;
+    check(
+        [problems(&report?), unsettled(&before, &source), checks::absent(topics, &target, to.name)].concat(),
+    )?;
+
+    let (records, differing) = migration.compare(direction, &source, &target).await;
+    check(differing)?;
+    let commits = stream::iter(&source.groups).map(|(id, group)| {
+        groups::commit_unless_active(to, id, checks::offsets_to_commit(group, target.groups.get(id)))
+    });
+    commits.buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+    let (last, target) = tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;
+    let absent = checks::absent(topics, &target, to.name);
+    check([unsettled(&source, &last), absent, checks::differences(&last, &target)].concat())?;
+
+    let partitions = last.topics.values().map(|topic| topic.partitions.len()).sum();
+    output::line(format_args!(
+        "verified the ends of {}, the checksums of {}, the configs, and the offsets of {}",
+        count(partitions, "partition"),
+        count(records, "sampled record"),
+        count(last.groups.len(), "group")
+    ));
+    let heading = format!("groups that have read further in {} and keep their offsets there", to.name);
+    output::section(&heading, checks::groups_ahead(&last.groups, &target.groups));
+    Ok(Verified { source: last, target })
+}

@@ -1,0 +1,74 @@
+//! What keeps a topic from moving, and what stays behind. Pure.
+
+use loggos_protocol::ids::{GroupId, Offset, TopicName, TopicPartition};
+
+/// A reason not to open a topic. Source and target are meant in the direction of the copy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Finding {
+    #[error("topic {0} is still being written")]
+    Busy(TopicName),
+    #[error("{0} has an open transaction from offset {1}; `loggos transaction list` shows its producer")]
+    OpenTransaction(TopicPartition, Offset),
+    #[error("group {0} has offsets in an open transaction")]
+    PendingOffsets(GroupId),
+    #[error("group {0} is still committing offsets")]
+    Committing(GroupId),
+    #[error("group {0} still has members; stop them, or pass --ignore-members if they have stopped")]
+    HasMembers(GroupId),
+    #[error("topic {0} can't be read: {1}")]
+    Unreadable(TopicName, String),
+    #[error("topic {0} is missing in {1}")]
+    Missing(TopicName, &'static str),
+    #[error("topic {topic} has {original} partitions and its copy {copy}, so keys would change partitions")]
+    PartitionCount { topic: TopicName, original: usize, copy: usize },
+    #[error("{partition} ends at {original}, and its copy at {copy}")]
+    End { partition: TopicPartition, original: Offset, copy: Offset },
+    #[error("the copy of topic {topic} lacks the config {name}={value}")]
+    Config { topic: TopicName, name: String, value: String },
+    #[error(
+        "group {group} has not reached offset {offset} in the copy of {partition}; its offsets can't be set while \
+         it has members there"
+    )]
+    GroupBehind { group: GroupId, partition: TopicPartition, offset: Offset },
+    #[error("{0} and its copy differ at offset {1}")]
+    Differs(TopicPartition, Offset),
+    #[error(
+        "topic {0} has records in the new cluster and accepts writes there, but no promotion of it is stored; \
+         delete it there, or leave it out with --exclude"
+    )]
+    Conflict(TopicName),
+    #[error("topic {0} is on its way back; finish `loggos migrate reverse` first")]
+    Returning(TopicName),
+    #[error(
+        "{partition} was written in the old cluster after its promotion; the new one lacks offsets {from} to {}",
+        .end.plus(-1)
+    )]
+    Stranded { partition: TopicPartition, from: Offset, end: Offset },
+    #[error("topic {0} was created in the old cluster meanwhile; repeat promote to move it too")]
+    Late(TopicName),
+    #[error("the new cluster would not create topic {0}: {1}")]
+    NotCreatable(TopicName, String),
+    #[error("{what} can't be copied: {error}; --skip {what} leaves them out")]
+    Access { what: &'static str, error: String },
+    #[error("{0}")]
+    Mirror(String),
+}
+
+impl Finding {
+    /// Whether waiting may end it.
+    pub const fn is_transient(&self) -> bool {
+        match self {
+            Self::End { original, copy, .. } => copy.raw() < original.raw(),
+            Self::Busy(_)
+            | Self::OpenTransaction(..)
+            | Self::PendingOffsets(_)
+            | Self::Committing(_)
+            | Self::HasMembers(_)
+            | Self::Unreadable(..)
+            | Self::Missing(..)
+            | Self::Config { .. }
+            | Self::GroupBehind { .. } => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! The two clusters and the selection, and what several steps do with them.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, ValueEnum};
+use futures::{StreamExt, stream};
+use loggos_mirror::{Report, Selection, Spec, TopicState, whole};
+use loggos_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
+use loggos_protocol::ids::TopicName;
+use loggos_runtime::client_config::{self, Target};
+use loggos_runtime::signals;
+use regex::Regex;
+use tokio::sync::watch;
+use tokio::time::{Instant, interval_at};
+
+use crate::access::Access;
+use crate::error::MigrateError;
+use crate::finding::Finding;
+use crate::model::{Names, Snapshot, Survey};
+use crate::samples::{self, Tolerance};
+use crate::side::{IN_FLIGHT, Side};
+use crate::{groups, output, state};
+
+/// A broker config that only Loggos has.
+const LOGGOS_CONFIG: &str = "loggos.expose";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Args, Debug)]
+pub struct MigrationOptions {
+    /// Brokers of the old cluster
+    #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "from_config")]
+    from: Option<String>,
+
+    /// Brokers of the new cluster, which is Loggos
+    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
+    to: Option<String>,
+
+    /// Addresses, TLS and login of the old cluster, in a properties file for Java or librdkafka
+    #[arg(long, value_name = "FILE")]
+    from_config: Option<PathBuf>,
+
+    /// The same for the new cluster
+    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    to_config: Option<PathBuf>,
+
+    /// Which topics: a regular expression that matches the whole name
+    #[arg(long, value_name = "REGEX", default_value = ".*")]
+    topics: String,
+
+    /// Topics to exclude, by such an expression
+    #[arg(long, value_name = "REGEX")]
+    exclude: Option<String>,
+
+    /// Which consumer groups' offsets move with the topics
+    #[arg(long, value_name = "REGEX", default_value = ".*")]
+    groups: String,
+
+    /// What to leave behind
+    #[arg(long, value_enum, value_name = "WHAT,...", value_delimiter = ',')]
+    skip: Vec<Skip>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Skip {
+    Acls,
+    Quotas,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Back,
+}
+
+pub struct Migration<'a> {
+    options: &'a MigrationOptions,
+    pub old: Side,
+    pub new: Side,
+    pub old_cluster_id: String,
+    selection: Selection,
+    pub groups: Regex,
+}
+
+impl<'a> Migration<'a> {
+    pub async fn connect(options: &'a MigrationOptions) -> Result<Self, MigrateError> {
+        let from = client_config::read(options.from_config.as_deref())?;
+        if options.from.is_none() && from.bootstrap().is_none() {
+            return Err(MigrateError::NoSourceAddress);
+        }
+        let to = client_config::read(options.to_config.as_deref())?;
+        let selection = Selection::new(&options.topics, options.exclude.as_deref(), "")?;
+        let groups = whole("groups", &options.groups)?;
+        let old = Side::new("the old cluster", Target::new(&from, options.from.as_deref()));
+        let new = Side::new("the new cluster", Target::new(&to, options.to.as_deref()));
+        let (old_cluster_id, new_cluster_id) = tokio::try_join!(cluster_id(&old), cluster_id(&new))?;
+        if old_cluster_id == new_cluster_id && shares_brokers(&old, &new) {
+            return Err(MigrateError::SameCluster);
+        }
+        if new.broker_configs().await.is_some_and(|configs| !configs.contains_key(LOGGOS_CONFIG)) {
+            return Err(MigrateError::TargetIsNotLoggos);
+        }
+        Ok(Self { options, old, new, old_cluster_id, selection, groups })
+    }
+
+    pub const fn has_target_config(&self) -> bool {
+        self.options.to_config.is_some()
+    }
+
+    pub fn is_selected(&self, topic: &TopicName) -> bool {
+        self.selection.target(topic).is_some()
+    }
+
+    /// The selection without these topics.
+    pub fn selection_without(&self, topics: &Names) -> Result<Selection, MigrateError> {
+        let exclude = self.options.exclude.iter().cloned().chain(topics.iter().map(literal));
+        Ok(Selection::new(&self.options.topics, Some(&exclude.collect::<Vec<_>>().join("|")), "")?)
+    }
+
+    /// The source and the target.
+    pub const fn sides(&self, direction: Direction) -> (&Side, &Side) {
+        match direction {
+            Direction::Forward => (&self.old, &self.new),
+            Direction::Back => (&self.new, &self.old),
+        }
+    }
+
+    /// The selected topics of both clusters, without groups. The target is read first, so that a copy in
+    /// progress is never ahead of its original.
+    pub async fn survey(&self, direction: Direction) -> Result<Survey, MigrateError> {
+        let (source, target) = self.sides(direction);
+        let is_selected = |topic: &TopicName| self.is_selected(topic);
+        let copies = target.topics(&is_selected).await?;
+        let (originals, cutovers) =
+            tokio::try_join!(source.topics(&is_selected), state::read(&self.new, &self.old_cluster_id))?;
+        let (old, mut new) = match direction {
+            Direction::Forward => (originals, copies),
+            Direction::Back => (copies, originals),
+        };
+        if direction == Direction::Forward {
+            new.unreadable.retain(|topic, _| old.topics.contains_key(topic));
+        }
+        Ok(Survey { old, new, cutovers })
+    }
+
+    /// These topics of one cluster, with their groups.
+    pub async fn snapshot(&self, side: &Side, topics: &Names) -> Result<Snapshot, MigrateError> {
+        let is_chosen = |topic: &TopicName| topics.contains(topic);
+        let (snapshot, groups) =
+            tokio::try_join!(side.topics(&is_chosen), groups::read(side, &self.groups, topics))?;
+        Ok(Snapshot { groups, ..snapshot })
+    }
+
+    /// Runs the mirror with `once` to the end, or else until a signal or until `is_done`. Prints its progress.
+    pub async fn mirror(
+        &self,
+        direction: Direction,
+        selection: Selection,
+        until: Until<'_>,
+    ) -> Result<Report, MigrateError> {
+        let (source, target) = self.sides(direction);
+        let spec = Spec {
+            from: source.target.clone(),
+            to: target.target.clone(),
+            selection,
+            groups: Some(self.groups.clone()).filter(|_| !matches!(until, Until::RecordsCopied)),
+            once: !matches!(until, Until::Signal(_)),
+            reverse: direction == Direction::Back,
+        };
+        let ((stop, stopped), (reports, latest)) = (watch::channel(false), watch::channel(Report::default()));
+        let watcher = async {
+            let mut ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+            let (mut shown, mut copied) = (String::new(), None);
+            loop {
+                ticks.tick().await;
+                let report = latest.borrow().clone();
+                let text = progress(&report, &mut copied);
+                if text != shown && !report.topics.is_empty() {
+                    output::line(&text);
+                    shown = text;
+                }
+                if matches!(until, Until::Signal(is_done) if is_done(&report)) {
+                    break;
+                }
+            }
+        };
+        let stopper = async {
+            tokio::select! {
+                () = watcher => {}
+                () = signals::wait(), if matches!(until, Until::Signal(_)) => {}
+            }
+            stop.send_replace(true);
+            std::future::pending().await
+        };
+        tokio::select! {
+            report = loggos_mirror::copy(spec, stopped, reports) => Ok(report?),
+            never = stopper => never,
+        }
+    }
+
+    /// Compares samples of each partition that both snapshots have. Also returns the number of records.
+    pub async fn compare(
+        &self,
+        direction: Direction,
+        source: &Snapshot,
+        target: &Snapshot,
+    ) -> (usize, Vec<Finding>) {
+        let (from, to) = self.sides(direction);
+        let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
+        let mut comparisons = Vec::new();
+        for (name, topic) in &source.topics {
+            let Some(copied) = target.topics.get(name) else { continue };
+            let tolerance = Tolerance::of(copied, now_ms);
+            for (partition, &original) in &topic.partitions {
+                let Some(&copy) = copied.partitions.get(partition) else { continue };
+                comparisons.extend(samples::ranges(original, copy).into_iter().map(|range| async move {
+                    let in_copy = range.start.max(copy.start)..range.end;
+                    match tokio::try_join!(
+                        from.sample(partition, range.clone()),
+                        to.sample(partition, in_copy)
+                    ) {
+                        Ok((here, there)) => {
+                            let is_last = range.end == original.end;
+                            let at =
+                                samples::first_difference((&here, &there), copy.start, is_last, tolerance);
+                            (here.len(), at.map(|at| Finding::Differs(partition.clone(), at)))
+                        }
+                        Err(error) => (0, Some(Finding::Unreadable(name.clone(), error.to_string()))),
+                    }
+                }));
+            }
+        }
+        let outcomes: Vec<_> = stream::iter(comparisons).buffered(IN_FLIGHT).collect().await;
+        let records = outcomes.iter().map(|(records, _)| records).sum();
+        (records, outcomes.into_iter().filter_map(|(_, finding)| finding).collect())
+    }
+
+    /// The ACLs and quotas of one cluster that aren't skipped, or of topics and groups outside the selection.
+    pub async fn access(&self, side: &Side) -> Result<Access, Finding> {
+        let mut access = Access::default();
+        if !self.options.skip.contains(&Skip::Acls) {
+            let acls = side.acls().await.map_err(access_finding("acls"))?;
+            access.acls = acls.into_iter().filter(|acl| self.concerns(acl)).collect();
+        }
+        if !self.options.skip.contains(&Skip::Quotas) {
+            access.quotas = side.quotas().await.map_err(access_finding("quotas"))?;
+        }
+        Ok(access)
+    }
+
+    fn concerns(&self, Acl { pattern, .. }: &Acl) -> bool {
+        let is_one = pattern.pattern_type == PatternType::Literal && pattern.name != WILDCARD;
+        match pattern.resource_type {
+            ResourceType::Topic if is_one => self.is_selected(&TopicName::from(pattern.name.as_str())),
+            ResourceType::Group if is_one => self.groups.is_match(&pattern.name),
+            _ => true,
+        }
+    }
+
+    /// Copies ACLs and quotas to the new cluster, and deletes there what the old one has lost since `seen`.
+    pub async fn copy_access(&self, seen: &mut Access) -> Result<(), Finding> {
+        let source = self.access(&self.old).await?;
+        if source == Access::default() && *seen == source {
+            return Ok(());
+        }
+        let target = self.access(&self.new).await?;
+        let (added, deleted) = (source.without(&target), Access::deleted(seen, &source, &target));
+        self.new.change_acls(&added, &deleted).await.map_err(access_finding("acls"))?;
+        self.new.change_quotas(&added, &deleted).await.map_err(access_finding("quotas"))?;
+        output::section("copied", added.lines());
+        output::section("deleted, as in the old cluster", deleted.lines());
+        *seen = source;
+        Ok(())
+    }
+}
+
+/// When a run of the mirror ends.
+#[derive(Clone, Copy)]
+pub enum Until<'a> {
+    /// At the source's ends, without group offsets.
+    RecordsCopied,
+    AllCopied,
+    /// At a signal, or when a report passes this test.
+    Signal(&'a dyn Fn(&Report) -> bool),
+}
+
+/// Selects exactly these topics.
+pub fn selection_of(topics: &Names) -> Result<Selection, MigrateError> {
+    Ok(Selection::new(&topics.iter().map(literal).collect::<Vec<_>>().join("|"), None, "")?)
+}
+
+pub fn problems(report: &Report) -> Vec<Finding> {
+    report.problems().cloned().map(Finding::Mirror).collect()
+}
+
+fn literal(topic: &TopicName) -> String {
+    regex::escape(topic.as_str())
+}
+
+fn access_finding(what: &'static str) -> impl Fn(MigrateError) -> Finding {
+    move |error| Finding::Access { what, error: error.to_string() }
+}
+
+async fn cluster_id(side: &Side) -> Result<String, MigrateError> {
+    let metadata = side.admin.cluster().refresh_all().await.map_err(|error| side.error(error))?;
+    Ok(metadata.cluster_id.clone().unwrap_or_default())
+}
+
+/// Clusters that were formatted from one example file have the same id, so the id alone proves nothing.
+fn shares_brokers(one: &Side, other: &Side) -> bool {
+    let (here, there) = (one.admin.cluster().known(), other.admin.cluster().known());
+    here.brokers.values().any(|broker| there.brokers.values().any(|same| same.address() == broker.address()))
+}
+
+/// A line about the lag. `copied` has the sum of the copies' ends at the last call.
+fn progress(report: &Report, copied: &mut Option<i64>) -> String {
+    let mirrored: Vec<_> =
+        report.topics.values().filter(|topic| topic.state == TopicState::Mirroring).collect();
+    let partitions = || mirrored.iter().flat_map(|topic| topic.partitions.values());
+    let lag: i64 = partitions().map(|partition| partition.lag()).sum();
+    let now: i64 = partitions().map(|partition| partition.mirrored_to.raw()).sum();
+    let rate = (now - copied.replace(now).unwrap_or(now)) / PROGRESS_INTERVAL.as_secs().cast_signed();
+    let mut text = format!("copying {}: lag {lag}", output::count(mirrored.len(), "topic"));
+    if lag > 0 && rate > 0 {
+        text += &format!(", {rate} records/s, about {} s left", lag / rate + 1);
+    }
+    match report.problems().count() {
+        0 => text,
+        problems => format!("{text}; {} in the log", output::count(problems, "problem")),
+    }
+}

@@ -1,0 +1,156 @@
+//! A cluster's topics and groups at one moment, and the phase of each topic. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_client::admin::ConfigValue;
+use loggos_client::group_admin::CommittedOffsets;
+use loggos_protocol::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
+use serde::{Deserialize, Serialize};
+
+/// The topic config that closes a Loggos topic to all producers but the mirror.
+pub const APPEND_OFFSETS: &str = "loggos.append.offsets";
+pub const CLOSED: &str = "given";
+pub const OPEN: &str = "assigned";
+
+pub type Names = BTreeSet<TopicName>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offsets {
+    pub start: Offset,
+    /// The last stable offset.
+    pub stable: Offset,
+    /// The high watermark.
+    pub end: Offset,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Topic {
+    pub id: TopicId,
+    pub replicas: usize,
+    pub partitions: BTreeMap<TopicPartition, Offsets>,
+    pub configs: Vec<ConfigValue>,
+}
+
+impl Topic {
+    pub fn config(&self, name: &str) -> Option<&str> {
+        self.configs.iter().find(|config| config.name == name)?.value.as_deref()
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.config(APPEND_OFFSETS) == Some(CLOSED)
+    }
+
+    pub fn ends(&self) -> BTreeMap<TopicPartition, Offset> {
+        self.partitions.iter().map(|(partition, offsets)| (partition.clone(), offsets.end)).collect()
+    }
+
+    /// The offsets that `copy` has yet to receive.
+    pub fn lag(&self, copy: Option<&Self>) -> i64 {
+        let lag = |(partition, offsets): (&TopicPartition, &Offsets)| {
+            let copied = copy.and_then(|copy| copy.partitions.get(partition)).map(|copied| copied.end);
+            (offsets.end.raw() - copied.unwrap_or(offsets.start).max(offsets.start).raw()).max(0)
+        };
+        self.partitions.iter().map(lag).sum()
+    }
+}
+
+/// A group, as far as it concerns the topics of its snapshot.
+#[derive(Clone, Debug, Default)]
+pub struct Group {
+    pub offsets: CommittedOffsets,
+    pub has_members: bool,
+    /// Whether an open transaction commits offsets for it.
+    pub has_pending_offsets: bool,
+}
+
+pub type Groups = BTreeMap<GroupId, Group>;
+
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot {
+    pub brokers: usize,
+    pub topics: BTreeMap<TopicName, Topic>,
+    /// Topics that exist but can't be described, each with its error.
+    pub unreadable: BTreeMap<TopicName, String>,
+    pub groups: Groups,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    Promoted,
+    Returning,
+    Returned,
+}
+
+/// The last cutover of a topic, as the new cluster stores it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cutover {
+    pub stage: Stage,
+    /// The topic's id in the new cluster.
+    pub topic_id: String,
+    /// The ends in the old cluster at that time.
+    pub ends: BTreeMap<TopicPartition, Offset>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    NotStarted,
+    Copying,
+    Promoted,
+    Returning,
+    Returned,
+    /// It has records and accepts writes in the new cluster, without a stored promotion.
+    Open,
+}
+
+impl Phase {
+    /// The phase of a topic that is `copy` in the new cluster. A promotion is stored before the topic is
+    /// opened, so the config decides whether it has happened.
+    pub fn of(copy: Option<&Topic>, cutover: Option<&Cutover>) -> Self {
+        let Some(copy) = copy else { return Self::NotStarted };
+        let cutover = cutover.filter(|cutover| cutover.topic_id == copy.id.to_string());
+        match (cutover.map(|cutover| (cutover.stage, &cutover.ends)), copy.is_closed()) {
+            (Some((Stage::Returning, _)), _) => Self::Returning,
+            (Some((Stage::Returned, ends)), true) if *ends == copy.ends() => Self::Returned,
+            (_, true) => Self::Copying,
+            (Some((Stage::Promoted, _)), false) => Self::Promoted,
+            _ if copy.partitions.values().all(|offsets| offsets.end == Offset::ZERO) => Self::NotStarted,
+            _ => Self::Open,
+        }
+    }
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NotStarted => "not started",
+            Self::Copying => "copying",
+            Self::Promoted => "promoted",
+            Self::Returning => "returning",
+            Self::Returned => "returned",
+            Self::Open => "conflict",
+        }
+    }
+
+    /// Whether the applications use the old cluster, and the new one may follow it.
+    pub const fn awaits_promotion(self) -> bool {
+        matches!(self, Self::NotStarted | Self::Copying | Self::Returned)
+    }
+}
+
+/// The selected topics in both clusters.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    pub old: Snapshot,
+    pub new: Snapshot,
+    pub cutovers: BTreeMap<TopicName, Cutover>,
+}
+
+impl Survey {
+    pub fn phase(&self, topic: &TopicName) -> Phase {
+        Phase::of(self.new.topics.get(topic), self.cutovers.get(topic))
+    }
+
+    /// The old cluster's topics whose phase passes `test`.
+    pub fn old_topics(&self, test: impl Fn(Phase) -> bool) -> Names {
+        self.old.topics.keys().filter(|topic| test(self.phase(topic))).cloned().collect()
+    }
+}

@@ -1,0 +1,115 @@
+//! `reverse`: the way back to the old cluster.
+
+use loggos_protocol::ids::TopicName;
+
+use crate::checks;
+use crate::cutover::{CutoverOptions, settle};
+use crate::error::{MigrateError, require_none};
+use crate::finding::Finding;
+use crate::migration::{Direction, Migration, Until, problems, selection_of};
+use crate::model::{APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, Snapshot, Stage, Survey};
+use crate::output::{self, count};
+use crate::state::{self, Lease};
+
+const NOT_RETURNED: &str = "no topic has returned";
+
+pub async fn reverse(
+    migration: &Migration<'_>,
+    options: &CutoverOptions,
+    follow: bool,
+) -> Result<(), MigrateError> {
+    let mut survey = migration.survey(Direction::Back).await?;
+    survey.old.unreadable.retain(|topic, _| survey.new.topics.contains_key(topic));
+    require_none(
+        NOT_RETURNED,
+        checks::unreadable(&survey.old).chain(checks::unreadable(&survey.new)).collect(),
+    )?;
+    let topics: Names = survey.new.topics.keys().filter(|topic| returns(&survey, topic)).cloned().collect();
+    if topics.is_empty() {
+        if survey.old_topics(|phase| phase == Phase::Returned).is_empty() {
+            return Err(MigrateError::NoTopic("is open in the new cluster"));
+        }
+        output::line("all topics have returned before");
+        return Ok(());
+    }
+    let lease = Lease::acquire(&migration.new, &topics).await?;
+    lease
+        .hold(async {
+            prepare(migration, &survey, &topics).await?;
+            if !follow {
+                return finish(migration, &topics, options).await;
+            }
+            output::line(format_args!(
+                "keeping {} up to date in the old cluster",
+                count(topics.len(), "topic")
+            ));
+            let report =
+                migration.mirror(Direction::Back, selection_of(&topics)?, Until::Signal(&|_| false)).await?;
+            require_none("not everything was copied", problems(&report))?;
+            output::line("stopped; the same command resumes");
+            Ok(())
+        })
+        .await
+}
+
+/// Topics that were created in the new cluster return too.
+fn returns(survey: &Survey, topic: &TopicName) -> bool {
+    match survey.phase(topic) {
+        Phase::Promoted | Phase::Returning | Phase::Open => true,
+        Phase::NotStarted => !survey.old.topics.contains_key(topic),
+        Phase::Copying | Phase::Returned => false,
+    }
+}
+
+/// Checks that the old cluster has nothing but a beginning of each topic, and stores the new direction.
+async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> Result<(), MigrateError> {
+    let mut new = survey.new.clone();
+    new.topics.retain(|topic, _| topics.contains(topic));
+    let mut findings = Vec::new();
+    for (name, topic) in &new.topics {
+        let Some(old) = survey.old.topics.get(name) else { continue };
+        findings.extend(match survey.phase(name) {
+            Phase::Promoted => checks::stranded(old, &survey.cutovers[name]),
+            _ => checks::ahead(name, topic, old),
+        });
+    }
+    require_none(NOT_RETURNED, findings)?;
+    require_none(NOT_RETURNED, migration.compare(Direction::Back, &new, &survey.old).await.1)?;
+    state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await?;
+    // An old Loggos cluster is fenced like a new one, and keeps offsets without a record as gaps.
+    migration.old.set_append_offsets(&closable(&survey.old, topics), CLOSED).await
+}
+
+async fn finish(
+    migration: &Migration<'_>,
+    topics: &Names,
+    options: &CutoverOptions,
+) -> Result<(), MigrateError> {
+    let (old, new) = (&migration.old, &migration.new);
+    let mut verified = settle(migration, Direction::Back, topics, options, NOT_RETURNED).await?;
+    new.set_append_offsets(topics, CLOSED).await?;
+    output::line(format_args!("closed {} in the new cluster", count(topics.len(), "topic")));
+    let closed = migration.snapshot(new, topics).await?;
+    let late: Vec<Finding> =
+        [checks::absent(topics, &closed, new.name), checks::changes(&verified.source, &closed)].concat();
+    if !late.is_empty() {
+        let outcome = "the topics are closed in the new cluster; repeat reverse to complete the old one";
+        verified = settle(migration, Direction::Back, topics, options, outcome).await?;
+    }
+    old.set_append_offsets(&closable(&verified.target, topics), OPEN).await?;
+    state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
+    match (migration.access(new).await, migration.access(old).await) {
+        (Ok(here), Ok(there)) => output::section("stays in the new cluster", here.without(&there).lines()),
+        (Err(finding), _) | (_, Err(finding)) => output::line(finding),
+    }
+    output::line("returned; start the applications on the old cluster");
+    Ok(())
+}
+
+/// Those of `topics` that are in Loggos.
+fn closable(snapshot: &Snapshot, topics: &Names) -> Names {
+    let has_config = |name: &&TopicName| {
+        snapshot.topics.get(*name).is_some_and(|topic| topic.config(APPEND_OFFSETS).is_some())
+    };
+    topics.iter().filter(has_config).cloned().collect()
+}

@@ -1,0 +1,297 @@
+//! One of the two clusters: its topics, records, ACLs and quotas, in batched requests.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, EARLIEST, LATEST, Results};
+use loggos_client::cluster::Metadata;
+use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_protocol::acl::{Acl, AclFilter, PatternFilter, PatternType};
+use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
+use loggos_runtime::client_config::Target;
+use tokio::time::{Instant, sleep};
+
+use crate::access::{Access, Quotas};
+use crate::error::MigrateError;
+use crate::model::{APPEND_OFFSETS, Names, Offsets, Snapshot, Topic};
+use crate::samples::{Sample, digest};
+
+/// The most requests that wait for their responses.
+pub const IN_FLIGHT: usize = 32;
+/// How long a retriable error, such as a failover, is waited out.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+/// How long a partition without a leader delays a snapshot.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const SAMPLE_BYTES: usize = 16 * 1024;
+/// Kafka's config sources: the topic, a broker and all brokers at run time, and the default.
+const SOURCE_TOPIC: i8 = 1;
+const SOURCES_DYNAMIC: [i8; 2] = [2, 3];
+const SOURCE_DEFAULT: i8 = 5;
+
+#[derive(Debug)]
+pub struct Side {
+    /// Its name in messages.
+    pub name: &'static str,
+    pub target: Target,
+    pub admin: Admin,
+}
+
+impl Side {
+    pub fn new(name: &'static str, mut target: Target) -> Self {
+        target.cluster.auto_create_topics = false;
+        let admin = Admin::new(Cluster::with_security(target.cluster.clone(), target.security.clone()));
+        Self { name, target, admin }
+    }
+
+    pub fn error(&self, source: ClientError) -> MigrateError {
+        MigrateError::Client { cluster: self.name, source: source.into() }
+    }
+
+    /// Repeats `attempt` while its error is retriable.
+    pub async fn retrying<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, MigrateError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let (deadline, mut pause) = (Instant::now() + RETRY_TIMEOUT, RETRY_BACKOFF);
+        loop {
+            match attempt().await {
+                Err(error) if error.retriable() && Instant::now() < deadline => sleep(pause).await,
+                outcome => return outcome.map_err(|error| self.error(error)),
+            }
+            pause = (pause * 2).min(RETRY_BACKOFF * 20);
+        }
+    }
+
+    /// The controller, or any broker while there is none.
+    pub async fn controller(&self) -> Result<BrokerAdmin<'_>, ClientError> {
+        let metadata = self.admin.cluster().refresh_all().await?;
+        let controller = metadata.controller.filter(|id| metadata.brokers.contains_key(id));
+        Ok(self
+            .admin
+            .broker(controller.or(metadata.brokers.keys().next().copied()).unwrap_or(BrokerId::NONE)))
+    }
+
+    fn consumer(&self, isolation: Isolation) -> SimpleConsumer {
+        let config = ConsumerConfig { isolation, ..ConsumerConfig::default() };
+        SimpleConsumer::with_cluster(self.admin.cluster().clone(), config)
+    }
+
+    /// The topics that `is_chosen`, without groups.
+    pub async fn topics(&self, is_chosen: &dyn Fn(&TopicName) -> bool) -> Result<Snapshot, MigrateError> {
+        let metadata = self.retrying(|| self.admin.cluster().refresh_all()).await?;
+        let chosen: Vec<_> =
+            metadata.topics.iter().filter(|(name, topic)| !topic.internal && is_chosen(name)).collect();
+        let names: Names = chosen.iter().map(|(name, _)| (*name).clone()).collect();
+        let partitions_of = |name: &TopicName| -> Vec<TopicPartition> {
+            metadata.topics[name].partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect()
+        };
+        let partitions: Vec<_> = names.iter().flat_map(partitions_of).collect();
+        let list = |spec, isolation| self.offsets(&metadata, &partitions, spec, isolation);
+        let ends = async {
+            // In this order, a stable offset below the end is an open transaction and not a later write.
+            let ends = list(OffsetSpec::Latest, Isolation::ReadUncommitted).await;
+            (ends, list(OffsetSpec::Latest, Isolation::ReadCommitted).await)
+        };
+        let configs = self.retrying(|| async { topic_configs(self.controller().await?, &names).await });
+        let ((ends, stable), starts, configs) =
+            tokio::join!(ends, list(OffsetSpec::Earliest, Isolation::ReadUncommitted), configs);
+        let configs = configs?;
+        let mut snapshot = Snapshot { brokers: metadata.brokers.len(), ..Snapshot::default() };
+        for (name, found) in chosen {
+            let describe = || -> Result<Topic, ClientError> {
+                let mut partitions = BTreeMap::new();
+                for partition in partitions_of(name) {
+                    let (start, end) = (result_of(&starts, &partition)?, result_of(&ends, &partition)?);
+                    let stable = result_of(&stable, &partition)?.min(end);
+                    partitions.insert(partition, Offsets { start, stable, end });
+                }
+                found.error.ok().map_err(refused)?;
+                let replicas = found.partitions.values().map(|one| one.replicas.len()).min().unwrap_or(1);
+                Ok(Topic {
+                    id: found.id,
+                    replicas,
+                    partitions,
+                    configs: result_of(&configs, &name.to_string())?,
+                })
+            };
+            match describe() {
+                Ok(topic) => drop(snapshot.topics.insert(name.clone(), topic)),
+                Err(error) => drop(snapshot.unreadable.insert(name.clone(), error.to_string())),
+            }
+        }
+        Ok(snapshot)
+    }
+
+    /// One request per leader. The partitions that it leaves unresolved are retried one by one.
+    async fn offsets(
+        &self,
+        metadata: &Metadata,
+        partitions: &[TopicPartition],
+        spec: OffsetSpec,
+        isolation: Isolation,
+    ) -> Results<TopicPartition, Offset> {
+        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+        for one in partitions {
+            if let Some(leader) = metadata.leader(&one.topic, one.partition) {
+                by_leader.entry(leader).or_default().push(one.clone());
+            }
+        }
+        let at = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
+        let requests = by_leader.iter().map(|(leader, led)| {
+            self.admin.broker(*leader).with_timeout(LEADER_TIMEOUT).list_offsets(led, at, isolation)
+        });
+        let listed = join_all(requests).await.into_iter().flatten().flatten();
+        let mut found: Results<_, _> =
+            listed.filter_map(|(partition, result)| Some((partition, Ok(result.ok()?.0)))).collect();
+        let rest: Vec<_> = partitions.iter().filter(|one| !found.contains_key(*one)).cloned().collect();
+        found.extend(self.consumer(isolation).offsets_of(rest, spec, LEADER_TIMEOUT).await);
+        found
+    }
+
+    pub async fn sample(
+        &self,
+        partition: &TopicPartition,
+        range: Range<Offset>,
+    ) -> Result<Sample, ClientError> {
+        let (consumer, mut sample, mut next) =
+            (self.consumer(Isolation::ReadCommitted), Sample::new(), range.start);
+        while next < range.end {
+            let fetched = consumer.fetch(partition, next, SAMPLE_BYTES, Duration::ZERO).await?;
+            let records = fetched.records.iter().filter(|record| range.contains(&record.offset));
+            sample.extend(records.filter_map(|record| Some((record.offset, digest(record)?))));
+            if fetched.next <= next {
+                break;
+            }
+            next = fetched.next;
+        }
+        Ok(sample)
+    }
+
+    /// Opens or closes Loggos topics, and waits until every broker knows.
+    pub async fn set_append_offsets(&self, topics: &Names, value: &str) -> Result<(), MigrateError> {
+        let change = &[ConfigChange::Set(APPEND_OFFSETS.to_owned(), value.to_owned())];
+        let alter = |topic: &TopicName| {
+            let owner = ConfigOwner::Topic(topic.clone());
+            async move { self.retrying(|| self.admin.alter_configs(&owner, change)).await }
+        };
+        stream::iter(topics).map(alter).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+        let has_value = |configs: Vec<ConfigValue>| {
+            configs
+                .iter()
+                .any(|config| config.name == APPEND_OFFSETS && config.value.as_deref() == Some(value))
+        };
+        self.retrying(|| async {
+            for described in
+                self.admin.each_broker(|broker| topic_configs(broker, topics)).await?.into_values()
+            {
+                for configs in described?.into_values() {
+                    if !has_value(configs?) {
+                        let what = format!("every broker to apply {APPEND_OFFSETS}={value}");
+                        return Err(ClientError::Timeout { what, after: RETRY_TIMEOUT });
+                    }
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// One broker's configs, each with whether it was set at run time. `None` if they can't be described.
+    pub async fn broker_configs(&self) -> Option<BTreeMap<String, bool>> {
+        let id = *self.admin.cluster().known().brokers.keys().next()?;
+        let described = self.admin.broker(id).describe_configs(&[ConfigOwner::Broker(id)], &[], false).await;
+        let configs = described.ok()?.into_values().next()?.ok()?;
+        Some(
+            configs
+                .iter()
+                .map(|one| (one.name.to_string(), SOURCES_DYNAMIC.contains(&one.config_source)))
+                .collect(),
+        )
+    }
+
+    /// A cluster without an authorizer has none.
+    pub async fn acls(&self) -> Result<Vec<Acl>, MigrateError> {
+        self.retrying(|| async {
+            match self.admin.describe_acls(&AclFilter::default()).await {
+                Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => Ok(Vec::new()),
+                outcome => outcome,
+            }
+        })
+        .await
+    }
+
+    pub async fn quotas(&self) -> Result<Quotas, MigrateError> {
+        let mut quotas = Quotas::new();
+        for (entity, values) in self.retrying(|| self.admin.describe_quotas()).await? {
+            quotas.extend(values.into_iter().map(|(quota, value)| ((entity.clone(), quota), value)));
+        }
+        Ok(quotas)
+    }
+
+    pub async fn change_acls(&self, added: &Access, deleted: &Access) -> Result<(), MigrateError> {
+        let acls: Vec<_> = added.acls.iter().cloned().collect();
+        let filters: Vec<_> = deleted.acls.iter().map(exactly).collect();
+        if !acls.is_empty() {
+            self.retrying(|| self.admin.create_acls(&acls)).await?;
+        }
+        if !filters.is_empty() {
+            self.retrying(|| self.admin.delete_acls(&filters)).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn change_quotas(&self, added: &Access, deleted: &Access) -> Result<(), MigrateError> {
+        let added = added.quotas.iter().map(|(key, value)| (key, Some(*value)));
+        for ((entity, quota), value) in added.chain(deleted.quotas.keys().map(|key| (key, None))) {
+            let change = [(*quota, value)];
+            self.retrying(|| self.admin.alter_quotas(entity, &change)).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn topic_configs(
+    broker: BrokerAdmin<'_>,
+    topics: &Names,
+) -> Result<Results<String, Vec<ConfigValue>>, ClientError> {
+    if topics.is_empty() {
+        return Ok(Results::new());
+    }
+    let value = |config: &DescribeConfigsResourceResult| ConfigValue {
+        name: config.name.to_string(),
+        value: config.value.as_ref().map(ToString::to_string),
+        is_default: config.config_source == SOURCE_DEFAULT,
+        is_own: config.config_source == SOURCE_TOPIC,
+        read_only: config.read_only,
+    };
+    let owners: Vec<_> = topics.iter().cloned().map(ConfigOwner::Topic).collect();
+    let described = broker.describe_configs(&owners, &[], false).await?.into_iter();
+    Ok(described.map(|(name, result)| (name, result.map(|all| all.iter().map(value).collect()))).collect())
+}
+
+fn result_of<K: Ord, V: Clone>(results: &Results<K, V>, key: &K) -> Result<V, ClientError> {
+    results.get(key).cloned().unwrap_or_else(|| Err(refused(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)))
+}
+
+fn refused(code: ErrorCode) -> ClientError {
+    ClientError::Refused { what: "describing it".to_owned(), code, message: None }
+}
+
+fn exactly(Acl { pattern, entry }: &Acl) -> AclFilter {
+    let is_prefix = pattern.pattern_type == PatternType::Prefixed;
+    AclFilter {
+        resource_type: Some(pattern.resource_type),
+        name: Some(pattern.name.clone()),
+        pattern_type: Some(if is_prefix { PatternFilter::Prefixed } else { PatternFilter::Literal }),
+        principal: Some(entry.principal.clone()),
+        host: Some(entry.host.clone()),
+        operation: Some(entry.operation),
+        permission: Some(entry.permission),
+    }
+}
