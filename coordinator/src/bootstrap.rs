@@ -3,21 +3,25 @@
 //! A server id belongs to one data directory for good. Each empty directory draws a token, and ids are
 //! assigned to tokens, so a server that has lost its disk joins under a new id. With a list of servers, the
 //! first one forms the ensemble once all others have responded that they are empty and have the same list. A
-//! server that learns of an existing ensemble never forms another.
+//! server that learns of an existing ensemble never forms another. If a server has an imported tree, all
+//! must have that `seed` first.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use loggos_storage::disk::FsDisk;
 use loggos_trust::{Mode, Trust};
 
 use crate::config::{CoordinatorOptions, host_and_port};
 use crate::error::{CoordinatorError, LedgerError};
-use crate::ledger::{Identity, IdentityFile};
+use crate::ledger::{Identity, IdentityFile, remove_seed, seed_path, write_seed};
 use crate::paxos::ballot::{EnsembleId, ServerId};
 use crate::paxos::membership::{Change, Config, Member, Role};
-use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
-use crate::peer::listener::NEEDS_SECRET;
+use crate::peer::handshake::{PeerRequest, PeerResponse, SeedId, ServerInfo};
+use crate::peer::listener::{ListenerState, NEEDS_SECRET, Shared};
 use crate::peer::send_request;
+use crate::seed::Seed;
 
 /// The interval at which the other servers are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -81,11 +85,12 @@ fn advertised(host: &str, listen: SocketAddr) -> String {
 
 /// Forms or joins an ensemble, and stores the new identity.
 pub(crate) async fn ensure_member(
-    trust: &Trust,
+    shared: &Shared,
     options: &CoordinatorOptions,
     listening: &Listening,
     info: &ServerInfo,
-    file: IdentityFile,
+    mut file: IdentityFile,
+    seed: Option<Seed>,
 ) -> Result<IdentityFile, CoordinatorError> {
     if listening.is_witness() && options.join.is_none() && options.servers.is_empty() {
         return Err(CoordinatorError::Option {
@@ -94,7 +99,11 @@ pub(crate) async fn ensure_member(
                 .to_owned(),
         });
     }
-    let mut joiner = Joiner { trust, listening, info, warned_at: None };
+    if seed.is_some() && options.join.is_some() {
+        return Err(CoordinatorError::ImportedTree { path: seed_path(&options.data_dir) });
+    }
+    let (trust, dir) = (&shared.exchange.trust, options.data_dir.as_path());
+    let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None };
     joiner.wait_for_secret().await;
     let token = file.get().token;
     let identity = if let Some(target) = &options.join {
@@ -106,7 +115,15 @@ pub(crate) async fn ensure_member(
         joiner.form(&options.servers, file.get()).await?
     };
     let incarnation = file.get().incarnation;
-    store(file, Identity { incarnation, token, ..identity }).await
+    let (seed, path) = (joiner.seed, dir.to_owned());
+    let store = move || {
+        // After a crash before the identity is stored, the next start installs the seed again.
+        seed.iter().try_for_each(|seed| seed.install(&path, &identity.founding))?;
+        file.store(Identity { incarnation, token, ..identity })?;
+        seed.iter().try_for_each(|_| remove_seed(&FsDisk, &path))?;
+        Ok(file)
+    };
+    on_disk(dir, store).await
 }
 
 fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
@@ -114,23 +131,25 @@ fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
     Identity { ensemble, server, founding: config.clone(), entry: config, ..now.clone() }
 }
 
-/// Stores the identity, on a blocking thread.
-async fn store(mut file: IdentityFile, identity: Identity) -> Result<IdentityFile, CoordinatorError> {
-    let stored = tokio::task::spawn_blocking(move || file.store(identity).map(|()| file));
-    match stored.await {
-        Ok(file) => Ok(file?),
-        Err(error) => {
-            Err(LedgerError::io("write", std::path::Path::new("identity"), &std::io::Error::other(error))
-                .into())
-        }
+/// Runs `work` on a blocking thread.
+pub(crate) async fn on_disk<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce() -> Result<T, LedgerError> + Send + 'static,
+) -> Result<T, CoordinatorError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => Ok(result?),
+        Err(error) => Err(LedgerError::Corrupt { path: path.to_owned(), why: error.to_string() }.into()),
     }
 }
 
 /// A server that belongs to no ensemble yet.
 struct Joiner<'a> {
     trust: &'a Trust,
+    shared: &'a Shared,
+    dir: &'a Path,
     listening: &'a Listening,
     info: &'a ServerInfo,
+    seed: Option<Seed>,
     warned_at: Option<Instant>,
 }
 
@@ -162,13 +181,20 @@ impl Joiner<'_> {
                     tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the ensemble");
                     return Ok(identity);
                 }
-                if let Some(own) = own {
+                if self.seed.is_some() {
+                    // A member that is still starting doesn't know the tokens yet.
+                    if !formed.config.members.is_empty() {
+                        return Err(CoordinatorError::ImportedTree { path: seed_path(self.dir) });
+                    }
+                } else if let Some(own) = own {
                     let member = self.listening.member(servers[own].clone(), now.token);
                     self.warn(
                         "the ensemble exists and this data directory is empty, so it joins as a new server",
                     );
                     self.request_join(at, member).await;
                 }
+            } else if let Some((from, id)) = self.missing_seed(servers, &infos) {
+                self.copy_seed(from, id).await?;
             } else if own == Some(0) {
                 match founding(servers, &infos) {
                     Ok(members) => {
@@ -184,6 +210,40 @@ impl Joiner<'_> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// The seed that this server must copy, and a server that has it. While one is silent nothing is copied,
+    /// because it may have formed the ensemble with the present seeds.
+    fn missing_seed<'s>(
+        &self,
+        servers: &'s [String],
+        infos: &[Option<ServerInfo>],
+    ) -> Option<(&'s str, SeedId)> {
+        let all_agree = infos.iter().all(|info| info.as_ref().is_some_and(|info| info.servers == servers));
+        let is_newer = |id: &SeedId| self.seed.as_ref().is_none_or(|own| own.id.zxid < id.zxid);
+        newest_seed(servers, infos)
+            .filter(|(_, id)| all_agree && !self.listening.is_witness() && is_newer(id))
+    }
+
+    async fn copy_seed(&mut self, from: &str, id: SeedId) -> Result<(), CoordinatorError> {
+        let seed = match Seed::fetch(self.trust, from, id).await {
+            Ok(seed) => seed,
+            Err(error) => {
+                self.warn(&format!("can't copy the imported tree of {from}: {error}"));
+                return Ok(());
+            }
+        };
+        let (dir, state) = (self.dir.to_owned(), seed.state.clone());
+        on_disk(self.dir, move || write_seed(&FsDisk, &dir, &state)).await?;
+        *self.shared.state.write() = ListenerState::joining(self.info, Some(seed.clone().into_parts()));
+        match self.seed.replace(seed) {
+            Some(_) => tracing::warn!(
+                from,
+                "another server's imported tree has a higher zxid, and replaces this one's"
+            ),
+            None => tracing::info!(from, "copied the imported tree"),
+        }
+        Ok(())
     }
 
     /// Retries until the ensemble of `target` has admitted this server.
@@ -271,6 +331,13 @@ fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<
         .min_by_key(|(_, info)| info.leader.is_none())
 }
 
+/// The seed with the highest zxid, and a server that has it.
+fn newest_seed<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> Option<(&'a str, SeedId)> {
+    let seeds =
+        servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?.seed?)));
+    seeds.max_by_key(|(_, id)| id.zxid)
+}
+
 /// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to its token.
 fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
@@ -292,6 +359,13 @@ enum FoundingError {
     OtherList { server: String, list: Vec<String> },
     #[error("{server} reports a role that contradicts its client address")]
     AmbiguousRole { server: String },
+    #[error("waiting for {server} to copy the imported tree of {from}")]
+    SeedMissing { server: String, from: String },
+    #[error(
+        "{server} and {other} have different imported trees; delete coordinator/imported-tree in all data directories \
+         but one, and restart those servers"
+    )]
+    OtherSeed { server: String, other: String },
     #[error("{witnesses} of {servers} servers are witnesses: most must be full servers")]
     TooManyWitnesses { witnesses: usize, servers: usize },
 }
@@ -305,6 +379,15 @@ fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Memb
         }
         if info.witness != info.client.is_empty() {
             return Err(FoundingError::AmbiguousRole { server: server.clone() });
+        }
+        if let Some((from, newest)) = newest_seed(servers, infos)
+            && !info.witness
+            && info.seed != Some(newest)
+        {
+            return Err(match info.seed.is_some_and(|own| own.zxid == newest.zxid) {
+                true => FoundingError::OtherSeed { server: server.clone(), other: from.to_owned() },
+                false => FoundingError::SeedMissing { server: server.clone(), from: from.to_owned() },
+            });
         }
         let host = host_and_port(server).map_or("", |(host, _)| host);
         let client =
@@ -362,6 +445,23 @@ mod tests {
         assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("b:2888")));
         infos[1] = info(&servers[..2], 2);
         assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("another list")));
+    }
+
+    #[test]
+    fn an_ensemble_forms_only_when_all_full_servers_have_the_newest_seed() {
+        let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
+        let form = |seeds: [Option<(i64, u64)>; 3]| {
+            let infos = (1..).zip(seeds).map(|(token, seed)| {
+                let seed = seed.map(|(zxid, digest)| SeedId { zxid, digest });
+                info(&servers, token).map(|info| ServerInfo { seed, ..info })
+            });
+            founding(&servers, &infos.collect::<Vec<_>>())
+        };
+        let (old, new, other) = (Some((1, 7)), Some((2, 8)), Some((2, 9)));
+        assert!(form([new, new, new]).is_ok());
+        assert!(matches!(form([None, None, new]), Err(FoundingError::SeedMissing { .. })));
+        assert!(matches!(form([new, old, new]), Err(FoundingError::SeedMissing { .. })));
+        assert!(matches!(form([new, other, new]), Err(FoundingError::OtherSeed { .. })));
     }
 
     #[test]

@@ -33,6 +33,13 @@ pub enum CoordinatorError {
         servers.join(",")
     )]
     NotListed { servers: Vec<String> },
+    /// Joining would discard the imported tree.
+    #[error(
+        "--data-dir: it holds an imported tree, which only a new ensemble can begin with, but this server would join an \
+         existing one; start all servers on new directories, or delete {} to join without that tree",
+        path.display()
+    )]
+    ImportedTree { path: PathBuf },
 }
 
 /// Why a server that was running had to stop.

@@ -5,6 +5,7 @@
 //! | `start`, `secure_start` | starting and stopping |
 //! | `operator` | operators' requests to a running server |
 //! | `bootstrap` | founding or joining an ensemble |
+//! | `seed` | an imported tree as a new ensemble's first state |
 //! | [`recovery`] | a new ensemble out of one survivor |
 //! | `server` | client sockets |
 //! | `driver` | the task that owns engine and tree: events, actions, replies |
@@ -32,6 +33,7 @@ mod peer;
 pub mod recovery;
 mod secure_start;
 mod security_status;
+mod seed;
 mod server;
 pub mod session_expiry;
 mod start;

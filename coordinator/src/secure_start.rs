@@ -11,7 +11,8 @@ use crate::error::CoordinatorError;
 use crate::ledger::{Identity, IdentityFile};
 use crate::peer::exchange::{SecretExchange, ServerList};
 use crate::peer::handshake::ServerInfo;
-use crate::peer::listener::NEEDS_SECRET;
+use crate::peer::listener::{NEEDS_SECRET, Shared};
+use crate::seed::Seed;
 
 /// The interval between checks whether the log is replayed.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
@@ -54,17 +55,19 @@ pub(crate) async fn prepare_exchange(
 
 /// Forms or joins an ensemble, while the exchange obtains the secret.
 pub(crate) async fn become_member(
-    exchange: &SecretExchange,
+    shared: &Shared,
     options: &CoordinatorOptions,
     listening: &Listening,
     info: &ServerInfo,
     file: IdentityFile,
+    seed: Option<Seed>,
 ) -> Result<IdentityFile, CoordinatorError> {
+    let exchange = &shared.exchange;
     if file.get().is_member() {
         return Ok(file);
     }
     let file = tokio::select! {
-        file = bootstrap::ensure_member(&exchange.trust, options, listening, info, file) => file?,
+        file = bootstrap::ensure_member(shared, options, listening, info, file, seed) => file?,
         never = exchange.run() => match never {},
     };
     // The ensemble's policy overrides this server's flags. Later rounds report a failure.

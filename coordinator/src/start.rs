@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::bootstrap::Listening;
+use crate::bootstrap::{Listening, on_disk};
 use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
@@ -30,6 +30,7 @@ use crate::peer::Links;
 use crate::peer::handshake::ServerInfo;
 use crate::peer::listener::{ListenerState, Shared, accept};
 use crate::secure_start::{become_member, prepare_exchange, secure_if_alone};
+use crate::seed::Seed;
 use crate::server::admission::Capacity;
 use crate::server::connection::{Lanes, Limits};
 use crate::server::early_clients::EarlyClients;
@@ -98,7 +99,12 @@ impl Coordinator {
         options.check()?;
         options.widen();
         let file = open_identity(&options.data_dir).await?;
-        let clients = match is_witness(&options, file.get())? {
+        let dir = options.data_dir.clone();
+        let seed = match file.get().is_member() {
+            true => None,
+            false => on_disk(&options.data_dir, move || Seed::read(&dir)).await?,
+        };
+        let clients = match is_witness(&options, file.get(), seed.is_some())? {
             true => None,
             false => Some(listener::bind("--coordinator-listen", options.client_listen)?),
         };
@@ -116,13 +122,13 @@ impl Coordinator {
         };
         let info = listening.info(&options, file.get());
         let exchange = Arc::new(prepare_exchange(trust, &options, file.get(), clients.is_none()).await?);
-        let state = RwLock::new(ListenerState::Joining(Box::new(info.clone())));
+        let state = RwLock::new(ListenerState::joining(&info, seed.clone().map(Seed::into_parts)));
         let shared = Arc::new(Shared { state, exchange: Arc::clone(&exchange), log: ClientLog::default() });
         let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).into();
         let peer_listeners = PeerListeners { shared, tasks };
         let capacity = Capacity::of_process(options.connections_max);
         let joining = async {
-            let file = become_member(&exchange, &options, &listening, &info, file).await?;
+            let file = become_member(&peer_listeners.shared, &options, &listening, &info, file, seed).await?;
             let (dir, identity, trust) =
                 (options.data_dir.clone(), file.get().clone(), exchange.trust.clone());
             let restored = on_disk(&dir, move || restore(options, trust, &identity, &listening)).await?;
@@ -293,24 +299,17 @@ fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorErr
     listener::bind("--bulk-listen", at(above)).or_else(|_| listener::bind("--bulk-listen", at(0)))
 }
 
-/// Runs `work` on a blocking thread.
-async fn on_disk<T: Send + 'static>(
-    path: &Path,
-    work: impl FnOnce() -> Result<T, LedgerError> + Send + 'static,
-) -> Result<T, CoordinatorError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => Ok(result?),
-        Err(error) => Err(LedgerError::Corrupt { path: path.to_owned(), why: error.to_string() }.into()),
-    }
-}
-
 /// Whether the server is a witness. A member's directory decides that, and the option only for a new one.
 ///
 /// # Errors
 /// If the option says witness, and the directory belongs to a full server.
-fn is_witness(options: &CoordinatorOptions, identity: &Identity) -> Result<bool, CoordinatorError> {
+fn is_witness(
+    options: &CoordinatorOptions,
+    identity: &Identity,
+    has_seed: bool,
+) -> Result<bool, CoordinatorError> {
     let known = identity.entry.role(identity.server).map(|role| !role.holds_state());
-    if options.witness && known == Some(false) {
+    if options.witness && (has_seed || known == Some(false)) {
         return Err(CoordinatorError::Option {
             option: "--witness",
             why: "this data directory belongs to a full server; a witness begins with an empty one"

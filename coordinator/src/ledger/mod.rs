@@ -31,11 +31,12 @@ use loggos_storage::journal::{JournalError, Lsn, Scrubbed};
 use parking_lot::Mutex;
 
 use crate::error::LedgerError;
-use crate::paxos::ballot::{Ballot, Slot};
+use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{Record, SnapshotMeta, Ticket, Write};
 use block::Block;
 pub use identity::{Identity, IdentityFile};
 pub use seed::write_seed;
+pub(crate) use seed::{read_seed, remove_seed, seed_path};
 use snapshot::SnapshotStore;
 pub use snapshot::{Received, Snapshot};
 pub(crate) use votes::ENTRY_BYTES_MAX;
@@ -350,6 +351,15 @@ impl Ledger {
         self.delete_before(self.durable_end(), slot)?;
         let mut promise = self.promise.lock();
         let promised = promise.promised;
+        promise.write(promised, None)
+    }
+
+    /// Gives a new ledger its first snapshot. A voter with a snapshot and no promise would seem to have lost
+    /// it, so this promises a ballot below all that are issued. Blocks on the disk.
+    pub(crate) fn begin_with(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
+        self.write_snapshot(slot, head, state)?;
+        let mut promise = self.promise.lock();
+        let promised = promise.promised.max(Ballot::of(0, ServerId::FIRST));
         promise.write(promised, None)
     }
 

@@ -1,18 +1,44 @@
 //! The seed: an imported tree, in a directory that belongs to no ensemble yet.
 
 use std::io::IoSlice;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use loggos_storage::disk::{Disk, OpenMode};
 
 use crate::error::LedgerError;
 
-/// It holds a snapshot of the tree, which has its own version and checksum.
-const SEED: &str = "imported-tree";
+/// The file holds a snapshot of the tree, which has its own version and checksum.
+pub(crate) fn seed_path(dir: &Path) -> PathBuf {
+    dir.join("imported-tree")
+}
+
+/// The seed of `dir`, if it has one. Blocks on the disk.
+pub(crate) fn read_seed(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, LedgerError> {
+    let path = seed_path(dir);
+    let read = || -> std::io::Result<Option<Bytes>> {
+        if !disk.exists(&path)? {
+            return Ok(None);
+        }
+        let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
+        let mut state = vec![0; file.len()? as usize];
+        file.read_exact_at(&mut state, 0)?;
+        Ok(Some(state.into()))
+    };
+    read().map_err(|e| LedgerError::io("read", &path, &e))
+}
+
+/// Removes the seed of a directory that has become a member's. Blocks on the disk.
+pub(crate) fn remove_seed(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
+    let path = seed_path(dir);
+    disk.remove_file(&path)
+        .and_then(|()| disk.sync_dir(dir))
+        .map_err(|e| LedgerError::io("remove", &path, &e))
+}
 
 /// Stores a snapshot of a tree as the seed of `dir`, atomically. Blocks on the disk.
 pub fn write_seed(disk: &dyn Disk, dir: &Path, state: &[u8]) -> Result<(), LedgerError> {
-    let path = dir.join(SEED);
+    let path = seed_path(dir);
     let temporary = path.with_extension("tmp");
     let write = || {
         disk.create_dir_all(dir)?;

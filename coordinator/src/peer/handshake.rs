@@ -62,6 +62,15 @@ pub(crate) enum PeerRequest {
     Policy { for_witness: bool },
     /// Requests the clients that mode `required` would reject.
     Unauthenticated,
+    /// Requests a chunk of the seed of a server without an ensemble. The chunk at its end is empty.
+    Seed { offset: u64 },
+}
+
+/// Identifies an imported tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SeedId {
+    pub zxid: i64,
+    pub digest: u64,
 }
 
 /// A client's `reconfig`, with the client's identities.
@@ -102,6 +111,9 @@ pub(crate) struct ServerInfo {
     pub config: Config,
     /// Its view of the leader.
     pub leader: ServerId,
+    /// Its imported tree, until it is a member. A version without seeds can't decode a description that has
+    /// one, and so forms no ensemble with this server.
+    pub seed: Option<SeedId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,6 +200,10 @@ impl PeerRequest {
             Self::Announcement { needs_secret } => out.put_slice(&[5, u8::from(*needs_secret)]),
             Self::Policy { for_witness } => out.put_slice(&[6, u8::from(*for_witness)]),
             Self::Unauthenticated => out.put_u8(7),
+            Self::Seed { offset } => {
+                out.put_u8(8);
+                out.put_u64(*offset);
+            }
             Self::Change(change) => {
                 out.put_u8(2);
                 put_change(&mut out, change);
@@ -214,6 +230,7 @@ impl PeerRequest {
             5 => Self::Announcement { needs_secret: reader.flag()? },
             6 => Self::Policy { for_witness: reader.flag()? },
             7 => Self::Unauthenticated,
+            8 => Self::Seed { offset: reader.u64()? },
             _ => return Err(CodecError::Range("a request")),
         };
         reader.end(request)
@@ -285,7 +302,7 @@ impl PeerResponse {
         let mut out = BytesMut::new();
         match self {
             Self::ServerInfo(info) => {
-                out.put_u8(1);
+                out.put_u8(if info.seed.is_some() { 8 } else { 1 });
                 out.put_u64(info.boot);
                 out.put_u128(info.ensemble.raw());
                 out.put_u16(info.server.raw());
@@ -298,6 +315,10 @@ impl PeerResponse {
                 put_config(&mut out, &info.founding);
                 put_config(&mut out, &info.config);
                 out.put_u16(info.leader.raw());
+                if let Some(seed) = info.seed {
+                    out.put_i64(seed.zxid);
+                    out.put_u64(seed.digest);
+                }
             }
             Self::Done => out.put_u8(2),
             Self::Redirect(address) => {
@@ -327,7 +348,7 @@ impl PeerResponse {
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
         let response = match reader.u8()? {
-            1 => Self::ServerInfo(Box::new(ServerInfo {
+            kind @ (1 | 8) => Self::ServerInfo(Box::new(ServerInfo {
                 boot: reader.u64()?,
                 ensemble: EnsembleId::new(reader.u128()?),
                 server: reader.server()?,
@@ -340,6 +361,10 @@ impl PeerResponse {
                 founding: take_config(&mut reader)?,
                 config: take_config(&mut reader)?,
                 leader: reader.server()?,
+                seed: match kind {
+                    8 => Some(SeedId { zxid: reader.u64()?.cast_signed(), digest: reader.u64()? }),
+                    _ => None,
+                },
             })),
             2 => Self::Done,
             3 => Self::Redirect(reader.text()?),
@@ -397,6 +422,7 @@ mod tests {
             PeerRequest::Info,
             PeerRequest::Announcement { needs_secret: true },
             PeerRequest::Policy { for_witness: true },
+            PeerRequest::Seed { offset: 7 },
             PeerRequest::Unauthenticated,
             PeerRequest::Transfer(None),
             PeerRequest::Transfer(Some(server)),
@@ -418,8 +444,11 @@ mod tests {
             founding: Config::founding(vec![member(1)]),
             config: Config::founding(vec![member(1), member(2)]),
             leader: ServerId::new(1),
+            seed: None,
         };
+        let seed = Some(SeedId { zxid: 8, digest: 9 });
         let responses = [
+            PeerResponse::ServerInfo(Box::new(ServerInfo { seed, ..info.clone() })),
             PeerResponse::ServerInfo(Box::new(info)),
             PeerResponse::Done,
             PeerResponse::Redirect("a:2888".to_owned()),

@@ -1,11 +1,12 @@
 //! Incoming peer connections, whose frames and requests go to the driver.
 //!
-//! Until the server belongs to an ensemble, it serves only requests for its description.
+//! Until the server belongs to an ensemble, it serves only requests for its description and its seed.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use loggos_trust::{Mode, PeerTls, SecretOrigin, Subject, Trust};
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream};
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::PeerEvent;
 use super::exchange::SecretExchange;
 use super::framing::{self, FRAME_LIMIT, FramedSocket};
-use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, ServerInfo, Welcome};
+use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, SeedId, ServerInfo, Welcome};
 use crate::client_log::{ClientLog, Reason};
 use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
@@ -38,6 +39,8 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The longest frame of a connection that may send only public requests.
 const UNAUTHENTICATED_FRAME_LIMIT: usize = 16 << 10;
+/// The bytes of a seed in one response, which has a short deadline.
+const SEED_CHUNK: usize = 256 << 10;
 /// The message for a server that lacks the secret.
 pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured ensemble, or has lost its disk, needs the cluster \
      secret: copy the file `secret` from another server's data directory, and start with --secret FILE";
@@ -51,8 +54,8 @@ pub(crate) struct PendingRequest {
 /// The handler of incoming connections.
 #[derive(Clone, Debug)]
 pub(crate) enum ListenerState {
-    /// A server without an ensemble, with its description.
-    Joining(Box<ServerInfo>),
+    /// A server without an ensemble, with its description and the bytes of its seed.
+    Joining { info: Box<ServerInfo>, seed: Bytes },
     /// A running member.
     Member {
         identity: Identity,
@@ -65,10 +68,21 @@ pub(crate) enum ListenerState {
 /// What both listeners share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// It changes once, when the server becomes a member.
+    /// It changes when the server gets a seed, and when it becomes a member.
     pub state: RwLock<ListenerState>,
     pub exchange: Arc<SecretExchange>,
     pub log: ClientLog,
+}
+
+impl ListenerState {
+    /// The state of a server without an ensemble.
+    pub fn joining(info: &ServerInfo, seed: Option<(SeedId, Bytes)>) -> Self {
+        let (id, seed) = seed.unzip();
+        Self::Joining {
+            info: Box::new(ServerInfo { seed: id, ..info.clone() }),
+            seed: seed.unwrap_or_default(),
+        }
+    }
 }
 
 enum End {
@@ -154,6 +168,7 @@ fn is_public(request: &PeerRequest, trust: &Trust) -> bool {
     match request {
         PeerRequest::Announcement { .. } => true,
         PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => false,
+        PeerRequest::Seed { .. } if trust.mode() == Mode::Required => false,
         _ if trust.peer_tls() < PeerTls::Required => true,
         // An open ensemble that made its own secret lets servers join, and gives it to them once they are
         // members.
@@ -202,11 +217,15 @@ async fn handle(request: PeerRequest, shared: &Shared) -> PeerResponse {
 
 async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerResponse {
     let requests = match shared.state.read().clone() {
-        ListenerState::Joining(info) if request == PeerRequest::Info => {
-            return PeerResponse::ServerInfo(info);
-        }
-        ListenerState::Joining(_) => {
-            return PeerResponse::Rejected("this server belongs to no ensemble yet".to_owned());
+        ListenerState::Joining { info, seed } => {
+            return match request {
+                PeerRequest::Info => PeerResponse::ServerInfo(info),
+                PeerRequest::Seed { offset } => {
+                    let start = usize::try_from(offset).unwrap_or(usize::MAX).min(seed.len());
+                    PeerResponse::Data(seed.slice(start..seed.len().min(start + SEED_CHUNK)))
+                }
+                _ => PeerResponse::Rejected("this server belongs to no ensemble yet".to_owned()),
+            };
         }
         ListenerState::Member { requests, .. } => requests,
     };

@@ -91,6 +91,9 @@ impl Membership {
             PeerRequest::Announcement { .. } | PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => {
                 None
             }
+            PeerRequest::Seed { .. } => {
+                respond(response, PeerResponse::Rejected("this server belongs to an ensemble".to_owned()))
+            }
             _ if self.removed => respond(
                 response,
                 PeerResponse::Rejected("this server was removed from its ensemble".to_owned()),
