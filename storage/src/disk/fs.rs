@@ -4,13 +4,13 @@ use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{FallocateFlags, FlockOperation, IFlags, OFlags};
+use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, OFlags};
 use rustix::io::ReadWriteFlags;
 
 use super::{DirEntry, Disk, DiskFile, OpenMode};
@@ -41,12 +41,26 @@ struct Locked {
 impl Disk for FsDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
-        options.read(true).write(!mode.read_only).create(mode.create).truncate(mode.truncate);
+        options
+            .read(true)
+            .write(!mode.read_only)
+            .create(mode.create)
+            .truncate(mode.truncate && !mode.unshared);
         if mode.direct {
             let flags = OFlags::DIRECT | OFlags::DSYNC;
             options.custom_flags(i32::try_from(flags.bits()).unwrap_or(0));
         }
-        Ok(Arc::new(FsFile(options.open(path)?)))
+        let file = options.open(path)?;
+        if mode.unshared {
+            let metadata = file.metadata()?;
+            if metadata.nlink() > 1 {
+                return Err(io::ErrorKind::TooManyLinks.into());
+            }
+            if mode.truncate && metadata.len() > 0 {
+                file.set_len(0)?;
+            }
+        }
+        Ok(Arc::new(FsFile(file)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -74,6 +88,11 @@ impl Disk for FsDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        // The link of a symbolic link would depend on the original's name.
+        Ok(rustix::fs::linkat(CWD, from, CWD, to, AtFlags::SYMLINK_FOLLOW)?)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -261,6 +280,19 @@ mod tests {
         let mut found = vec![0; expected.len()];
         file.read_exact_at(&mut found, 7).expect("reads");
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_file_with_a_second_name_is_not_opened_as_unshared() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (original, link) = (dir.path().join("original"), dir.path().join("link"));
+        fs::write(&original, "kept").expect("written");
+        FsDisk.hard_link(&original, &link).expect("linked");
+        let mode = OpenMode { create: true, truncate: true, unshared: true, ..OpenMode::default() };
+        assert_eq!(FsDisk.open(&link, mode).expect_err("shared").kind(), io::ErrorKind::TooManyLinks);
+        assert_eq!(fs::read(&original).expect("read"), b"kept");
+        fs::remove_file(&original).expect("removed");
+        assert!(FsDisk.open(&link, mode).and_then(|file| file.is_empty()).expect("the only name"));
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub struct OpenMode {
     /// Bypass the page cache, each write durable when it returns (`O_DIRECT | O_DSYNC`). Positions, lengths
     /// and memory must then be multiples of [`DIRECT_ALIGNMENT`].
     pub direct: bool,
+    /// Fail with `TooManyLinks`, and change nothing, if the file has a second name.
+    pub unshared: bool,
 }
 
 /// The alignment of direct I/O in bytes: a page, which every disk accepts.
@@ -95,6 +97,10 @@ pub trait Disk: Debug + Send + Sync {
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// Renames a file or directory, replacing a file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives the file at `from` a second name.
+    fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and all in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;

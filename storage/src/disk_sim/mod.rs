@@ -9,12 +9,12 @@
 //!   successful one, and they may be evicted at once.
 //! - An unreadable sector is an error until it is written again.
 
+mod file;
 mod inode;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::io::{self, IoSlice};
-use std::os::fd::BorrowedFd;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,8 +22,9 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::disk::{DIRECT_ALIGNMENT, DirEntry, Disk, DiskFile, OpenMode};
-use inode::{Inode, SECTOR, sectors, write_into};
+use crate::disk::{DirEntry, Disk, DiskFile, OpenMode};
+use file::SimFile;
+use inode::{Inode, SECTOR};
 
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
@@ -57,6 +58,8 @@ struct State {
     crashed: bool,
     next_inode: u64,
     inodes: BTreeMap<u64, Inode>,
+    /// The inode of each hard link. A link has a number of its own, so that no number has two names.
+    links: BTreeMap<u64, u64>,
     /// Names as processes see them.
     names: BTreeMap<PathBuf, u64>,
     /// Names that are durable.
@@ -74,6 +77,7 @@ impl SimDisk {
             crashed: false,
             next_inode: 0,
             inodes: BTreeMap::new(),
+            links: BTreeMap::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             dirs: std::collections::BTreeSet::new(),
@@ -122,7 +126,7 @@ impl SimDisk {
                 }
             }
         }
-        let kept: Vec<u64> = names.values().copied().collect();
+        let kept: Vec<u64> = names.values().map(|number| state.inode_of(*number)).collect();
         let inodes = kept
             .into_iter()
             .map(|number| {
@@ -146,6 +150,7 @@ impl SimDisk {
             let mut fresh = next.state.lock();
             fresh.next_inode = state.next_inode;
             fresh.inodes = inodes;
+            fresh.links = state.links.clone();
             fresh.names = names.clone();
             fresh.durable_names = names;
             fresh.dirs = state.dirs.clone();
@@ -161,8 +166,9 @@ impl SimDisk {
         let mut state = self.state.lock().clone();
         state.locks.clear();
         (state.faults, state.crashed) = (Faults::default(), false);
-        let State { inodes, names, durable_names, .. } = &mut state;
-        inodes.retain(|number, _| names.values().chain(durable_names.values()).any(|named| named == number));
+        let named = state.names.values().chain(state.durable_names.values());
+        let named: std::collections::BTreeSet<u64> = named.map(|number| state.inode_of(*number)).collect();
+        state.inodes.retain(|number, _| named.contains(number));
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -176,7 +182,8 @@ impl SimDisk {
     /// Every file, with its length.
     pub fn files(&self) -> Vec<(PathBuf, usize)> {
         let state = self.state.lock();
-        let len = |number| state.inodes.get(number).map_or(0, |inode| inode.cache.len());
+        let len =
+            |number: &u64| state.inodes.get(&state.inode_of(*number)).map_or(0, |inode| inode.cache.len());
         state.names.iter().map(|(path, number)| (path.clone(), len(number))).collect()
     }
 
@@ -188,7 +195,7 @@ impl SimDisk {
     /// As [`SimDisk::rot`], for the bits of `mask`.
     pub fn flip(&self, path: &Path, position: usize, mask: u8) {
         let mut state = self.state.lock();
-        if let Some(number) = state.names.get(path).copied()
+        if let Some(number) = state.inode_at(path)
             && let Some(inode) = state.inodes.get_mut(&number)
         {
             for bytes in [&mut inode.cache, &mut inode.platter] {
@@ -204,7 +211,7 @@ impl SimDisk {
     /// Makes the sector at `position` of a file unreadable.
     pub fn break_sector(&self, path: &Path, position: usize) {
         let mut state = self.state.lock();
-        if let Some(number) = state.names.get(path).copied()
+        if let Some(number) = state.inode_at(path)
             && let Some(inode) = state.inodes.get_mut(&number)
         {
             inode.bad.insert(position / SECTOR);
@@ -213,6 +220,19 @@ impl SimDisk {
 }
 
 impl State {
+    fn inode_of(&self, number: u64) -> u64 {
+        self.links.get(&number).copied().unwrap_or(number)
+    }
+
+    fn inode_at(&self, path: &Path) -> Option<u64> {
+        self.names.get(path).map(|number| self.inode_of(*number))
+    }
+
+    fn has_two_names(&self, inode: u64) -> bool {
+        !self.links.is_empty()
+            && self.names.values().filter(|number| self.inode_of(**number) == inode).count() > 1
+    }
+
     /// Counts a step. Fails after the crash, and returns true if the crash interrupts this step.
     fn step(&mut self) -> io::Result<bool> {
         if self.crashed {
@@ -253,8 +273,11 @@ impl State {
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
-        let number = match state.names.get(path) {
-            Some(number) => *number,
+        let number = match state.inode_at(path) {
+            Some(number) if mode.unshared && state.has_two_names(number) => {
+                return Err(io::ErrorKind::TooManyLinks.into());
+            }
+            Some(number) => number,
             None if mode.create
                 && path.parent().is_none_or(|dir| dir == Path::new("/") || state.dirs.contains(dir)) =>
             {
@@ -274,7 +297,7 @@ impl Disk for SimDisk {
             inode.dirty.clear();
         }
         state.unless_crashed(())?;
-        Ok(Arc::new(SimFile { disk: self.clone(), number, direct: mode.direct, path: path.to_owned() }))
+        Ok(Arc::new(SimFile { disk: self.clone(), number, mode, path: path.to_owned() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -295,7 +318,7 @@ impl Disk for SimDisk {
         let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let below = state.names.range(path.to_owned()..).take_while(|(file, _)| file.starts_with(path));
         let files = below.filter(|(file, _)| file.parent() == Some(path)).map(|(file, number)| {
-            let len = state.inodes.get(number).map_or(0, |inode| inode.cache.len() as u64);
+            let len = state.inodes.get(&state.inode_of(*number)).map_or(0, |inode| inode.cache.len() as u64);
             DirEntry { name: name(file), is_dir: false, len, modified: 0 }
         });
         let dirs = state.dirs.iter().filter(|dir| dir.parent() == Some(path));
@@ -319,8 +342,12 @@ impl Disk for SimDisk {
             .collect();
         state.names.retain(|path, _| path.strip_prefix(from).is_err());
         state.names.extend(moved);
-        if state.dirs.remove(from) {
-            state.dirs.insert(to.to_owned());
+        if state.dirs.contains(from) {
+            let renamed = |dir: PathBuf| match dir.strip_prefix(from) {
+                Ok(rest) => to.components().chain(rest.components()).collect(),
+                Err(_) => dir.clone(),
+            };
+            state.dirs = std::mem::take(&mut state.dirs).into_iter().map(renamed).collect();
             // Renaming a directory moves its contents atomically.
             let below: Vec<_> =
                 state.durable_names.keys().filter(|path| path.starts_with(from)).cloned().collect();
@@ -331,6 +358,16 @@ impl Disk for SimDisk {
                 }
             }
         }
+        state.unless_crashed(())
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.step()?;
+        let (inode, number) = (state.inode_at(from).ok_or(io::ErrorKind::NotFound)?, state.next_inode);
+        state.next_inode += 1;
+        state.links.insert(number, inode);
+        state.names.insert(to.to_owned(), number);
         state.unless_crashed(())
     }
 
@@ -396,171 +433,5 @@ struct SimLock {
 impl Drop for SimLock {
     fn drop(&mut self) {
         self.disk.state.lock().locks.remove(&self.path);
-    }
-}
-
-#[derive(Debug)]
-struct SimFile {
-    disk: SimDisk,
-    number: u64,
-    direct: bool,
-    path: PathBuf,
-}
-
-impl SimFile {
-    /// Writes the cache; only a sync promises that it is on the platter then.
-    fn write_back(&self, is_sync: bool) -> io::Result<()> {
-        let mut state = self.disk.state.lock();
-        let state = &mut *state;
-        let is_failed = state.faults.is_failed && !state.crashed;
-        let crashes = !is_failed && state.step()?;
-        let fails = is_failed || state.faults.fail_sync_at == Some(state.steps);
-        let is_full = state.happens(state.faults.full_sync_in);
-        let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
-        if crashes {
-            inode.platter = inode.survivors(&mut state.rng);
-            inode.dirty.clear();
-            return state.unless_crashed(());
-        }
-        if fails {
-            inode.lose(false);
-            return Err(io::Error::other(format!("the disk failed under {}", self.path.display())));
-        }
-        if is_full && !inode.dirty.is_empty() {
-            inode.lose(state.rng.random_bool(0.5));
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        if is_sync {
-            inode.sync();
-        }
-        Ok(())
-    }
-
-    fn with<T>(&self, work: impl FnOnce(&mut Inode) -> T) -> io::Result<T> {
-        let mut state = self.disk.state.lock();
-        state.unless_crashed(())?;
-        let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
-        Ok(work(inode))
-    }
-}
-
-impl DiskFile for SimFile {
-    fn len(&self) -> io::Result<u64> {
-        self.with(|inode| inode.cache.len() as u64)
-    }
-
-    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        self.with(|inode| {
-            let position = position as usize;
-            let rest = inode.cache.get(position..).unwrap_or_default();
-            let mut read = rest.len().min(buffer.len());
-            if read > 0
-                && let Some(bad) = inode.bad.range(sectors(position, read)).next()
-            {
-                // The bytes before the bad sector are returned.
-                read = (bad * SECTOR).saturating_sub(position);
-                if read == 0 {
-                    return Err(io::Error::from_raw_os_error(libc::EIO));
-                }
-            }
-            buffer[..read].copy_from_slice(&rest[..read]);
-            Ok(read)
-        })?
-    }
-
-    fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
-        let whole = parts.iter().map(|part| &**part).collect::<Vec<_>>().concat();
-        let position = position as usize;
-        let mut state = self.disk.state.lock();
-        let state = &mut *state;
-        let crashes = state.step()?;
-        let used = state.used();
-        let is_full = state.happens(state.faults.full_write_in);
-        let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
-        if is_full && !crashes {
-            let part = state.rng.random_range(0..whole.len().div_ceil(SECTOR).max(1)) * SECTOR;
-            inode.write(position, &whole[..part]);
-            if self.direct {
-                inode.sync();
-            }
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let growth = (position + whole.len()).saturating_sub(inode.used()) as u64;
-        if growth > 0 && state.faults.capacity.is_some_and(|capacity| used + growth > capacity) {
-            // A part of it may have fitted.
-            let existing = inode.cache.len().saturating_sub(position).min(whole.len());
-            let part = state.rng.random_range(0..=existing);
-            inode.write(position, &whole[..part]);
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let others = std::mem::take(&mut inode.dirty);
-        inode.write(position, &whole);
-        if self.direct {
-            assert!(
-                position.is_multiple_of(SECTOR) && whole.len().is_multiple_of(SECTOR),
-                "direct writes are aligned"
-            );
-            for (index, sector) in whole.chunks(SECTOR).enumerate() {
-                if !crashes || state.rng.random_bool(0.5) {
-                    write_into(&mut inode.platter, position + index * SECTOR, sector);
-                }
-            }
-            // Nothing of it waits in a cache.
-            inode.dirty.clear();
-            if crashes {
-                inode.cache = inode.platter.clone();
-            }
-        }
-        inode.dirty.extend(others);
-        state.unless_crashed(())
-    }
-
-    fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        let sizes = [position as usize, bytes.len(), bytes.as_ptr().addr()];
-        assert!(sizes.iter().all(|size| size.is_multiple_of(DIRECT_ALIGNMENT)), "direct writes are aligned");
-        // The disk's own cache loses and reorders writes as the page cache does.
-        self.write_all_at(&[IoSlice::new(bytes)], position)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut state = self.disk.state.lock();
-        state.step()?;
-        if let Some(inode) = state.inodes.get_mut(&self.number) {
-            let before = inode.cache.len();
-            inode.reserved = 0;
-            inode.cache.resize(len as usize, 0);
-            // A truncated range reads as zeros if the file grows again.
-            inode.dirty.extend(sectors(before.min(len as usize), before.abs_diff(len as usize)));
-        }
-        state.unless_crashed(())
-    }
-
-    fn reserve(&self, position: u64, len: u64) -> io::Result<()> {
-        let mut state = self.disk.state.lock();
-        state.unless_crashed(())?;
-        let (used, capacity) = (state.used(), state.faults.capacity);
-        let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
-        let growth = (position + len).saturating_sub(inode.used() as u64);
-        if growth > 0 && capacity.is_some_and(|capacity| used + growth > capacity) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        inode.reserved = inode.reserved.max((position + len) as usize);
-        Ok(())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.write_back(true)
-    }
-
-    fn write_out(&self, _len: u64) -> io::Result<()> {
-        self.write_back(false)
-    }
-
-    fn is_cached(&self, _position: u64, _len: u64) -> Option<bool> {
-        Some(true)
-    }
-
-    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        None
     }
 }
