@@ -185,6 +185,11 @@ impl Index {
         (self.stored, self.sealed, self.checked) = (0, true, true);
     }
 
+    /// The entries that only memory has.
+    pub(super) fn into_unstored(self) -> Vec<IndexEntry> {
+        self.tail
+    }
+
     pub(super) const fn is_sealed(&self) -> bool {
         self.sealed
     }

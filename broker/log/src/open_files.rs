@@ -6,16 +6,23 @@
 //! a file that no process has open; if that sync fails, no later one is trusted (rule 12 of
 //! docs/decisions/0006). So a closed file is synced, and is never opened again for a sync: retention may have
 //! removed it.
+//!
+//! A file with a second name, such as a segment that Kafka still has, is opened for reading only. A write
+//! first replaces it by a copy (docs/decisions/0036).
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors};
+use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors, read_lossy};
 use loggos_storage::write_behind::WriteBehind;
 use parking_lot::Mutex;
+
+/// The extension of a shared file's copy, until it replaces that.
+pub(super) const COPY_EXTENSION: &str = "copy";
+const COPY_BYTES: u64 = 1 << 20;
 
 /// Runs work that waits for the disk, so that the other tasks of the calling thread don't wait with it.
 pub type RunBlocking = fn(&mut dyn FnMut());
@@ -39,6 +46,8 @@ pub(super) struct SegmentFile {
     /// makes the length that a sync has noted wrong.
     syncing: Mutex<()>,
     used: AtomicBool,
+    /// Whether the open file is read-only, because it has a second name or another owner.
+    is_shared: AtomicBool,
     len: AtomicU64,
     synced: AtomicU64,
     /// The writeback of the bytes before this has begun.
@@ -138,6 +147,7 @@ impl SegmentFile {
             slot: Mutex::new(None),
             syncing: Mutex::new(()),
             used: AtomicBool::new(false),
+            is_shared: AtomicBool::new(false),
             len: AtomicU64::new(len),
             synced: AtomicU64::new(len),
             written_back: AtomicU64::new(len),
@@ -159,10 +169,65 @@ impl SegmentFile {
         self.len.load(Ordering::Acquire)
     }
 
-    /// The open file. It stays open as long as the caller keeps it: a writer keeps it until it has recorded
-    /// its write.
+    /// The open file, for reading. It stays open as long as the caller keeps it.
     pub(super) fn open(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_as(OpenMode::default())
+    }
+
+    /// The open file, for the log's writer, which keeps it until it has recorded its write.
+    pub(super) fn open_to_write(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
+        self.open_unshared(self.len())
+    }
+
+    /// Opens the file; a shared one is replaced by a copy of its first `len` bytes.
+    fn open_unshared(self: &Arc<Self>, len: u64) -> io::Result<Arc<WriteBehind>> {
+        let file = self.open()?;
+        if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
+    }
+
+    /// Whether it was shared when it was last opened.
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared.load(Ordering::Acquire)
+    }
+
+    fn unshare(&self, shared: &WriteBehind, len: u64) -> io::Result<Arc<WriteBehind>> {
+        let (disk, temporary) = (self.disk(), self.path.with_extension(COPY_EXTENSION));
+        let replace = || -> io::Result<Arc<dyn DiskFile>> {
+            let copy =
+                self.open_own(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+            let len = len.min(shared.len()?);
+            for position in (0..len).step_by(COPY_BYTES as usize) {
+                let mut bytes = vec![0; COPY_BYTES.min(len - position) as usize];
+                read_lossy(shared, &mut bytes, position)?;
+                copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
+            }
+            copy.sync_data()?;
+            disk.rename(&temporary, &self.path)?;
+            // No later sync of the copy would make its name durable.
+            self.path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))?;
+            Ok(copy)
+        };
+        let copy = Arc::new(WriteBehind::new(replace().inspect_err(|_| drop(disk.remove_file(&temporary)))?));
+        *self.slot.lock() = Some(Arc::clone(&copy));
+        self.is_shared.store(false, Ordering::Release);
+        Ok(copy)
+    }
+
+    /// Opens a file for writing, unless it is shared. One that is to be empty only loses this name.
+    fn open_own(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let mode = OpenMode { unshared: true, ..mode };
+        match self.files.open(path, mode) {
+            Err(error) if mode.truncate && error.kind() == io::ErrorKind::TooManyLinks => {
+                self.disk().remove_file(path)?;
+                self.files.open(path, mode)
+            }
+            opened => opened,
+        }
+    }
+
+    /// As [`OpenFiles::blocking`].
+    pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.files.blocking(work)
     }
 
     /// Creates the file, empty.
@@ -180,7 +245,16 @@ impl SegmentFile {
         if let Some(file) = &*slot {
             return Ok(Arc::clone(file));
         }
-        let opened = Arc::new(WriteBehind::new(self.files.open(&self.path, mode)?));
+        let opened = self.open_own(&self.path, mode);
+        // A link keeps its owner after Kafka has deleted its own name.
+        let is_shared = opened.as_ref().is_err_and(|error| {
+            !mode.create
+                && matches!(error.kind(), io::ErrorKind::TooManyLinks | io::ErrorKind::PermissionDenied)
+        });
+        let read_only = OpenMode { read_only: true, ..OpenMode::default() };
+        let opened = if is_shared { self.files.open(&self.path, read_only) } else { opened };
+        let opened = Arc::new(WriteBehind::new(opened?));
+        self.is_shared.store(is_shared, Ordering::Release);
         *slot = Some(Arc::clone(&opened));
         self.files.queue.lock().push_back(Arc::downgrade(self));
         Ok(opened)
@@ -234,7 +308,7 @@ impl SegmentFile {
     }
 
     pub(super) fn truncate(self: &Arc<Self>, len: u64) -> io::Result<()> {
-        let file = self.open()?;
+        let file = self.open_unshared(len)?;
         let _syncing = self.syncing.lock();
         self.len.store(len, Ordering::Release);
         file.set_len(len)?;
@@ -337,7 +411,6 @@ impl SegmentFile {
 mod tests {
     use super::*;
     use loggos_storage::disk::FsDisk;
-    use std::io::IoSlice;
 
     fn descriptors_in(dir: &Path) -> usize {
         let open = std::fs::read_dir("/proc/self/fd").expect("our descriptors");

@@ -158,6 +158,30 @@ impl Log {
     }
 }
 
+/// Writes the files of a new log, without a sync. Returns what its checkpoint records of `producers`.
+pub(super) fn create(
+    disk: &dyn Disk,
+    dir: &Path,
+    producers: &mut Producers,
+) -> io::Result<(Vec<(ProducerId, InlineProducer)>, Option<FileId>)> {
+    let write = |name: String, content: &[u8]| {
+        let file = disk.open(&dir.join(name), OpenMode { create: true, ..OpenMode::default() })?;
+        file.write_all_at(&[IoSlice::new(content)], 0)
+    };
+    let mut files = ProducerFiles::default();
+    while let Some(entries) = producers.aborted_to_spill().map(<[_]>::to_vec) {
+        let content = producers::encode_aborted(&entries);
+        let id = files.next_id(&content);
+        write(file_name(id, ABORTED_SUFFIX), &content)?;
+        producers.spilled(&entries, id);
+    }
+    let recorded = files.record(producers);
+    if let Some((id, content)) = files.snapshot.zip(files.unwritten) {
+        write(file_name(id, SNAPSHOT_SUFFIX), &content)?;
+    }
+    Ok(recorded)
+}
+
 /// Loads the snapshot that a checkpoint names. If it is lost, the result needs a rebuild.
 pub(super) fn load(disk: &dyn Disk, dir: &Path, id: FileId) -> Result<Producers, LogError> {
     let content = read_file(disk, &dir.join(file_name(id, SNAPSHOT_SUFFIX)), id)?;

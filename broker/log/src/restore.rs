@@ -341,6 +341,11 @@ impl Recovering {
             if let Some(segment) = self.segment(base).cloned() {
                 let mut scanner = Scanner::new(&segment, segment.len());
                 while self.end < upto {
+                    if self.is_adopted && Some(self.end) == next && segment.may_end_at(self.location.1) {
+                        // The rest of the file is Kafka's.
+                        segment.end_at(self.location.1);
+                        break;
+                    }
                     let found = if self.is_suspect() {
                         scanner.next_intact(self.location.1, self.end..next.unwrap_or(UNLIMITED))
                     } else {
@@ -480,13 +485,23 @@ impl Recovering {
     fn compare_with_checkpoint(&mut self) -> io::Result<()> {
         for pair in self.segments.windows(2) {
             let mut listed = self.closed.range(pair[0].base..pair[1].base);
-            let is_same = listed.next().is_none_or(|(base, len)| {
-                *base == pair[0].base && len.is_none_or(|len| len == pair[0].len()) && listed.next().is_none()
-            });
-            if is_same {
-                continue;
+            let Some((base, len)) = listed.next() else { continue };
+            let (file_len, interval) = (pair[0].len(), TopicConfig::default().index_interval_bytes);
+            let len = len.unwrap_or(file_len);
+            if *base == pair[0].base && listed.next().is_none() && len <= file_len {
+                if len == file_len {
+                    continue;
+                }
+                // Kafka appends to an imported segment when it starts again.
+                pair[0].end_at(len);
+                if pair[0].ends_at(pair[1].base, interval).unwrap_or(false) {
+                    continue;
+                }
+                pair[0].end_at(file_len);
+                // The lookup may have indexed the shorter file. The next one reports what fails here.
+                let _ = pair[0].rebuild(interval, true);
             }
-            match pair[0].ends_at(pair[1].base, TopicConfig::default().index_interval_bytes) {
+            match pair[0].ends_at(pair[1].base, interval) {
                 Ok(true) => {}
                 Err(error) if !is_corruption(&error) => return Err(error),
                 _ => drop(self.integrity.reported.insert(pair[0].base)),

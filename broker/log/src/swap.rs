@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{DirEntry, Disk};
 
+use crate::open_files::COPY_EXTENSION;
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, file_name};
 
 pub(super) const CLEANED_SUFFIX: &str = ".cleaned";
@@ -27,7 +28,7 @@ fn offsets_of(name: &str) -> Option<Range<Offset>> {
     Some(base_of(base, "")?..base_of(end, SWAP_SUFFIX)?)
 }
 
-fn base_of(name: &str, suffix: &str) -> Option<Offset> {
+pub(super) fn base_of(name: &str, suffix: &str) -> Option<Offset> {
     let base = Offset::new(name.strip_suffix(suffix)?.parse().ok()?);
     (file_name(base, suffix) == name).then_some(base)
 }
@@ -54,7 +55,8 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> 
     let entries = disk.list(dir)?;
     let mut has_swapped = false;
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
-        if base_of(&entry.name, CLEANED_SUFFIX).is_some() {
+        let copy_of = entry.name.strip_suffix(COPY_EXTENSION).and_then(|name| base_of(name, "."));
+        if base_of(&entry.name, CLEANED_SUFFIX).or(copy_of).is_some() {
             disk.remove_file(&dir.join(&entry.name))?;
         } else if let Some(offsets) = offsets_of(&entry.name) {
             complete(disk, dir, &offsets)?;

@@ -44,6 +44,11 @@ impl Log {
             "{}: a truncation at {end} extends the log",
             self.id()
         );
+        let kept = self.segments.read().iter().find(|kept| kept.base == segment && position > 0).cloned();
+        if let Some(kept) = kept {
+            // Before the journal has the truncation, because a copy may find the disk full.
+            kept.unshare().map_err(|error| LogError::io("copy", kept.path(), error))?;
+        }
         let lsn =
             self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
         writer.unflushed.reset(lsn, end);

@@ -1,45 +1,44 @@
 //! Turns Kafka's partition directories into a log directory (docs/decisions/0036). Kafka's files are only
 //! read. [`list`] finds the partitions, [`import`] writes the directory, and [`Batches`] reads internal logs.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | the new directory, which appears as a whole |
+//! | `formats` | Kafka's small files (pure) |
+//! | `source` | which partitions and segments Kafka's directories hold |
+//! | `batches` | reading segments; what is a torn tail, and what is corruption |
+//! | `indexes` | what Kafka's indexes say of a segment, so that it needn't be read |
+//! | `survey` | a partition's segments, epochs and producers |
+//! | `partition` | linking and copying them |
 
+mod batches;
 mod error;
+mod formats;
+mod indexes;
+mod partition;
+mod source;
+mod survey;
 
-use std::path::{Path, PathBuf};
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::{
-    BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicName,
-};
-use loggos_storage::disk::Disk;
+use loggos_protocol::ids::{BrokerId, Timestamp, TopicId};
+use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::journal::Lsn;
 
+use crate::checkpoint::Checkpoint;
+use crate::segment::INDEX_SUFFIX;
+use crate::{LogId, replica_dir};
+pub use batches::Batches;
 pub use error::ImportError;
+pub use partition::{Imported, ImportedTransaction};
+pub use source::{KafkaLogDir, KafkaPartition, list};
 
-/// A partition directory of Kafka's, with its entries in the checkpoint files; 0 where it has none.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KafkaPartition {
-    pub topic: TopicName,
-    pub partition: PartitionId,
-    /// From `partition.metadata`, which Kafka writes since 2.8.
-    pub topic_id: Option<TopicId>,
-    pub dir: PathBuf,
-    pub log_start: Offset,
-    pub high_watermark: Offset,
-    /// Kafka has synced the offsets before it.
-    pub recovery_point: Offset,
-    /// Kafka's cleaner has compacted the offsets before it.
-    pub first_dirty: Offset,
-    /// Whether offsets may be missing anywhere, so that all of it is read. [`list`] sets it if the cleaner has
-    /// run here; the caller adds the topics whose `cleanup.policy` has `compact`.
-    pub is_compacted: bool,
-}
-
-/// What one of Kafka's `log.dirs` holds.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KafkaLogDir {
-    /// With the internal topics, and with `__cluster_metadata-0` if it is here.
-    pub partitions: Vec<KafkaPartition>,
-    /// The `-delete`, `-future` and `-stray` directories, which are no replicas.
-    pub skipped: Vec<PathBuf>,
-}
+/// The broker's identity, in the form that names no incarnation.
+const IDENTITY_FILE: &str = "broker.json";
+/// Partitions that are imported at once. Concurrent syncs share the file system's commits.
+const THREADS: usize = 8;
 
 /// The broker whose directory is written.
 #[derive(Clone, Debug)]
@@ -53,40 +52,6 @@ pub struct Import {
     pub now: Timestamp,
 }
 
-/// A transaction with records in a partition, and no marker there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ImportedTransaction {
-    pub producer_id: ProducerId,
-    pub producer_epoch: ProducerEpoch,
-    pub first_offset: Offset,
-}
-
-/// A partition as it was imported.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Imported {
-    pub start: Offset,
-    pub end: Offset,
-    /// The partition's next leader epoch must be above it.
-    pub last_epoch: Option<LeaderEpoch>,
-    pub open_transactions: Vec<ImportedTransaction>,
-    /// The highest one with state in the partition.
-    pub highest_producer_id: Option<ProducerId>,
-    /// The highest coordinator epoch of a producer's last marker. A lower one is fenced.
-    pub highest_coordinator_epoch: Option<i32>,
-    pub linked_bytes: u64,
-    pub copied_bytes: u64,
-    /// The torn tail of an unclean shutdown, which Kafka would truncate too.
-    pub torn_bytes: u64,
-}
-
-/// Lists one of Kafka's log directories.
-///
-/// # Errors
-/// The disk's, and a checkpoint file that is corrupt or of an unknown version.
-pub fn list(_disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError> {
-    Err(ImportError::Occupied { path: log_dir.to_owned() })
-}
-
 /// Writes the broker directory `target`, with its identity, and returns the partitions in the order given.
 /// `target` must be absent or empty. It appears complete and synced, or not at all, and may be renamed.
 /// `progress` gets the number of partitions that are done.
@@ -96,43 +61,104 @@ pub fn list(_disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError
 /// # Errors
 /// The disk's, and input that is corrupt, tiered, or of an unknown or old format.
 pub fn import(
-    _disk: &dyn Disk,
+    disk: &dyn Disk,
     target: &Path,
-    _import: &Import,
-    _progress: &(dyn Fn(usize) + Sync),
+    import: &Import,
+    progress: &(dyn Fn(usize) + Sync),
 ) -> Result<Vec<Imported>, ImportError> {
-    Err(ImportError::Occupied { path: target.to_owned() })
+    let failed = ImportError::io("create", target);
+    if disk.exists(target).map_err(&failed)? && !disk.list(target).map_err(&failed)?.is_empty() {
+        return Err(ImportError::Occupied { path: target.to_owned() });
+    }
+    let mut name = target.file_name().unwrap_or_default().to_owned();
+    name.push(".importing");
+    let staging = target.with_file_name(name);
+    if disk.exists(&staging).map_err(&failed)? {
+        disk.remove_dir_all(&staging).map_err(&failed)?;
+    }
+    let staged = disk.create_dir_all(&staging).map_err(&failed).and_then(|()| {
+        let imported = write(disk, &staging, import, progress)?;
+        disk.rename(&staging, target).map_err(&failed)?;
+        Ok(imported)
+    });
+    let imported = staged.inspect_err(|_| drop(disk.remove_dir_all(&staging)))?;
+    let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    disk.sync_dir(parent).map_err(&failed).inspect_err(|_| {
+        let _ = disk.rename(target, &staging).and_then(|()| disk.remove_dir_all(&staging));
+    })?;
+    Ok(imported)
 }
 
-/// The batches of Kafka's files in order, control batches included, with their checksums verified. It ends at
-/// a torn tail, and after the first error.
-#[derive(Debug)]
-pub struct Batches<'a> {
-    _disk: &'a dyn Disk,
+fn write(
+    disk: &dyn Disk,
+    dir: &Path,
+    import: &Import,
+    progress: &(dyn Fn(usize) + Sync),
+) -> Result<Vec<Imported>, ImportError> {
+    // A simulation stays deterministic.
+    let threads = if disk.real_path(dir).is_some() { THREADS } else { 1 };
+    let done = AtomicUsize::new(0);
+    let written = in_parallel(threads, &import.partitions, |(topic_id, source)| {
+        let incarnation = import.now.raw().unsigned_abs();
+        let id = LogId {
+            topic_id: *topic_id,
+            topic: source.topic.clone(),
+            partition: source.partition,
+            incarnation,
+        };
+        let path = replica_dir::create(disk, dir, &id)
+            .map_err(ImportError::io("create a replica for", &source.dir))?;
+        let written = partition::write(disk, source, (&id, &path), import.copies, import.now)?;
+        progress(done.fetch_add(1, Ordering::Relaxed) + 1);
+        Ok((path, written))
+    })?;
+    // After all writes, so that the first sync commits the names and lengths of all files.
+    in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(ImportError::io("sync", path)))?;
+    let (records, imported) = written.into_iter().map(|(_, written)| written).unzip();
+    let identity = serde_json::json!({ "broker_id": import.broker_id, "cluster_id": import.cluster_id });
+    let finish = || {
+        let file = disk.open(&dir.join(IDENTITY_FILE), OpenMode { create: true, ..OpenMode::default() })?;
+        file.write_all_at(&[IoSlice::new(identity.to_string().as_bytes())], 0)?;
+        file.sync_data()?;
+        Checkpoint::new(Lsn::default(), records).write(disk, dir)
+    };
+    finish().map_err(ImportError::io("write a checkpoint in", dir))?;
+    Ok(imported)
 }
 
-impl<'a> Batches<'a> {
-    /// Those of a partition directory that end after offset `from`.
-    ///
-    /// # Errors
-    /// The disk's.
-    pub fn of_dir(_disk: &'a dyn Disk, dir: &Path, _from: Offset) -> Result<Self, ImportError> {
-        Err(ImportError::Occupied { path: dir.to_owned() })
+/// Syncs a replica's directory. That includes the links, because Kafka may have left them in the page cache.
+fn sync(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    for entry in disk.list(dir)?.iter().filter(|entry| !entry.name.ends_with(INDEX_SUFFIX) && entry.len > 0) {
+        disk.open(&dir.join(&entry.name), source::read_only())?.sync_data()?;
     }
-
-    /// Those of one file that must be complete, such as a KRaft snapshot.
-    ///
-    /// # Errors
-    /// The disk's.
-    pub fn of_file(_disk: &'a dyn Disk, path: &Path) -> Result<Self, ImportError> {
-        Err(ImportError::Occupied { path: path.to_owned() })
-    }
+    disk.sync_dir(dir)
 }
 
-impl Iterator for Batches<'_> {
-    type Item = Result<Batch, ImportError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        None
-    }
+/// Maps `items` in order, and stops at an error.
+fn in_parallel<T: Sync, R: Send>(
+    threads: usize,
+    items: &[T],
+    work: impl Fn(&T) -> Result<R, ImportError> + Sync,
+) -> Result<Vec<R>, ImportError> {
+    let (next, results) = (AtomicUsize::new(0), parking_lot::Mutex::new(Vec::new()));
+    let run = || {
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            let Some(result) = items.get(at).map(&work) else { return };
+            if result.is_err() {
+                next.fetch_max(items.len(), Ordering::Relaxed);
+            }
+            results.lock().push((at, result));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 1..threads.min(items.len()) {
+            // Fewer threads do the same work.
+            let _ = std::thread::Builder::new().name("import".to_owned()).spawn_scoped(scope, run);
+        }
+        run();
+    });
+    let mut results = results.into_inner();
+    results.sort_by_key(|(at, _)| *at);
+    results.into_iter().map(|(_, result)| result).collect()
 }

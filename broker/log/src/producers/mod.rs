@@ -25,6 +25,7 @@ use loggos_protocol::ids::{Offset, ProducerId, Sequence, Timestamp};
 pub use aborted::AbortedTransaction;
 pub(super) use aborted::{AbortedIndex, FileId};
 pub(super) use snapshot::{InlineProducer, decode_aborted, encode_aborted};
+pub(super) use state::NO_SEQUENCE;
 pub use state::precedes;
 pub use state::{
     BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, SequenceError,
@@ -93,6 +94,18 @@ impl Producers {
         header.has_producer() && !is_fenced && precedes(expected, header.base_sequence)
     }
 
+    /// Replaces the states by those that another log had at offset `end`.
+    pub(super) fn adopt(&mut self, states: BTreeMap<ProducerId, ProducerState>, end: Offset) {
+        self.unstable = states.values().filter_map(ProducerState::first_offset).collect();
+        self.unreplicated.clear();
+        (self.states, self.undoable_from, self.is_saved) = (states, end, false);
+    }
+
+    /// Adds an aborted transaction of another log's index, whose marker is after all known ones.
+    pub(super) fn adopt_aborted(&mut self, aborted: AbortedTransaction) {
+        self.aborted.recent.push(aborted);
+    }
+
     /// Checks a client's batch. An unknown producer, new or expired, may begin with any sequence, as in
     /// Kafka.
     ///
@@ -152,7 +165,7 @@ impl Producers {
         if let Some(first_offset) = undo.first_offset().filter(|_| !marker.committed) {
             self.aborted.recent.push(AbortedTransaction { producer_id, first_offset, last_offset: offset });
         }
-        let unknown = || ProducerState { next_sequence: state::NO_SEQUENCE, ..ProducerState::default() };
+        let unknown = || ProducerState { next_sequence: NO_SEQUENCE, ..ProducerState::default() };
         self.states.entry(producer_id).or_insert_with(unknown).end_transaction(marker, offset, now);
         self.unreplicated.push_back(undo);
         if self.unreplicated.len() > UNREPLICATED_MAX {

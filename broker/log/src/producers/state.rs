@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const BATCHES_KEPT: usize = 5;
 
 /// The next sequence of a producer of which the log has only markers: its batches may have been deleted.
-pub(super) const NO_SEQUENCE: Sequence = Sequence::new(-1);
+pub(crate) const NO_SEQUENCE: Sequence = Sequence::new(-1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchMetadata {

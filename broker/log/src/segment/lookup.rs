@@ -7,6 +7,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::batch::{Batch, BatchHeader, Decompressed, HEADER_LEN};
 use loggos_protocol::ids::{Offset, Timestamp};
@@ -17,6 +18,8 @@ use crate::index::{Index, IndexEntry, is_before};
 
 /// How much is read at once while looking for a batch.
 const WALK_BYTES: usize = 32 << 10;
+/// A lookup that walks this far beyond the index interval has the index rebuilt. An import writes few entries.
+const WALK_BYTES_MAX: u64 = 1 << 20;
 
 /// A segment's index and timestamps.
 #[derive(Debug)]
@@ -97,7 +100,16 @@ impl Segment {
     /// The batch that contains `offset`, or the first one after it.
     pub(crate) fn find(&self, offset: Offset, end: u64, interval: u64) -> io::Result<Option<BatchPosition>> {
         let from = self.hint(interval, self.is_upto(offset))?;
-        self.first_where(u64::from(from.position), end, |located| Ok(located.header.last_offset() >= offset))
+        let from = u64::from(from.position);
+        let found = self.first_where(from, end, |located| Ok(located.header.last_offset() >= offset))?;
+        if found.is_some_and(|found| found.position - from > interval.saturating_add(WALK_BYTES_MAX))
+            && self.index.lock().index.is_sealed()
+            && !self.is_reindexed.swap(true, Ordering::Relaxed)
+            && let Err(error) = self.file.blocking(|| self.rebuild(interval, true))
+        {
+            tracing::debug!(%error, path = %self.index_path.display(), "can't rebuild a sparse index");
+        }
+        Ok(found)
     }
 
     /// Like [`Segment::find`], but skips batches without a record from `offset` on.

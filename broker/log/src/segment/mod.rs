@@ -11,7 +11,7 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use loggos_protocol::batch::Batch;
@@ -24,8 +24,7 @@ use crate::open_files::{OpenFiles, SegmentFile};
 use crate::policy::SegmentFacts;
 pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, Scanner};
-use lookup::Indexed;
-pub(super) use lookup::{BatchPosition, is_corruption};
+pub(super) use lookup::{BatchPosition, Indexed, is_corruption};
 
 pub(super) const LOG_SUFFIX: &str = ".log";
 pub(super) const INDEX_SUFFIX: &str = ".index";
@@ -52,6 +51,8 @@ pub(super) struct Segment {
     /// What a survey has found corrupt or missing, in order. Lookups and reads skip it.
     pub holes: Mutex<Vec<Hole>>,
     gaps_before: AtomicI64,
+    /// Whether a long walk has had the index rebuilt.
+    is_reindexed: AtomicBool,
     /// It is known to have no records before this offset.
     pub erased_before: AtomicI64,
 }
@@ -148,6 +149,7 @@ impl Segment {
             empty_pairs: Mutex::default(),
             holes: Mutex::default(),
             gaps_before: AtomicI64::new(0),
+            is_reindexed: AtomicBool::new(false),
             erased_before: AtomicI64::new(0),
         }
     }
@@ -168,6 +170,22 @@ impl Segment {
         Ok(self.file.open()?)
     }
 
+    /// Whether its file, which must have been read, may go on after `len` because it was imported.
+    pub(super) fn may_end_at(&self, len: u64) -> bool {
+        let mut index = Index::trust_sealed(self.index_path.clone());
+        len < self.len() && (self.file.is_shared() || index.last_where(self.disk(), len, |_| false).is_ok())
+    }
+
+    /// Replaces a shared file by a copy.
+    pub(super) fn unshare(&self) -> io::Result<()> {
+        self.file.open_to_write().map(drop)
+    }
+
+    /// Sets where it ends in its file, to which Kafka may have appended. The file stays as it is.
+    pub(super) fn end_at(&self, len: u64) {
+        self.file.set_synced(len);
+    }
+
     /// Replaces a file that was removed from outside by an empty one.
     pub(super) fn create_if_removed(&self) -> io::Result<()> {
         match self.file.open() {
@@ -179,7 +197,7 @@ impl Segment {
     /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
     pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
         self.file.check()?;
-        let file = self.file.open()?;
+        let file = self.file.open_to_write()?;
         let (position, len) = (self.len(), piece.batch.len() as u64);
         let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
         if position + len > self.reserved.load(Ordering::Relaxed) {
@@ -214,7 +232,11 @@ impl Segment {
     /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct
     /// write in flight.
     pub(super) fn reserve_ahead(&self, bytes: u64) {
-        let _ = self.file().and_then(|file| self.reserve(file.as_ref(), self.len() + bytes));
+        if let Ok(file) = self.file()
+            && !self.file.is_shared()
+        {
+            let _ = self.reserve(file.as_ref(), self.len() + bytes);
+        }
     }
 
     /// Moves the appends that wait for a direct write into the page cache.
@@ -263,7 +285,7 @@ impl Segment {
         let file = self.file()?;
         self.file.check()?;
         self.drain()?;
-        if self.reserved.swap(0, Ordering::Relaxed) > 0 {
+        if self.reserved.swap(0, Ordering::Relaxed) > 0 && !self.file.is_shared() {
             // Gives back what was reserved beyond the end.
             file.set_len(self.len())?;
         }
@@ -330,7 +352,7 @@ impl Segment {
     /// disk, and the next sync would succeed without writing it.
     pub(super) fn restore(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
         // It stays open until it counts as unsynced.
-        let file = self.file()?;
+        let file = self.file.open_to_write()?;
         file.write_all_at(&[IoSlice::new(bytes)], position)?;
         self.file.written_again(position, position + bytes.len() as u64);
         Ok(())

@@ -1,0 +1,253 @@
+//! Reads Kafka's segments. After a crash, the last one may end in a torn batch. Anything else that is no intact
+//! batch is an error, except for the zeros of a preallocated file.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC};
+use loggos_protocol::ids::Offset;
+use loggos_storage::disk::{Disk, DiskFile};
+
+use super::error::ImportError;
+use super::formats::OFFSET_MAX;
+use super::source::{self, SegmentFile};
+use crate::segment::LOG_SUFFIX;
+
+/// The bytes that are read at once start small, for probes, and double up to the second.
+const READ_BYTES: Range<usize> = 8 << 10..512 << 10;
+/// Offset, length, checksum or leader epoch, and magic: all message formats begin so.
+const PREFIX_LEN: usize = 17;
+
+/// A partition's segments, as Kafka's next start would leave them.
+pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, ImportError> {
+    let entries = source::entries(disk, dir)?;
+    let mut segments = source::files(disk, dir, &entries, LOG_SUFFIX)?;
+    // The cleaner renames from the last file to the first, so one that isn't renamed voids those after it.
+    let unfinished = entries.iter().find_map(|entry| source::offset_of(entry, ".log.cleaned"));
+    let swaps = source::files(disk, dir, &entries, ".log.swap")?;
+    for swap in swaps.into_iter().filter(|swap| unfinished.is_none_or(|from| swap.base < from)) {
+        let mut reader = Reader::open(disk, &swap, None, false)?;
+        while reader.next()?.is_some() {}
+        segments.retain(|old| old.base != swap.base && !(swap.base..reader.offset).contains(&old.base));
+        segments.push(swap);
+    }
+    segments.sort_by_key(|segment| segment.base);
+    Ok(segments)
+}
+
+/// Whether the segment at `at` may have a torn tail.
+pub(super) fn may_be_torn(segments: &[SegmentFile], at: usize, is_clean: bool) -> bool {
+    !is_clean && segments[at + 1..].iter().all(|later| later.len == 0)
+}
+
+/// The batches of one segment.
+#[derive(Debug)]
+pub(super) struct Reader {
+    segment: SegmentFile,
+    file: Arc<dyn DiskFile>,
+    /// Where the next batch begins, and the least offset that it can have.
+    pub position: u64,
+    pub offset: Offset,
+    /// No batch reaches beyond it.
+    limit: Offset,
+    may_be_torn: bool,
+    /// The length of the torn tail, once it is found.
+    pub torn_bytes: u64,
+    buffer: Bytes,
+    buffer_position: u64,
+    read_bytes: usize,
+}
+
+impl Reader {
+    /// `next` is the base offset of the following segment.
+    pub(super) fn open(
+        disk: &dyn Disk,
+        segment: &SegmentFile,
+        next: Option<Offset>,
+        may_be_torn: bool,
+    ) -> Result<Self, ImportError> {
+        let file =
+            disk.open(&segment.path, source::read_only()).map_err(ImportError::io("read", &segment.path))?;
+        Ok(Self {
+            segment: segment.clone(),
+            file,
+            position: 0,
+            offset: segment.base,
+            // Kafka's indexes hold offsets relative to the base in 31 bits.
+            limit: next.unwrap_or(OFFSET_MAX).min(segment.base.plus(1 << 31)),
+            may_be_torn,
+            torn_bytes: 0,
+            buffer: Bytes::new(),
+            buffer_position: 0,
+            read_bytes: READ_BYTES.start,
+        })
+    }
+
+    /// Continues at another batch.
+    pub(super) const fn seek(&mut self, position: u64) {
+        (self.position, self.offset, self.read_bytes) = (position, self.segment.base, READ_BYTES.start);
+    }
+
+    /// These bytes, as far as the file has them.
+    fn bytes(&mut self, position: u64, count: usize) -> Result<Bytes, ImportError> {
+        let left = self.segment.len.saturating_sub(position) as usize;
+        let count = count.min(left);
+        if position < self.buffer_position
+            || position + count as u64 > self.buffer_position + self.buffer.len() as u64
+        {
+            let mut bytes = vec![0; count.max(self.read_bytes).min(left)];
+            self.file
+                .read_exact_at(&mut bytes, position)
+                .map_err(ImportError::io("read", &self.segment.path))?;
+            (self.buffer, self.buffer_position) = (bytes.into(), position);
+            self.read_bytes = READ_BYTES.end.min(self.read_bytes * 2);
+        }
+        let at = (position - self.buffer_position) as usize;
+        Ok(self.buffer.slice(at..at + count))
+    }
+
+    /// The header at `position`, if it is that of a batch within the file and its offsets.
+    fn header_at(&mut self, position: u64) -> Result<Option<BatchHeader>, ImportError> {
+        Ok(BatchHeader::decode(&self.bytes(position, HEADER_LEN)?).ok().filter(|header| {
+            position + header.total_len() as u64 <= self.segment.len
+                && (self.offset..self.limit).contains(&header.base_offset)
+                && header.last_offset_delta >= 0
+                && header.next_offset() <= self.limit
+        }))
+    }
+
+    fn batch_at(&mut self, position: u64) -> Result<Option<Batch>, ImportError> {
+        let Some(header) = self.header_at(position)? else { return Ok(None) };
+        let payload = self.bytes(position, header.total_len())?.slice(HEADER_LEN..);
+        Ok(Some(Batch { header, payload }).filter(|batch| batch.check_crc().is_ok()))
+    }
+
+    /// Passes a batch without reading its records; `None` at the end and at anything invalid.
+    pub(super) fn skip(&mut self) -> Result<Option<BatchHeader>, ImportError> {
+        Ok(self.header_at(self.position)?.inspect(|header| self.pass(header)))
+    }
+
+    const fn pass(&mut self, header: &BatchHeader) {
+        self.position += header.total_len() as u64;
+        self.offset = header.next_offset();
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Batch>, ImportError> {
+        if self.position >= self.segment.len {
+            return Ok(None);
+        }
+        match self.batch_at(self.position)? {
+            Some(batch) => {
+                self.pass(&batch.header);
+                Ok(Some(batch))
+            }
+            None => self.check_rest().map(|()| None),
+        }
+    }
+
+    /// Fails unless the rest of the file, which begins with no intact batch, can be left out.
+    fn check_rest(&mut self) -> Result<(), ImportError> {
+        let (path, position, left) =
+            (self.segment.path.clone(), self.position, self.segment.len - self.position);
+        let head = self.bytes(position, HEADER_LEN)?;
+        let mut is_followed = false;
+        if let Some(mut prefix) = head.get(..PREFIX_LEN) {
+            let (offset, len) =
+                (Offset::new(prefix.get_i64()), u64::from(prefix.get_u32()) + LENGTH_PREFIX as u64);
+            let (crc, magic) = (prefix.get_u32(), prefix.get_i8());
+            if (PREFIX_LEN as u64..=left).contains(&len) {
+                let is_other_format = match magic {
+                    MAGIC => false,
+                    0 | 1 => crc32fast::hash(&self.bytes(position, len as usize)?[PREFIX_LEN - 1..]) == crc,
+                    _ => offset == self.offset,
+                };
+                if is_other_format {
+                    return Err(ImportError::MessageFormat { path, magic, offset });
+                }
+                is_followed = self.batch_at(position + len)?.is_some();
+            }
+        }
+        if self.may_be_torn && !is_followed {
+            self.torn_bytes = if head.iter().all(|byte| *byte == 0) { 0 } else { left };
+            return Ok(());
+        }
+        for at in (position..self.segment.len).step_by(READ_BYTES.end) {
+            if self.bytes(at, READ_BYTES.end)?.iter().any(|byte| *byte != 0) {
+                return Err(ImportError::CorruptSegment { path, position, offset: self.offset });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The batches of Kafka's files in order, control batches included, with their checksums verified. It ends at
+/// a torn tail, and after the first error.
+#[derive(Debug)]
+pub struct Batches<'a> {
+    disk: &'a dyn Disk,
+    /// Each segment with the next one's base offset, and whether it may be torn.
+    rest: VecDeque<(SegmentFile, Option<Offset>, bool)>,
+    reader: Option<Reader>,
+    from: Offset,
+}
+
+impl<'a> Batches<'a> {
+    /// Those of a partition directory that end after offset `from`.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn of_dir(disk: &'a dyn Disk, dir: &Path, from: Offset) -> Result<Self, ImportError> {
+        let (segments, is_clean) = (segments(disk, dir)?, source::is_clean(disk, dir)?);
+        let rest = segments.iter().enumerate().map(|(at, segment)| {
+            (
+                segment.clone(),
+                segments.get(at + 1).map(|next| next.base),
+                may_be_torn(&segments, at, is_clean),
+            )
+        });
+        let rest = rest.filter(|(_, next, _)| next.is_none_or(|next| next > from)).collect();
+        Ok(Self { disk, rest, reader: None, from })
+    }
+
+    /// Those of one file that must be complete, such as a KRaft snapshot.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn of_file(disk: &'a dyn Disk, path: &Path) -> Result<Self, ImportError> {
+        let len = disk
+            .open(path, source::read_only())
+            .and_then(|file| file.len())
+            .map_err(ImportError::io("read", path))?;
+        let file = SegmentFile { base: Offset::ZERO, path: path.to_owned(), len, modified: 0 };
+        Ok(Self { disk, rest: [(file, None, false)].into(), reader: None, from: Offset::ZERO })
+    }
+
+    fn read(&mut self) -> Result<Option<Batch>, ImportError> {
+        loop {
+            match self.reader.as_mut().map_or(Ok(None), Reader::next)? {
+                Some(batch) if batch.header.next_offset() > self.from => return Ok(Some(batch)),
+                Some(_) => {}
+                None => {
+                    self.reader = None;
+                    let Some((segment, next, may_be_torn)) = self.rest.pop_front() else { return Ok(None) };
+                    self.reader = Some(Reader::open(self.disk, &segment, next, may_be_torn)?);
+                }
+            }
+        }
+    }
+}
+
+impl Iterator for Batches<'_> {
+    type Item = Result<Batch, ImportError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let read = self.read();
+        if read.is_err() {
+            (self.rest, self.reader) = (VecDeque::new(), None);
+        }
+        read.transpose()
+    }
+}

@@ -1,0 +1,220 @@
+//! The small files in Kafka's log directories. Numbers in binary ones are big-endian. Pure.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `*-checkpoint` | Lines: version 0, a count, then `topic partition offset` or `epoch offset` |
+//! | `partition.metadata` | `version: 0`, `topic_id: …` |
+//! | `<offset>.snapshot` | Version 1, the CRC-32C of the rest, a count, and each producer's state before that offset |
+//! | `<base>.txnindex` | For each abort marker: version 0, producer id, first offset, the marker's offset, last stable offset |
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use bytes::Buf;
+use loggos_protocol::ids::{
+    LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId, TopicName,
+};
+
+use crate::producers::{
+    AbortedTransaction, BatchMetadata, LastMarker, NO_SEQUENCE, OpenTransaction, ProducerState,
+};
+
+/// No offset is near the end of `i64`, so sums of offsets don't overflow.
+pub(super) const OFFSET_MAX: Offset = Offset::new(i64::MAX / 2);
+const PRODUCER_LEN: usize = 46;
+const ABORTED_LEN: usize = 34;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Malformed {
+    Version(i64),
+    Corrupt,
+}
+
+pub(super) type Offsets = BTreeMap<(TopicName, PartitionId), Offset>;
+pub(super) type States = BTreeMap<ProducerId, ProducerState>;
+
+/// What a directory in a log directory is, by its name.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum DirName {
+    Replica(TopicName, PartitionId),
+    /// A deleted or stray replica, or the unfinished copy of one that moves between log directories.
+    Leftover,
+    Other,
+}
+
+pub(super) fn dir_name(name: &str) -> DirName {
+    let is_legal = |topic: &str| {
+        !topic.is_empty() && topic.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    };
+    match name.rsplit_once('-').filter(|(topic, _)| is_legal(topic)) {
+        Some((_, "delete" | "future" | "stray")) => DirName::Leftover,
+        Some((topic, number)) => match number.parse::<i32>() {
+            Ok(partition) if partition.to_string() == number => {
+                DirName::Replica(TopicName::new(topic), PartitionId::new(partition))
+            }
+            _ => DirName::Other,
+        },
+        None => DirName::Other,
+    }
+}
+
+fn number<T: FromStr>(text: &str) -> Result<T, Malformed> {
+    text.trim().parse().map_err(|_| Malformed::Corrupt)
+}
+
+fn offset(text: &str) -> Result<Offset, Malformed> {
+    Some(Offset::new(number::<i64>(text)?.max(0)))
+        .filter(|found| *found <= OFFSET_MAX)
+        .ok_or(Malformed::Corrupt)
+}
+
+const fn check_version(version: i64, known: i64) -> Result<(), Malformed> {
+    if version == known { Ok(()) } else { Err(Malformed::Version(version)) }
+}
+
+/// The fields of a checkpoint file's entries. Kafka creates these files empty.
+fn entries<const FIELDS: usize>(bytes: &[u8]) -> Result<Vec<[&str; FIELDS]>, Malformed> {
+    let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
+    let Some(version) = lines.next() else { return Ok(Vec::new()) };
+    check_version(number(version)?, 0)?;
+    let count: usize = lines.next().map_or(Ok(0), number)?;
+    let entries = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().try_into().ok());
+    entries.collect::<Option<Vec<_>>>().filter(|entries| entries.len() == count).ok_or(Malformed::Corrupt)
+}
+
+pub(super) fn offsets(bytes: &[u8]) -> Result<Offsets, Malformed> {
+    let entries = entries::<3>(bytes)?.into_iter().map(|[topic, partition, found]| {
+        Ok(((TopicName::new(topic), PartitionId::new(number(partition)?)), offset(found)?))
+    });
+    entries.collect()
+}
+
+pub(super) fn epochs(bytes: &[u8]) -> Result<Vec<(LeaderEpoch, Offset)>, Malformed> {
+    let entries = entries::<2>(bytes)?.into_iter();
+    let epochs: Vec<(LeaderEpoch, Offset)> = entries
+        .map(|[epoch, start]| Ok((LeaderEpoch::new(number(epoch)?), offset(start)?)))
+        .collect::<Result<_, Malformed>>()?;
+    let rises = epochs.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 <= pair[1].1);
+    if rises { Ok(epochs) } else { Err(Malformed::Corrupt) }
+}
+
+/// The id in `partition.metadata`, which is empty if Kafka crashed while it created the partition.
+pub(super) fn topic_id(bytes: &[u8]) -> Result<Option<TopicId>, Malformed> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
+    let mut value =
+        |key: &str| lines.next().and_then(|line| line.strip_prefix(key)).ok_or(Malformed::Corrupt);
+    check_version(number(value("version:")?)?, 0)?;
+    TopicId::parse(value("topic_id:")?.trim()).map(Some).ok_or(Malformed::Corrupt)
+}
+
+/// The producers of the snapshot at offset `end`, all last seen `now`.
+pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result<States, Malformed> {
+    // A crash can leave zeros.
+    if bytes.len() < 10 || bytes.starts_with(&[0, 0]) {
+        return Err(Malformed::Corrupt);
+    }
+    check_version(bytes.get_i16().into(), 1)?;
+    let crc = bytes.get_u32();
+    let is_intact = u64::from(crc) == crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes);
+    let count = bytes.get_u32() as usize;
+    if !is_intact || count.checked_mul(PRODUCER_LEN) != Some(bytes.len()) {
+        return Err(Malformed::Corrupt);
+    }
+    let states = bytes.chunks_exact(PRODUCER_LEN).map(|entry| producer(entry, end, now));
+    states.collect::<Option<_>>().ok_or(Malformed::Corrupt)
+}
+
+fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId, ProducerState)> {
+    let (id, epoch) = (ProducerId::new(entry.get_i64()), ProducerEpoch::new(entry.get_i16()));
+    let (last, last_offset, delta) = (Sequence::new(entry.get_i32()), entry.get_i64(), entry.get_i32());
+    let (timestamp, coordinator_epoch, first_offset) = (entry.get_i64(), entry.get_i32(), entry.get_i64());
+    if last_offset >= end.raw() || first_offset >= end.raw() || delta < 0 {
+        return None;
+    }
+    let batch = (last_offset >= 0 && last.raw() >= 0).then(|| BatchMetadata {
+        first: Sequence::new((last.raw() - delta) & i32::MAX),
+        last,
+        base_offset: Offset::new(last_offset - i64::from(delta)),
+        last_offset: Offset::new(last_offset),
+        timestamp: Timestamp::new(timestamp),
+    });
+    let transaction = (first_offset >= 0)
+        .then_some(OpenTransaction { first_offset: Offset::new(first_offset), since: now });
+    // Kafka doesn't store the marker's offset. It lies before an open transaction, or else after the last batch.
+    let offset = Offset::new(if first_offset >= 0 { first_offset - 1 } else { last_offset.max(-1) + 1 });
+    let last_marker = (coordinator_epoch >= 0).then_some(LastMarker {
+        offset,
+        coordinator_epoch,
+        ended_earlier_epoch: false,
+    });
+    let next_sequence = batch.map_or(NO_SEQUENCE, |batch| batch.last.plus(1));
+    let batches = batch.into_iter().collect();
+    Some((id, ProducerState { epoch, next_sequence, batches, seen: now, transaction, last_marker }))
+}
+
+/// The aborted transactions of a segment with these offsets.
+pub(super) fn aborted(
+    bytes: &[u8],
+    offsets: std::ops::Range<Offset>,
+) -> Result<Vec<AbortedTransaction>, Malformed> {
+    let mut from = offsets.start;
+    let entries = bytes.chunks(ABORTED_LEN).map(|mut entry| {
+        check_version(entry.try_get_i16().map_err(|_| Malformed::Corrupt)?.into(), 0)?;
+        if entry.len() < ABORTED_LEN - 2 {
+            return Err(Malformed::Corrupt);
+        }
+        let producer_id = ProducerId::new(entry.get_i64());
+        let (first_offset, last_offset) = (Offset::new(entry.get_i64()), Offset::new(entry.get_i64()));
+        if !(from..offsets.end).contains(&last_offset) || !(Offset::ZERO..last_offset).contains(&first_offset)
+        {
+            return Err(Malformed::Corrupt);
+        }
+        from = last_offset.next();
+        Ok(AbortedTransaction { producer_id, first_offset, last_offset })
+    });
+    entries.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_are_told_apart_by_their_names() {
+        let replica =
+            |topic: &str, partition| DirName::Replica(TopicName::new(topic), PartitionId::new(partition));
+        assert_eq!(dir_name("a-b.c-12"), replica("a-b.c", 12));
+        assert_eq!(dir_name("to-delete-0"), replica("to-delete", 0));
+        for suffix in ["delete", "future", "stray"] {
+            assert_eq!(dir_name(&format!("a-0.0123abcd-{suffix}")), DirName::Leftover);
+        }
+        for other in ["lost+found", "remote-log-index-cache", "a-01", "a-+1", "-1"] {
+            assert_eq!(dir_name(other), DirName::Other, "{other}");
+        }
+    }
+
+    #[test]
+    fn unknown_versions_are_named() {
+        assert_eq!(offsets(b"1\n0\n"), Err(Malformed::Version(1)));
+        assert_eq!(epochs(b"2\n0\n"), Err(Malformed::Version(2)));
+        assert_eq!(topic_id(b"version: 3\ntopic_id: x"), Err(Malformed::Version(3)));
+        assert_eq!(
+            producers(&[0, 4, 0, 0, 0, 0, 0, 0, 0, 0], Offset::ZERO, Timestamp::NONE),
+            Err(Malformed::Version(4))
+        );
+        assert_eq!(aborted(&[0, 5, 0], Offset::ZERO..Offset::ZERO), Err(Malformed::Version(5)));
+    }
+
+    #[test]
+    fn a_checkpoint_must_have_all_its_entries() {
+        assert_eq!(
+            offsets(b"0\n1\nt 3 7\n").map(|found| found.into_values().collect()),
+            Ok(vec![Offset::new(7)])
+        );
+        assert_eq!(offsets(b"0\n2\nt 3 7\n"), Err(Malformed::Corrupt));
+        assert_eq!(offsets(b""), Ok(Offsets::new()));
+    }
+}

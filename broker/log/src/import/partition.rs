@@ -1,0 +1,273 @@
+//! Writes one replica's directory. It links what Kafka will never change, and copies the rest, with a
+//! placeholder for each run of missing offsets. Appends go to a new segment.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use loggos_storage::disk::{Disk, DiskFile, OpenMode};
+use loggos_storage::journal::Lsn;
+
+use super::batches::Reader;
+use super::error::ImportError;
+use super::indexes::Outline;
+use super::source::{KafkaPartition, SegmentFile};
+use super::survey::{self, Surveyed};
+use crate::checkpoint::LogRecord;
+use crate::compaction::Progress;
+use crate::epochs::Epochs;
+use crate::index::Index;
+use crate::integrity::Integrity;
+use crate::segment::{INDEX_SUFFIX, Indexed, LOG_SUFFIX, file_name};
+use crate::{LogId, TopicConfig, producer_files};
+
+/// Kafka's active segment is copied up to this size. Of a larger one, the committed part is linked.
+const ACTIVE_COPIED_MAX: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
+/// Bytes that are written at once.
+const WRITE_BYTES: usize = 512 << 10;
+
+/// A transaction with records in a partition, and no marker there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImportedTransaction {
+    pub producer_id: ProducerId,
+    pub producer_epoch: ProducerEpoch,
+    pub first_offset: Offset,
+}
+
+/// A partition as it was imported.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Imported {
+    pub start: Offset,
+    pub end: Offset,
+    /// The partition's next leader epoch must be above it.
+    pub last_epoch: Option<LeaderEpoch>,
+    pub open_transactions: Vec<ImportedTransaction>,
+    /// The highest one with state in the partition.
+    pub highest_producer_id: Option<ProducerId>,
+    /// The highest coordinator epoch of a producer's last marker. A lower one is fenced.
+    pub highest_coordinator_epoch: Option<i32>,
+    pub linked_bytes: u64,
+    pub copied_bytes: u64,
+    /// The torn tail of an unclean shutdown, which Kafka would truncate too.
+    pub torn_bytes: u64,
+}
+
+/// Writes the files of the replica `id` into `dir`, without a sync.
+pub(super) fn write(
+    disk: &dyn Disk,
+    source: &KafkaPartition,
+    (id, dir): (&LogId, &Path),
+    copies: bool,
+    now: Timestamp,
+) -> Result<(LogRecord, Imported), ImportError> {
+    let failed = ImportError::io("write in", dir);
+    let mut survey = survey::survey(disk, source, now)?;
+    let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
+    // A crash can lose records that were deleted already.
+    let end = survey.end.max(start);
+    let mut writer = Writer { disk, dir, epochs: &survey.epochs, outlines: Vec::new(), linked: 0, copied: 0 };
+    for (at, segment) in survey.segments.iter().enumerate() {
+        if segment.outline.end > start.max(segment.outline.base) {
+            let is_active = at + 1 == survey.segments.len();
+            let linked = linked_part(segment, is_active, source.high_watermark).filter(|_| !copies);
+            writer.add(segment, linked)?;
+        }
+    }
+    let Writer { outlines, linked, copied, .. } = writer;
+    create(disk, &dir.join(file_name(end, LOG_SUFFIX))).map_err(&failed)?;
+
+    let (mut epochs, mut producers) = (survey.epochs, std::mem::take(&mut survey.producers));
+    epochs.start_from(start);
+    epochs.truncate(end);
+    producers.replicated(source.high_watermark);
+    producers.remove_aborted_before(start);
+    let imported = Imported {
+        start,
+        end,
+        last_epoch: survey.last_epoch,
+        open_transactions: producers
+            .states()
+            .filter_map(|(id, state)| {
+                let (producer_id, producer_epoch) = (*id, state.epoch);
+                Some(ImportedTransaction { producer_id, producer_epoch, first_offset: state.first_offset()? })
+            })
+            .collect(),
+        highest_producer_id: producers.states().map(|(id, _)| *id).max(),
+        highest_coordinator_epoch: producers
+            .states()
+            .filter_map(|(_, state)| Some(state.last_marker?.coordinator_epoch))
+            .max(),
+        linked_bytes: linked,
+        copied_bytes: copied,
+        torn_bytes: survey.torn_bytes,
+    };
+    let (producers, producer_snapshot) =
+        producer_files::create(disk, dir, &mut producers).map_err(&failed)?;
+    // Everything counts as dirty, because Kafka's cleaner leaves its aborted transactions in the index.
+    let cleaned = source.first_dirty.max(survey.gaps_before).min(end);
+    let cleaned = if source.is_compacted { cleaned } else { Offset::ZERO };
+    let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
+    let record = LogRecord {
+        topic: id.topic.as_str().to_owned(),
+        topic_id: id.topic_id.to_string(),
+        partition: id.partition,
+        incarnation: id.incarnation,
+        start,
+        end,
+        since: Lsn::default(),
+        active: end,
+        active_len: 0,
+        compaction: Progress { cleaned_before: cleaned, removed_before: cleaned, ..Progress::default() },
+        times: times.chain([(end, None, Timestamp::NONE)]).collect(),
+        untimed: Some(Vec::new()),
+        lengths: outlines.iter().map(|outline| outline.len).chain([0]).collect(),
+        epochs: epochs.pairs().to_vec(),
+        exact_epochs_from: Some(epochs.exact_from()),
+        integrity: Integrity::default(),
+        producers,
+        producer_snapshot,
+    };
+    Ok((record, imported))
+}
+
+/// The start of a segment that can be linked. If Kafka starts again, it appends to the active one, and may
+/// truncate down to the high watermark.
+fn linked_part(segment: &Surveyed, is_active: bool, high_watermark: Offset) -> Option<Outline> {
+    let mut outline = segment.outline.clone();
+    if segment.has_gaps || (is_active && outline.len <= ACTIVE_COPIED_MAX) {
+        return None;
+    }
+    // A high watermark of 0 is one that Kafka has not stored yet.
+    if outline.end <= high_watermark || (high_watermark == Offset::ZERO && !is_active) {
+        return Some(outline);
+    }
+    let base = outline.base;
+    outline.entries.retain(|entry| base.plus(entry.relative.into()) <= high_watermark);
+    let last = outline.entries.pop().filter(|last| last.position > 0)?;
+    let max_timestamp = Timestamp::new(last.max_before);
+    Some(Outline {
+        end: base.plus(last.relative.into()),
+        len: last.position.into(),
+        first_timestamp: outline.first_timestamp.filter(|_| max_timestamp.raw() >= 0),
+        max_timestamp,
+        ..outline
+    })
+}
+
+fn create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    disk.open(path, OpenMode { create: true, unshared: true, ..OpenMode::default() })
+}
+
+struct Writer<'a> {
+    disk: &'a dyn Disk,
+    dir: &'a Path,
+    epochs: &'a Epochs,
+    /// Of the segments so far, without their index entries.
+    outlines: Vec<Outline>,
+    linked: u64,
+    copied: u64,
+}
+
+impl Writer<'_> {
+    /// Links a part of a segment if the file system can, and copies the rest.
+    fn add(&mut self, segment: &Surveyed, linked: Option<Outline>) -> Result<(), ImportError> {
+        let Outline { base, end, len, .. } = segment.outline;
+        let path = self.dir.join(file_name(base, LOG_SUFFIX));
+        let (mut offset, mut position) = (base, 0);
+        if let Some(linked) = linked
+            && self.disk.hard_link(&segment.file.path, &path).is_ok()
+        {
+            (offset, position) = (linked.end, linked.len);
+            self.linked += linked.len;
+            self.index(linked)?;
+        }
+        if offset < end {
+            let copy = self.copy(&SegmentFile { len, ..segment.file.clone() }, position, offset..end)?;
+            self.copied += copy.len;
+            self.index(copy)?;
+        }
+        Ok(())
+    }
+
+    fn index(&mut self, mut outline: Outline) -> Result<(), ImportError> {
+        let path = self.dir.join(file_name(outline.base, INDEX_SUFFIX));
+        let mut index = Index::new(path.clone());
+        std::mem::take(&mut outline.entries).into_iter().for_each(|entry| index.push(entry));
+        index.seal(self.disk, outline.len).map_err(ImportError::io("write", &path))?;
+        self.outlines.push(outline);
+        Ok(())
+    }
+
+    /// Writes a segment of `offsets` with the batches from `position` on.
+    fn copy(
+        &self,
+        file: &SegmentFile,
+        position: u64,
+        offsets: Range<Offset>,
+    ) -> Result<Outline, ImportError> {
+        let path = self.dir.join(file_name(offsets.start, LOG_SUFFIX));
+        let failed = ImportError::io("write", &path);
+        let mut output = Output {
+            file: create(self.disk, &path).map_err(&failed)?,
+            offsets: offsets.start..offsets.start,
+            indexed: Indexed::new(PathBuf::new()),
+            index_interval: TopicConfig::default().index_interval_bytes,
+            written: 0,
+            buffer: Vec::new(),
+        };
+        let mut reader = Reader::open(self.disk, file, Some(offsets.end), false)?;
+        reader.seek(position);
+        reader.offset = offsets.start;
+        while let Some(batch) = reader.next()? {
+            output
+                .fill_to(batch.header.base_offset, self.epochs)
+                .and_then(|()| output.push(&batch))
+                .map_err(&failed)?;
+        }
+        output.fill_to(offsets.end, self.epochs).and_then(|()| output.write()).map_err(&failed)?;
+        Ok(survey::outline_of(output.indexed, offsets, output.written))
+    }
+}
+
+struct Output {
+    file: Arc<dyn DiskFile>,
+    offsets: Range<Offset>,
+    indexed: Indexed,
+    index_interval: u64,
+    written: u64,
+    buffer: Vec<u8>,
+}
+
+impl Output {
+    /// Adds placeholders up to `offset`, one for each leader epoch.
+    fn fill_to(&mut self, offset: Offset, epochs: &Epochs) -> io::Result<()> {
+        while self.offsets.end < offset {
+            let (from, pairs) = (self.offsets.end, epochs.pairs());
+            let next_epoch = pairs.get(pairs.partition_point(|(_, start)| *start <= from));
+            let end = next_epoch.map_or(offset, |(_, start)| offset.min(*start));
+            let count = i32::try_from(end.raw() - from.raw()).unwrap_or(i32::MAX);
+            self.push(&Batch::placeholder(from, count - 1, epochs.of(from).unwrap_or(LeaderEpoch::NONE)))?;
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, batch: &Batch) -> io::Result<()> {
+        let position = self.written + self.buffer.len() as u64;
+        survey::note(&mut self.indexed, self.offsets.start, (position, batch), self.index_interval);
+        self.buffer.extend_from_slice(&batch.header.encode());
+        self.buffer.extend_from_slice(&batch.payload);
+        self.offsets.end = batch.header.next_offset();
+        if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        self.file.write_all_at(&[IoSlice::new(&self.buffer)], self.written)?;
+        self.file.start_writeback(self.written, self.buffer.len() as u64);
+        self.written += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(())
+    }
+}

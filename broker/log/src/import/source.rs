@@ -1,0 +1,161 @@
+//! Which partitions Kafka's log directories hold, and which files are their segments.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName};
+use loggos_storage::disk::{DirEntry, Disk, OpenMode};
+
+use super::error::ImportError;
+use super::formats::{self, DirName, Malformed, OFFSET_MAX};
+use crate::segment::LOG_SUFFIX;
+use crate::swap;
+
+const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+/// None of the small files is near this size.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// A partition directory of Kafka's, with its entries in the checkpoint files; 0 where it has none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaPartition {
+    pub topic: TopicName,
+    pub partition: PartitionId,
+    /// From `partition.metadata`, which Kafka writes since 2.8.
+    pub topic_id: Option<TopicId>,
+    pub dir: PathBuf,
+    pub log_start: Offset,
+    pub high_watermark: Offset,
+    /// Kafka has synced the offsets before it.
+    pub recovery_point: Offset,
+    /// Kafka's cleaner has compacted the offsets before it.
+    pub first_dirty: Offset,
+    /// Whether offsets may be missing anywhere, so that all of it is read. [`list`] sets it if the cleaner has
+    /// run here; the caller adds the topics whose `cleanup.policy` has `compact`.
+    pub is_compacted: bool,
+}
+
+/// What one of Kafka's `log.dirs` holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KafkaLogDir {
+    /// With the internal topics, and with `__cluster_metadata-0` if it is here.
+    pub partitions: Vec<KafkaPartition>,
+    /// The `-delete`, `-future` and `-stray` directories, which are no replicas.
+    pub skipped: Vec<PathBuf>,
+}
+
+/// A file with a segment's batches.
+#[derive(Clone, Debug)]
+pub(super) struct SegmentFile {
+    pub base: Offset,
+    pub path: PathBuf,
+    pub len: u64,
+    pub modified: i64,
+}
+
+pub(super) fn read_only() -> OpenMode {
+    OpenMode { read_only: true, ..OpenMode::default() }
+}
+
+/// Parses a small file; `None` if it is missing.
+pub(super) fn parse<T>(
+    disk: &dyn Disk,
+    path: &Path,
+    parser: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+) -> Result<Option<T>, ImportError> {
+    let read = disk.open(path, read_only()).and_then(|file| {
+        let len =
+            Some(file.len()?).filter(|len| *len <= FILE_BYTES_MAX).ok_or(io::ErrorKind::FileTooLarge)?;
+        let mut bytes = vec![0; len as usize];
+        file.read_exact_at(&mut bytes, 0).map(|()| bytes)
+    });
+    match read {
+        Ok(bytes) => parser(&bytes).map(Some).map_err(|how| ImportError::malformed(path, how)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(ImportError::io("read", path)(error)),
+    }
+}
+
+/// Lists one of Kafka's log directories.
+///
+/// # Errors
+/// The disk's, a checkpoint file that is corrupt or of an unknown version, and a tiered partition.
+pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError> {
+    let checkpoint =
+        |name: &str| parse(disk, &log_dir.join(name), formats::offsets).map(Option::unwrap_or_default);
+    let starts = checkpoint("log-start-offset-checkpoint")?;
+    let high_watermarks = checkpoint("replication-offset-checkpoint")?;
+    let recovery_points = checkpoint("recovery-point-offset-checkpoint")?;
+    let cleaned = checkpoint("cleaner-offset-checkpoint")?;
+    let mut found = KafkaLogDir::default();
+    for entry in disk.list(log_dir).map_err(ImportError::io("list", log_dir))? {
+        let dir = log_dir.join(&entry.name);
+        let key = match formats::dir_name(&entry.name) {
+            // A symbolic link to a directory is listed as a file.
+            DirName::Replica(topic, partition) if entry.is_dir || disk.list(&dir).is_ok() => {
+                (topic, partition)
+            }
+            DirName::Leftover => {
+                found.skipped.push(dir);
+                continue;
+            }
+            _ => continue,
+        };
+        // At a clean shutdown, only a tiered log starts before its first segment.
+        if let Some(&start) = starts.get(&key)
+            && is_clean(disk, &dir)?
+            && let Some(first) = files(disk, &dir, &entries(disk, &dir)?, LOG_SUFFIX)?.first()
+            && start < first.base
+            && !cleaned.contains_key(&key)
+        {
+            return Err(ImportError::Tiered { path: dir, start, local_start: first.base });
+        }
+        let of = |offsets: &formats::Offsets| offsets.get(&key).copied().unwrap_or_default();
+        found.partitions.push(KafkaPartition {
+            topic: key.0.clone(),
+            partition: key.1,
+            topic_id: parse(disk, &dir.join("partition.metadata"), formats::topic_id)?.flatten(),
+            dir,
+            log_start: of(&starts),
+            high_watermark: of(&high_watermarks),
+            recovery_point: of(&recovery_points),
+            first_dirty: of(&cleaned),
+            is_compacted: cleaned.contains_key(&key),
+        });
+    }
+    Ok(found)
+}
+
+/// Whether the Kafka of this partition directory has shut down cleanly.
+pub(super) fn is_clean(disk: &dyn Disk, dir: &Path) -> Result<bool, ImportError> {
+    let path = dir.with_file_name(CLEAN_SHUTDOWN_FILE);
+    disk.exists(&path).map_err(ImportError::io("look for", &path))
+}
+
+pub(super) fn entries(disk: &dyn Disk, dir: &Path) -> Result<Vec<DirEntry>, ImportError> {
+    disk.list(dir).map_err(ImportError::io("list", dir))
+}
+
+/// The offset that a file with this suffix is named after.
+pub(super) fn offset_of(entry: &DirEntry, suffix: &str) -> Option<Offset> {
+    swap::base_of(&entry.name, suffix).filter(|base| (Offset::ZERO..=OFFSET_MAX).contains(base))
+}
+
+/// The files with this suffix, by base offset.
+pub(super) fn files(
+    disk: &dyn Disk,
+    dir: &Path,
+    entries: &[DirEntry],
+    suffix: &str,
+) -> Result<Vec<SegmentFile>, ImportError> {
+    let found = entries.iter().filter(|entry| entry.name.ends_with(suffix)).map(|entry| {
+        let path = dir.join(&entry.name);
+        let base = offset_of(entry, suffix).ok_or_else(|| ImportError::CorruptFile { path: path.clone() })?;
+        // The listing has the length of a symbolic link itself.
+        let len = disk
+            .open(&path, read_only())
+            .and_then(|file| file.len())
+            .map_err(ImportError::io("read", &path))?;
+        Ok(SegmentFile { base, path, len, modified: entry.modified })
+    });
+    found.collect()
+}

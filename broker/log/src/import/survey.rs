@@ -1,0 +1,210 @@
+//! Finds a partition's segments, epochs and producers. What Kafka has synced is taken from its indexes and
+//! snapshots, and the rest is read. If those are missing or don't fit, or offsets may be missing, all is read.
+
+use std::path::PathBuf;
+
+use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_storage::disk::Disk;
+
+use super::batches::{self, Reader};
+use super::error::ImportError;
+use super::formats::{self, States};
+use super::indexes::{self, Outline};
+use super::source::{self, KafkaPartition, SegmentFile};
+use crate::epochs::Epochs;
+use crate::producers::Producers;
+use crate::segment::{BatchPosition, Indexed, file_name};
+
+const SNAPSHOT_SUFFIX: &str = ".snapshot";
+/// The distance between the index entries of a segment that is read. Those of a partition are all in memory.
+const INDEX_INTERVAL: u64 = 64 << 10;
+/// A scan drops the producers whose last segment is this old, which is seven times as long as Kafka keeps them.
+const PRODUCER_AGE_MAX_MS: i64 = 7 * 24 * 3_600_000;
+/// Segments that lie further apart have a corrupt name, and would need a flood of placeholders.
+const GAP_MAX: i64 = 1 << 44;
+
+pub(super) struct Surveyed {
+    pub file: SegmentFile,
+    pub outline: Outline,
+    /// Whether offsets are missing in it.
+    pub has_gaps: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Survey {
+    pub segments: Vec<Surveyed>,
+    pub end: Offset,
+    pub epochs: Epochs,
+    /// Kafka's latest epoch, which may have no batch yet.
+    pub last_epoch: Option<LeaderEpoch>,
+    pub producers: Producers,
+    /// The end of the last offsets that are missing.
+    pub gaps_before: Offset,
+    pub torn_bytes: u64,
+}
+
+struct Surveyor<'a> {
+    disk: &'a dyn Disk,
+    source: &'a KafkaPartition,
+    files: Vec<SegmentFile>,
+    is_clean: bool,
+    /// Kafka's `leader-epoch-checkpoint`.
+    epochs: Epochs,
+    now: Timestamp,
+}
+
+pub(super) fn survey(
+    disk: &dyn Disk,
+    source: &KafkaPartition,
+    now: Timestamp,
+) -> Result<Survey, ImportError> {
+    let mut files = batches::segments(disk, &source.dir)?;
+    let deleted = files.windows(2).take_while(|pair| pair[1].base <= source.log_start).count();
+    files.drain(..deleted);
+    let epochs =
+        unless_corrupt(source::parse(disk, &source.dir.join("leader-epoch-checkpoint"), formats::epochs))?;
+    let (is_clean, epochs) = (source::is_clean(disk, &source.dir)?, Epochs::new(epochs.unwrap_or_default()));
+    let surveyor = Surveyor { disk, source, files, is_clean, epochs, now };
+    let first = surveyor.files.first().map_or(source.log_start, |first| first.base);
+    let mut survey = surveyor.trusted()?.unwrap_or_else(|| Survey { end: first, ..Survey::default() });
+    for at in survey.segments.len()..surveyor.files.len() {
+        if survey.torn_bytes == 0 {
+            surveyor.scan(at, &mut survey)?;
+        }
+    }
+    // The cleaner removes a producer's last batch once it has expired, so the batches show an older sequence.
+    if survey.gaps_before > Offset::ZERO
+        && let Some(states) = surveyor.snapshot(survey.end)?.filter(|_| is_clean)
+    {
+        survey.producers.adopt(states, survey.end);
+    }
+    survey.last_epoch = surveyor.epochs.latest().max(survey.epochs.latest());
+    Ok(survey)
+}
+
+/// Takes a corrupt file for a missing one, where the batches have the same facts.
+fn unless_corrupt<T>(parsed: Result<Option<T>, ImportError>) -> Result<Option<T>, ImportError> {
+    match parsed {
+        Err(ImportError::CorruptFile { .. }) => Ok(None),
+        parsed => parsed,
+    }
+}
+
+impl Surveyor<'_> {
+    fn path(&self, offset: Offset, suffix: &str) -> PathBuf {
+        self.source.dir.join(file_name(offset, suffix))
+    }
+
+    fn snapshot(&self, offset: Offset) -> Result<Option<States>, ImportError> {
+        let parser = |bytes: &[u8]| formats::producers(bytes, offset, self.now);
+        unless_corrupt(source::parse(self.disk, &self.path(offset, SNAPSHOT_SUFFIX), parser))
+    }
+
+    /// The survey of the first segments, up to the last snapshot that Kafka has synced.
+    fn trusted(&self) -> Result<Option<Survey>, ImportError> {
+        if self.source.is_compacted {
+            return Ok(None);
+        }
+        let mut survey = Survey::default();
+        for (at, file) in self.files.iter().enumerate() {
+            let next = self.files.get(at + 1).map(|next| next.base);
+            if !self.is_clean && next.is_none_or(|next| next > self.source.recovery_point) {
+                break;
+            }
+            let Some((outline, seen)) = indexes::outline(self.disk, file) else { return Ok(None) };
+            let is_known = |header: &BatchHeader| match self.epochs.of(header.last_offset()) {
+                Some(epoch) => epoch == header.leader_epoch,
+                None => header.last_offset() < self.source.log_start,
+            };
+            if next.is_some_and(|next| next != outline.end) || !seen.iter().all(is_known) {
+                return Ok(None);
+            }
+            survey.segments.push(Surveyed { file: file.clone(), outline, has_gaps: false });
+        }
+        let states = loop {
+            let Some(last) = survey.segments.last() else { return Ok(None) };
+            survey.end = last.outline.end;
+            match self.snapshot(survey.end)? {
+                Some(states) => break states,
+                None => drop(survey.segments.pop()),
+            }
+        };
+        survey.producers.adopt(states, survey.end);
+        for Surveyed { outline, .. } in &survey.segments {
+            let parser = |bytes: &[u8]| formats::aborted(bytes, outline.base..outline.end);
+            match source::parse(self.disk, &self.path(outline.base, ".txnindex"), parser) {
+                Err(ImportError::CorruptFile { .. }) => return Ok(None),
+                aborted => aborted?.into_iter().flatten().for_each(|one| survey.producers.adopt_aborted(one)),
+            }
+        }
+        survey.epochs = self.epochs.clone();
+        survey.epochs.truncate(survey.end);
+        Ok(Some(survey))
+    }
+
+    /// Reads a segment, and adds it to the survey.
+    fn scan(&self, at: usize, survey: &mut Survey) -> Result<(), ImportError> {
+        let (file, next) = (&self.files[at], self.files.get(at + 1).map(|next| next.base));
+        let mut reader =
+            Reader::open(self.disk, file, next, batches::may_be_torn(&self.files, at, self.is_clean))?;
+        let (mut indexed, gaps_before) = (Indexed::new(PathBuf::new()), survey.gaps_before);
+        let seen = if next.is_some() { self.now.min(Timestamp::new(file.modified)) } else { self.now };
+        while let Some(batch) = reader.next()? {
+            let header = batch.header;
+            self.skip_to(header.base_offset, Some(header.leader_epoch), survey);
+            note(&mut indexed, file.base, (reader.position - batch.len() as u64, &batch), INDEX_INTERVAL);
+            survey.epochs.appended(&header);
+            survey.producers.appended(&batch, seen);
+            survey.end = header.next_offset();
+        }
+        survey.torn_bytes = reader.torn_bytes;
+        if let Some(next) = next.filter(|_| reader.torn_bytes == 0) {
+            if next.raw() - file.base.raw() > GAP_MAX {
+                return Err(ImportError::CorruptFile { path: self.files[at + 1].path.clone() });
+            }
+            self.skip_to(next, None, survey);
+        }
+        survey.producers.expire(Timestamp::new(self.now.raw().saturating_sub(PRODUCER_AGE_MAX_MS)));
+        let outline = outline_of(indexed, file.base..survey.end, reader.position);
+        survey.segments.push(Surveyed {
+            file: file.clone(),
+            outline,
+            has_gaps: survey.gaps_before > gaps_before,
+        });
+        Ok(())
+    }
+
+    /// Notes that the offsets up to `offset` are missing, where a batch of epoch `next` follows. Only Kafka's
+    /// checkpoint knows the epochs that began among them.
+    fn skip_to(&self, offset: Offset, next: Option<LeaderEpoch>, survey: &mut Survey) {
+        if offset <= survey.end {
+            return;
+        }
+        let first = self.epochs.of(survey.end).map(|epoch| (epoch, survey.end));
+        let pairs = self.epochs.pairs();
+        let later = pairs[pairs.partition_point(|(_, start)| *start <= survey.end)..].iter().copied();
+        for (epoch, start) in first.into_iter().chain(later.take_while(|(_, start)| *start < offset)) {
+            survey.epochs.assign(next.map_or(epoch, |next| next.min(epoch)), start);
+        }
+        (survey.end, survey.gaps_before) = (offset, offset);
+    }
+}
+
+/// Indexes a batch at its position.
+pub(super) fn note(indexed: &mut Indexed, base: Offset, (position, batch): (u64, &Batch), interval: u64) {
+    let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+    indexed.note(base, &BatchPosition { position, header: batch.header }, time, interval);
+}
+
+pub(super) fn outline_of(indexed: Indexed, offsets: std::ops::Range<Offset>, len: u64) -> Outline {
+    let Indexed { index, first_timestamp, max_timestamp, .. } = indexed;
+    Outline {
+        base: offsets.start,
+        end: offsets.end,
+        len,
+        entries: index.into_unstored(),
+        first_timestamp,
+        max_timestamp,
+    }
+}
