@@ -55,6 +55,8 @@ pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] data_dir::ClaimError),
     #[error(transparent)]
+    Imported(#[from] loggos_import::kafka::StartRefusal),
+    #[error(transparent)]
     Http(#[from] http::HttpError),
     #[error(transparent)]
     Coordinator(#[from] CoordinatorError),

@@ -75,13 +75,14 @@ fn run_until_signal(
 }
 
 /// Starts a broker, and a coordination server unless the ensemble is external.
-async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> Result<Parts, StartError> {
+async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) -> Result<Parts, StartError> {
     let external = !options.coordinator.is_empty();
     let trust = security_options::open(
         &options.common,
         reach(&options.ensemble, Some(&broker_options))?,
         &options.coordinator_config,
     )?;
+    check_imported(&options, &mut broker_options, &trust)?;
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
     let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust).await?;
     let policy = options.console.policy()?;
@@ -128,6 +129,28 @@ async fn start_server(options: ServeOptions, broker_options: BrokerOptions) -> R
     }
     let broker = Some(BrokerPart::new(broker, given, policy));
     Ok(Parts { data_dir: options.common.data_dir, trust, port, guard, coordinator, broker })
+}
+
+/// Checks that a directory from `loggos import kafka` is started with the settings that it needs.
+fn check_imported(
+    options: &ServeOptions,
+    broker: &mut BrokerOptions,
+    trust: &Trust,
+) -> Result<(), StartError> {
+    let (dir, listeners) = (&options.common.data_dir, broker.listeners()?);
+    let EnsembleOptions { servers, join, .. } = &options.ensemble;
+    let is_alone = servers.len() <= 1 && join.is_empty() && options.coordinator.is_empty();
+    let start = loggos_import::kafka::Start {
+        configs: &mut broker.configs,
+        is_secure: trust.mode() == loggos_trust::Mode::Required,
+        has_sasl: listeners.iter().filter_map(|listener| listener.protocol).any(|one| one.has_sasl()),
+        is_exposed: listeners.iter().any(|listener| !listener.listen.ip().is_loopback()),
+        is_founding_alone: is_alone && !dir.join(data_dir::ADDRESSES_FILE).exists(),
+    };
+    for warning in loggos_import::kafka::check_start(dir, start)? {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
 }
 
 /// Runs `loggos coordinator` until a signal ends it.

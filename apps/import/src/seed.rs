@@ -24,17 +24,20 @@ pub enum SeedError {
 }
 
 /// Seeds `data_dir` with persistent nodes, given as path and data in any order. Missing parents are created
-/// empty, and the last of equal paths wins. Equal lists give equal trees.
+/// empty, and the last of equal paths wins. Equal lists give equal trees. Data versions are 0, except
+/// for `versions`.
 ///
 /// The ACLs are open, as those of the registry in Loggos' coordinator, which confines users by their
 /// subtrees.
 pub fn write_nodes(
     data_dir: &Path,
     nodes: impl IntoIterator<Item = (String, Vec<u8>)>,
+    versions: &[(&str, i32)],
 ) -> Result<(), SeedError> {
     let mut all = BTreeMap::new();
     for (path, data) in nodes {
-        all.insert(path, ImportedNode::persistent(&data, FIRST));
+        let version = versions.iter().find(|(known, _)| *known == path).map_or(0, |(_, version)| *version);
+        all.insert(path, ImportedNode { version, ..ImportedNode::persistent(&data, FIRST) });
     }
     for path in all.keys().cloned().collect::<Vec<_>>() {
         let mut child = path.as_str();

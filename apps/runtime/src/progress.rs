@@ -10,6 +10,10 @@ pub fn records(total: u64) -> ProgressBar {
     bar(total, "{bar:30} {human_pos}/{human_len} records, {rate}/s, {eta} left")
 }
 
+pub fn partitions(total: u64) -> ProgressBar {
+    bar(total, "{bar:30} {human_pos}/{human_len} partitions, {eta} left")
+}
+
 fn bar(total: u64, template: &str) -> ProgressBar {
     let rate = |state: &ProgressState, line: &mut dyn std::fmt::Write| {
         // The line is in memory.

@@ -1,11 +1,156 @@
-//! `loggos import kafka`.
+//! `loggos import kafka` (docs/decisions/0037).
+//!
+//! | file | job |
+//! |---|---|
+//! | `sources` | reads the directories and summaries of the command line |
+//! | `reader` | the fields of Kafka's stored records |
+//! | `kraft`, `zookeeper_mode`, `metadata` | the cluster's metadata from either source |
+//! | `offsets`, `transactions` | replay the coordinators' topics |
+//! | `summary` | all that the other machines need of one machine |
+//! | `plan` | chooses among the copies, and finds what is missing |
+//! | `registry` | the plan as the registry's nodes |
+//! | `target`, `report` | write the data directory, and tell what came along |
+//! | `first_start` | what a server checks on an imported directory |
+
+mod error;
+mod first_start;
+mod kraft;
+mod metadata;
+mod offsets;
+mod plan;
+mod reader;
+mod registry;
+mod report;
+mod sources;
+mod summary;
+mod target;
+#[cfg(test)]
+mod tests;
+mod transactions;
+mod zookeeper_mode;
+
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
+
+use error::Error;
+pub use first_start::{Start, StartRefusal, check_start};
+use plan::Plan;
+use sources::Sources;
 
 #[derive(Args)]
-pub struct Options {}
+#[command(after_help = "One broker:
+  loggos import kafka /var/lib/kafka --data-dir /var/lib/loggos
+In ZooKeeper mode:
+  loggos import kafka /var/lib/kafka /var/lib/zookeeper --data-dir /var/lib/loggos
+A cluster: summarize every machine, copy the files to all brokers, then import on each:
+  loggos import kafka /var/lib/kafka --summarize $(hostname).summary
+  loggos import kafka /var/lib/kafka *.summary --data-dir /var/lib/loggos")]
+pub struct Options {
+    /// All of Kafka's log.dirs, its metadata.log.dir or ZooKeeper's dataDir, and in a cluster the summaries
+    #[arg(required = true, value_name = "DIR")]
+    paths: Vec<PathBuf>,
 
-pub fn run(_: &Options) -> Result<(), Failure> {
-    Err(Failure::failed("not available"))
+    /// The new data directory. On Kafka's file system, closed segments are hard-linked instead of copied
+    #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
+    data_dir: PathBuf,
+
+    /// Import nothing, but write what the cluster's other machines need to know to this new file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["broker_id", "without", "copy"])]
+    summarize: Option<PathBuf>,
+
+    /// The broker to import, if the directories of several are given
+    #[arg(long, value_name = "ID")]
+    broker_id: Option<i32>,
+
+    /// Go on without these brokers or controllers, whose directories are lost; the same on all machines
+    #[arg(long, value_name = "ID,…", value_delimiter = ',')]
+    without: Vec<i32>,
+
+    /// ZooKeeper's dataLogDir, if it has one
+    #[arg(long, value_name = "DIR")]
+    zookeeper_log_dir: Option<PathBuf>,
+
+    /// Copy all segments, so that the new directory shares no file with Kafka's
+    #[arg(long)]
+    copy: bool,
+}
+
+pub fn run(options: &Options) -> Result<(), Failure> {
+    let sources = Sources::read(&options.paths, options.zookeeper_log_dir.as_deref())?;
+    if let Some(file) = &options.summarize {
+        write_summary(&sources, file)?;
+        let advice = "Copy it to every broker's machine. It holds SCRAM credentials, so keep it private.";
+        return Ok(writeln!(terminal::stdout(), "Wrote {}. {advice}", file.display())?);
+    }
+    let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
+    let gone: Vec<BrokerId> = options.without.iter().copied().map(BrokerId::new).collect();
+    if gone.contains(&me) {
+        return Err(Error::WithoutItself(me).into());
+    }
+    let plan = Plan::new(&sources.summary, &gone).map_err(Error::Problems)?;
+    let written = target::write(&options.data_dir, options.copy, &sources, &plan, me)?;
+    Ok(report::print(&options.data_dir, &plan, me, &written)?)
+}
+
+/// The broker to import. A controller's directory has no partitions.
+fn own_id(sources: &Sources, requested: Option<BrokerId>) -> Result<BrokerId, Error> {
+    if let Some(id) = requested {
+        return if sources.local.contains_key(&id) { Ok(id) } else { Err(Error::OtherBroker(id)) };
+    }
+    let has_brokers = sources.local.values().any(|node| !node.partitions.is_empty());
+    let brokers = sources.local.iter().filter(|(_, node)| !has_brokers || !node.partitions.is_empty());
+    match brokers.map(|(id, _)| *id).collect::<Vec<_>>().as_slice() {
+        [] => Err(Error::NoBroker),
+        [id] => Ok(*id),
+        ids => {
+            Err(Error::SeveralBrokers(plan::listed(&ids.iter().map(BrokerId::to_string).collect::<Vec<_>>())))
+        }
+    }
+}
+
+/// A truncated file is not valid JSON, so it can't pass for a summary.
+fn write_summary(sources: &Sources, path: &Path) -> Result<(), Error> {
+    let absolute = std::path::absolute(path).map_err(Error::io(path))?;
+    let parent = absolute.parent().unwrap_or(&absolute).canonicalize().map_err(Error::io(path))?;
+    if let Some(dir) =
+        sources.dirs.iter().find(|dir| dir.canonicalize().is_ok_and(|dir| parent.starts_with(dir)))
+    {
+        return Err(Error::InsideOriginal(dir.clone()));
+    }
+    let mut file =
+        File::options().write(true).create_new(true).mode(0o600).open(path).map_err(Error::io(path))?;
+    file.write_all(&sources.summary.to_bytes()).and_then(|()| file.sync_all()).map_err(|error| {
+        let _ = std::fs::remove_file(path);
+        Error::Io(path.to_owned(), error)
+    })
+}
+
+/// Feeds any bytes to all parsers. They are records, each a key and a value behind a byte with their length.
+pub fn fuzz(bytes: &[u8]) {
+    let _ = summary::Summary::default().merge(bytes);
+    let mut rest = bytes;
+    let mut field = || {
+        let length = usize::from(*rest.split_off_first()?);
+        rest.split_off(..length)
+    };
+    let (mut kraft, mut offsets) = (kraft::Replay::default(), offsets::Replay::default());
+    let mut transactions = transactions::Transactions::new();
+    while let (Some(key), value) = (field(), field()) {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView { timestamp: Timestamp::new(0), key: Some(key), value, headers: &[] });
+        let batch = builder.build();
+        let _ = kraft.snapshot_batch(&batch);
+        let _ = offsets.batch(&batch);
+        let _ = transactions::replay(&mut transactions, &batch);
+    }
+    let metadata = kraft.finish().unwrap_or_default();
+    registry::Registry::new(&Plan { metadata, groups: offsets.finish(), transactions, ..Plan::default() });
 }

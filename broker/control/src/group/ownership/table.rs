@@ -259,7 +259,11 @@ impl Groups {
             let head = machine.head();
             (machine, head)
         } else {
-            let head = HeadRecord::from_bytes(&head).map_err(malformed)?;
+            let mut head = HeadRecord::from_bytes(&head).map_err(malformed)?;
+            // An imported group has no such time, and its members need one retention period to return.
+            if nodes.members().is_empty() {
+                head.empty_since.get_or_insert_with(clock::now);
+            }
             let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
             let members = members.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
             (Machine::restore(&config, head.clone(), members, Instant::now()), head)

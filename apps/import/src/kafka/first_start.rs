@@ -1,0 +1,146 @@
+//! Checks that an imported broker starts with what only Kafka's `server.properties` knew: its authorizer, its
+//! logins, its retention and its peers (docs/decisions/0037).
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use loggos_config::Configs;
+use loggos_config::keys::broker::authorizer_class_name;
+use loggos_config::keys::topic::retention_ms;
+use loggos_protocol::ids::BrokerId;
+use serde::{Deserialize, Serialize};
+
+use super::plan::listed;
+
+const FILE: &str = "broker/kafka-import.json";
+
+/// What an import has found.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Findings {
+    pub acls: usize,
+    pub users: usize,
+    /// The lowest broker id, if it is another broker's.
+    pub first_broker: Option<BrokerId>,
+    /// The topics with segments that the default retention would delete at once.
+    pub old_topics: Vec<String>,
+}
+
+/// How a server is being started.
+pub struct Start<'a> {
+    /// Its static broker configs.
+    pub configs: &'a mut Configs,
+    /// Whether its cluster requires security.
+    pub is_secure: bool,
+    /// Whether a listener requires a SASL login.
+    pub has_sasl: bool,
+    /// Whether clients on other machines can connect.
+    pub is_exposed: bool,
+    /// Whether it is about to form an ensemble by itself.
+    pub is_founding_alone: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StartRefusal {
+    #[error("--data-dir: can't read {}: {}", .0.display(), .1)]
+    Unreadable(PathBuf, #[source] io::Error),
+    #[error(
+        "this cluster was imported with {what}, which would not be enforced: start with --config server.properties, \
+         with --secure, or with {remedy}; or remove {} to leave the cluster open", file.display()
+    )]
+    Open { what: String, remedy: &'static str, file: PathBuf },
+    #[error(
+        "this broker was imported from a cluster, and alone it would become a second one: give the same --servers \
+         to all, or start broker {0} first and give --join or --coordinator here"
+    )]
+    Alone(BrokerId),
+}
+
+impl Findings {
+    pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
+        fs::write(data_dir.join(FILE), serde_json::to_vec_pretty(self)?)
+    }
+}
+
+/// Checks the start of a server on `data_dir`, and returns warnings. Without a configured retention, it
+/// suspends the default one if that would delete imported records.
+pub fn check_start(data_dir: &Path, start: Start<'_>) -> Result<Vec<String>, StartRefusal> {
+    let file = data_dir.join(FILE);
+    let findings: Findings = match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        read => read.map_err(|error| StartRefusal::Unreadable(file.clone(), error))?,
+    };
+    if let Some(first) = findings.first_broker.filter(|_| start.is_founding_alone) {
+        return Err(StartRefusal::Alone(first));
+    }
+    let has_authorizer = start.configs.get(authorizer_class_name.name).is_some_and(|name| !name.is_empty());
+    let unenforced = [
+        (findings.acls, has_authorizer, "ACLs", "--set authorizer.class.name=… as in Kafka"),
+        (findings.users, start.has_sasl, "SCRAM users", "a SASL listener in --set listeners=…"),
+    ];
+    let mut warnings = Vec::new();
+    for (count, is_enforced, noun, remedy) in unenforced {
+        if count > 0 && !is_enforced && !start.is_secure {
+            let refusal =
+                StartRefusal::Open { what: format!("{noun} ({count})"), remedy, file: file.clone() };
+            if start.is_exposed {
+                return Err(refusal);
+            }
+            warnings.push(refusal.to_string());
+        }
+    }
+    let has_retention = retention_ms.synonyms.iter().any(|key| start.configs.contains_key(key.name));
+    if !findings.old_topics.is_empty() && !has_retention {
+        start.configs.insert("log.retention.ms".to_owned(), "-1".to_owned());
+        warnings.push(format!(
+            "log.retention.ms is -1, because the default of 7 days would delete imported records of {}: start with \
+             --config server.properties, or --set log.retention.hours=…",
+            listed(&findings.old_topics)
+        ));
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(
+        findings: &Findings,
+        configs: &mut Configs,
+        change: fn(&mut Start<'_>),
+    ) -> Result<usize, StartRefusal> {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("broker")).unwrap();
+        findings.write(dir.path()).unwrap();
+        let mut start =
+            Start { configs, is_secure: false, has_sasl: false, is_exposed: true, is_founding_alone: true };
+        change(&mut start);
+        check_start(dir.path(), start).map(|warnings| warnings.len())
+    }
+
+    #[test]
+    fn an_exposed_server_must_enforce_what_was_imported() {
+        let (both, mut configs) = (Findings { acls: 1, users: 1, ..Findings::default() }, Configs::new());
+        assert!(matches!(
+            check(&both, &mut configs, |start| start.has_sasl = true),
+            Err(StartRefusal::Open { .. })
+        ));
+        assert_eq!(check(&both, &mut configs, |start| start.is_exposed = false).unwrap(), 2);
+        assert_eq!(check(&both, &mut configs, |start| start.is_secure = true).unwrap(), 0);
+        configs.insert("authorizer.class.name".to_owned(), "any".to_owned());
+        assert!(matches!(check(&both, &mut configs, |_| {}), Err(StartRefusal::Open { .. })));
+        assert_eq!(check(&both, &mut configs, |start| start.has_sasl = true).unwrap(), 0);
+    }
+
+    #[test]
+    fn only_the_default_retention_is_suspended() {
+        let (old, mut configs) =
+            (Findings { old_topics: vec!["t".to_owned()], ..Findings::default() }, Configs::new());
+        assert_eq!(check(&old, &mut configs, |_| {}).unwrap(), 1);
+        assert_eq!(configs["log.retention.ms"], "-1");
+        let mut configs = Configs::from([("log.retention.hours".to_owned(), "1".to_owned())]);
+        assert_eq!((check(&old, &mut configs, |_| {}).unwrap(), configs.len()), (0, 1));
+    }
+}

@@ -1,0 +1,69 @@
+//! Tells what was imported, what was left behind, and how to start.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use loggos_log::import::Imported;
+use loggos_protocol::ids::BrokerId;
+use loggos_runtime::terminal;
+
+use super::plan::{Plan, listed};
+use super::target::Written;
+
+pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> io::Result<()> {
+    let Written { logs, registry, findings } = written;
+    let mebibytes =
+        |bytes: fn(&Imported) -> u64| logs.iter().map(bytes).sum::<u64>() as f64 / f64::from(1 << 20);
+    let (linked, copied) = (mebibytes(|log| log.linked_bytes), mebibytes(|log| log.copied_bytes));
+    let configs = plan.metadata.client_configs.values().flat_map(|configs| configs.keys());
+    let quotas = configs.filter(|key| loggos_protocol::quota::QuotaType::from_key(key).is_some()).count();
+    let mut out = terminal::stdout();
+    writeln!(out, "Imported broker {me} of cluster {} into {}:", plan.cluster_id, data_dir.display())?;
+    writeln!(out, "  topics:            {}", plan.metadata.topics.len())?;
+    writeln!(
+        out,
+        "  replicas here:     {} ({linked:.1} MiB hard-linked, {copied:.1} MiB copied)",
+        logs.len()
+    )?;
+    writeln!(out, "  groups:            {}", registry.groups)?;
+    writeln!(
+        out,
+        "  transactional ids: {} ({} unfinished)",
+        plan.transactions.len(),
+        registry.unfinished.len()
+    )?;
+    writeln!(out, "  ACLs:              {}", findings.acls)?;
+    writeln!(out, "  SCRAM users:       {}", findings.users)?;
+    writeln!(out, "  quotas:            {quotas}")?;
+    if !registry.left_behind.is_empty() {
+        writeln!(out, "Left behind:")?;
+        registry.left_behind.iter().try_for_each(|note| writeln!(out, "  {note}"))?;
+    }
+    let is_cluster = plan.brokers().iter().any(|broker| *broker != me);
+    let servers = if is_cluster { " --servers HOST,HOST,HOST" } else { "" };
+    writeln!(
+        out,
+        "Kafka's directories don't hold its listeners, authorizer or default retention. Start with its file:"
+    )?;
+    writeln!(out, "  loggos serve --config server.properties --data-dir {}{servers}", data_dir.display())?;
+    if is_cluster {
+        writeln!(out, "Import every broker before you start one, and give all of them the same --servers.")?;
+    }
+    if findings.acls > 0 {
+        writeln!(
+            out,
+            "The ACLs are enforced only with authorizer.class.name or --secure. Keep super.users too."
+        )?;
+    }
+    if findings.users > 0 {
+        writeln!(out, "The passwords are required only on SASL listeners or with --secure.")?;
+    }
+    if !findings.old_topics.is_empty() {
+        let topics = listed(&findings.old_topics);
+        writeln!(
+            out,
+            "Set log.retention.hours as in Kafka: {topics} have records older than the default of 7 days."
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Writes one broker's data directory: its logs, the registry, and what its first start must check.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use loggos_config::keys::topic::retention_ms;
+use loggos_config::{BrokerConfig, ConfigSources, Configs, TopicConfig};
+use loggos_log::import::{self, Batches, Import, Imported, KafkaPartition};
+use loggos_protocol::ids::{BrokerId, Timestamp, TopicId};
+use loggos_protocol::registry::path;
+use loggos_runtime::progress;
+use loggos_storage::disk::FsDisk;
+
+use super::error::Error;
+use super::first_start::Findings;
+use super::plan::{Plan, is_internal};
+use super::registry::Registry;
+use super::sources::Sources;
+use crate::seed;
+use crate::staging::Staging;
+
+/// A node must fit into a frame of ZooKeeper's protocol, with its path.
+const NODE_BYTES_MAX: usize = 1_000_000;
+/// Generated broker ids are this plus the version of `/brokers/seqid`.
+const RESERVED_BROKER_IDS: i32 = 1000;
+
+/// What was written.
+pub struct Written {
+    pub logs: Vec<Imported>,
+    pub registry: Registry,
+    pub findings: Findings,
+}
+
+pub fn write(
+    data_dir: &Path,
+    copies: bool,
+    sources: &Sources,
+    plan: &Plan,
+    me: BrokerId,
+) -> Result<Written, Error> {
+    let mut registry = Registry::new(plan);
+    if let Some((path, _)) = registry.nodes.iter().find(|(_, data)| data.len() > NODE_BYTES_MAX) {
+        return Err(Error::TooLarge(path.clone()));
+    }
+    let staging = Staging::begin(data_dir, &sources.dirs)?;
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let import = Import {
+        broker_id: me,
+        cluster_id: plan.cluster_id.clone(),
+        partitions: own_partitions(sources, plan, me, &mut registry.left_behind),
+        copies,
+        now: Timestamp::new(since_1970.as_millis() as i64),
+    };
+    let bar = progress::partitions(import.partitions.len() as u64);
+    let logs = import::import(&FsDisk, &staging.path().join("broker"), &import, &|done| {
+        bar.set_position(done as u64)
+    })?;
+    for ((_, source), log) in import.partitions.iter().zip(&logs) {
+        let name = format!("{}-{}", source.topic, source.partition);
+        let known = plan.metadata.topics[&source.topic].partitions[&source.partition].leader_epoch;
+        if let Some(epoch) = log.last_epoch.filter(|epoch| *epoch > known) {
+            return Err(Error::OldMetadata(name, epoch, known));
+        }
+        if log.torn_bytes > 0 {
+            registry
+                .left_behind
+                .insert(format!("{} bytes of a torn write at the end of {name}", log.torn_bytes));
+        }
+    }
+    let (brokers, metadata) = (plan.brokers(), &plan.metadata);
+    let has_password = |configs: &&Configs| configs.keys().any(|key| key.starts_with("SCRAM-"));
+    let findings = Findings {
+        acls: metadata.acls.values().map(BTreeSet::len).sum(),
+        users: metadata.client_configs.values().filter(has_password).count(),
+        first_broker: brokers.first().copied().filter(|first| *first != me),
+        old_topics: old_topics(plan, &import),
+    };
+    findings.write(staging.path()).map_err(Error::io(data_dir))?;
+    let generated = brokers.last().map_or(0, |last| last.raw().saturating_sub(RESERVED_BROKER_IDS).max(0));
+    seed::write_nodes(staging.path(), std::mem::take(&mut registry.nodes), &[(path::SEQID, generated)])?;
+    sources.check_stopped()?;
+    staging.commit()?;
+    Ok(Written { logs, registry, findings })
+}
+
+/// The directories that the metadata assigns to this broker. It names the others in `left_behind`.
+fn own_partitions(
+    sources: &Sources,
+    plan: &Plan,
+    me: BrokerId,
+    left_behind: &mut BTreeSet<String>,
+) -> Vec<(TopicId, KafkaPartition)> {
+    let (local, broker, mut own) = (&sources.local[&me], dynamic_configs(plan, me), Vec::new());
+    left_behind.extend(local.skipped.iter().map(|dir| format!("{}, which is no replica", dir.display())));
+    for source in local.partitions.iter().filter(|source| !is_internal(source.topic.as_str())) {
+        let topic = plan.metadata.topics.get(&source.topic).filter(|topic| {
+            let is_assigned =
+                topic.partitions.get(&source.partition).is_some_and(|one| one.replicas.contains(&me));
+            is_assigned && source.topic_id.is_none_or(|id| id == topic.id())
+        });
+        let Some(topic) = topic else {
+            let dir = source.dir.display();
+            left_behind.insert(format!("{dir}, which the metadata does not assign to broker {me}"));
+            continue;
+        };
+        let is_compacted = source.is_compacted || topic_config(plan, source, &broker).cleanup_policy.compact;
+        own.push((topic.id(), KafkaPartition { is_compacted, ..source.clone() }));
+    }
+    own
+}
+
+fn dynamic_configs(plan: &Plan, me: BrokerId) -> BrokerConfig {
+    let of = |name: &str| plan.metadata.broker_configs.get(name).cloned().unwrap_or_default();
+    let (broker, cluster_default) = (of(&me.to_string()), of(path::ALL_BROKERS));
+    BrokerConfig::new(ConfigSources { broker, cluster_default, ..ConfigSources::default() })
+}
+
+fn topic_config(plan: &Plan, source: &KafkaPartition, broker: &BrokerConfig) -> TopicConfig {
+    TopicConfig::new(
+        plan.metadata.topic_configs.get(source.topic.as_str()).unwrap_or(&Configs::new()),
+        broker,
+    )
+}
+
+/// The topics whose oldest segment proves a static retention above the default, which would delete it.
+fn old_topics(plan: &Plan, import: &Import) -> Vec<String> {
+    let (broker, mut old) = (dynamic_configs(plan, import.broker_id), BTreeSet::new());
+    for (_, source) in &import.partitions {
+        let (name, config) = (source.topic.as_str(), topic_config(plan, source, &broker));
+        let has_own =
+            plan.metadata.topic_configs.get(name).is_some_and(|own| own.contains_key(retention_ms.name));
+        let Some(retention) = config.retention_ms.filter(|_| config.cleanup_policy.delete && !has_own) else {
+            continue;
+        };
+        let expired = 0..import.now.raw().saturating_sub(retention);
+        if !old.contains(name) && oldest_segment_time(source).is_some_and(|time| expired.contains(&time)) {
+            old.insert(name);
+        }
+    }
+    old.into_iter().map(str::to_owned).collect()
+}
+
+/// The greatest timestamp in the first segment's time index, or else that of its first batch.
+fn oldest_segment_time(source: &KafkaPartition) -> Option<i64> {
+    /// A timestamp and a relative offset.
+    const ENTRY_BYTES: u64 = 12;
+    let indexed = || -> Option<i64> {
+        let paths = fs::read_dir(&source.dir).ok()?.flatten().map(|entry| entry.path());
+        let first =
+            paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).min()?;
+        let (index, mut time) = (fs::File::open(first.with_extension("timeindex")).ok()?, [0; 8]);
+        index.read_exact_at(&mut time, index.metadata().ok()?.len().checked_sub(ENTRY_BYTES)?).ok()?;
+        // An index that was not closed ends with zeros.
+        Some(i64::from_be_bytes(time)).filter(|time| *time > 0)
+    };
+    indexed().or_else(|| {
+        let first = Batches::of_dir(&FsDisk, &source.dir, source.log_start).ok()?.next()?.ok()?;
+        Some(first.header.max_timestamp.raw())
+    })
+}
