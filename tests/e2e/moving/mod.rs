@@ -1,1 +1,3 @@
 //! Moving in from Kafka and ZooKeeper: their config files, their data, and `loggos migrate`.
+
+mod migrate;
