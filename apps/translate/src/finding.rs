@@ -1,0 +1,136 @@
+//! What each key becomes, and where it stood.
+
+use std::fmt;
+
+use loggos_config::is_sensitive;
+
+/// Where a setting stood.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    Line {
+        file: String,
+        line: usize,
+        key: String,
+    },
+    Variable(String),
+    /// This key is not set, and its default matters.
+    Default(&'static str),
+}
+
+impl Origin {
+    /// The file and line, or the variable.
+    pub fn location(&self) -> String {
+        match self {
+            Self::Line { file, line, .. } => format!("{file}, line {line}"),
+            Self::Variable(name) => name.clone(),
+            Self::Default(key) => format!("the default of {key}"),
+        }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            // The line of a pasted private key would pass for a key.
+            Self::Line { key, .. } if key.len() < 40 || key.contains(['.', '_']) => {
+                write!(out, "{}: {key}", self.location())
+            }
+            _ => out.write_str(&self.location()),
+        }
+    }
+}
+
+/// What a setting becomes. It holds passwords, so it is not `Debug`.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// An option, by its flag without the dashes.
+    Option(&'static str, String),
+    /// A broker config, with its value as `--set` takes it.
+    Config(String, String),
+    /// Nothing is lost by ignoring it.
+    NoEffect(String),
+    /// Loggos starts, and may behave differently.
+    Warning(String),
+    /// Loggos must not start.
+    Error(String),
+}
+
+/// One outcome of a setting. It is shown without secrets.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub origin: Origin,
+    pub outcome: Outcome,
+}
+
+impl Finding {
+    /// A line of a report.
+    pub fn with_level(&self) -> String {
+        let level = match self.outcome {
+            Outcome::Option(..) | Outcome::Config(..) => "applies",
+            Outcome::NoEffect(_) => "unused",
+            Outcome::Warning(_) => "warning",
+            Outcome::Error(_) => "error",
+        };
+        format!("{level:8} {self}")
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}: ", self.origin)?;
+        match &self.outcome {
+            Outcome::Option(flag @ "super-digest", _) => write!(out, "--{flag} ***"),
+            Outcome::Option(flag, value) => write!(out, "--{flag} {value}"),
+            Outcome::Config(key, _) if is_sensitive(key) => write!(out, "--set {key}=***"),
+            Outcome::Config(key, value) => write!(out, "--set {key}={value}"),
+            Outcome::NoEffect(text) | Outcome::Warning(text) | Outcome::Error(text) => out.write_str(text),
+        }
+    }
+}
+
+/// The findings, in the order of the file and then of the variables.
+#[derive(Clone, Default)]
+pub struct Translation {
+    pub findings: Vec<Finding>,
+    /// Whether the settings describe a ZooKeeper server or a KRaft controller, without a broker.
+    pub is_coordinator_only: bool,
+    /// All directories in which Kafka or ZooKeeper keeps data.
+    pub directories: Vec<(Origin, String)>,
+}
+
+impl Translation {
+    /// The origin and value of an option.
+    pub fn option(&self, flag: &str) -> Option<(&Origin, &str)> {
+        self.findings.iter().find_map(|finding| match &finding.outcome {
+            Outcome::Option(name, value) if *name == flag => Some((&finding.origin, value.as_str())),
+            _ => None,
+        })
+    }
+
+    /// Replaces an option by a warning.
+    pub fn overrule(&mut self, flag: &str, why: &str) {
+        for finding in &mut self.findings {
+            if matches!(finding.outcome, Outcome::Option(name, _) if name == flag) {
+                finding.outcome = Outcome::Warning(format!("does not set --{flag}: {why}"));
+            }
+        }
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        let is_warning = |finding: &&Finding| matches!(finding.outcome, Outcome::Warning(_));
+        self.findings.iter().filter(is_warning).map(Finding::to_string).collect()
+    }
+
+    pub fn has_errors(&self) -> bool {
+        self.findings.iter().any(|finding| matches!(finding.outcome, Outcome::Error(_)))
+    }
+
+    /// The errors and warnings, each with its level.
+    pub fn problems(&self) -> Vec<String> {
+        let problems = self
+            .findings
+            .iter()
+            .filter(|finding| matches!(finding.outcome, Outcome::Error(_) | Outcome::Warning(_)));
+        problems.map(Finding::with_level).collect()
+    }
+}

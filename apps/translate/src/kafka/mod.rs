@@ -1,0 +1,218 @@
+//! A Kafka broker's keys.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `images` | variables as keys |
+//! | `listeners` | the listeners of clients and of the controller |
+//! | `quorum` | roles, voters and ZooKeeper |
+//! | `logins` | SASL mechanisms, JAAS, and defaults that are stricter in Kafka |
+
+mod images;
+mod listeners;
+mod logins;
+mod quorum;
+
+use loggos_config::keys::broker::authorizer_class_name;
+use loggos_config::{BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, UpdateMode, broker_key, scope};
+
+pub(crate) use self::images::is_controller_image;
+use self::listeners::Listeners;
+use crate::translator::{File, Role, Setting, Translator};
+use crate::unknown;
+
+/// Keys that become options, besides those that brokers report.
+const OPTION_NAMES: &[&str] = &[
+    "advertised.host.name",
+    "advertised.port",
+    "controller.listener.names",
+    "controller.quorum.bootstrap.servers",
+    "controller.quorum.voters",
+    "host.name",
+    "log.dir",
+    "port",
+    "process.roles",
+];
+const CLIENTS: &str = "it is a setting of clients, which a broker ignores";
+const NO_USER: &str = "servers need no user";
+const REPORTERS: &str = "metrics are served on the HTTP port";
+/// Keys that look like security or need no warning, each with the reason. A final dot makes it a prefix.
+const WITHOUT_EFFECT: &[(&str, &str)] = &[
+    ("api.key", CLIENTS),
+    ("api.secret", CLIENTS),
+    ("bootstrap.", CLIENTS),
+    ("broker", CLIENTS),
+    ("brokers", CLIENTS),
+    ("confluent.license.", "Loggos needs no license key"),
+    ("confluent.metrics.", REPORTERS),
+    ("confluent.support.", REPORTERS),
+    ("controller.password", NO_USER),
+    ("controller.user", NO_USER),
+    ("cruise.control.metrics.", REPORTERS),
+    ("enable.kraft", "process.roles decides"),
+    ("inter.broker.password", NO_USER),
+    ("inter.broker.user", NO_USER),
+    ("metadata.log.dir", "the coordinator keeps the metadata in the data directory"),
+    ("password", CLIENTS),
+    ("password.encoder.", "no password is set dynamically"),
+    ("sasl.mechanism", CLIENTS),
+    ("sasl.mechanism.controller.protocol", NO_USER),
+    ("sasl.mechanisms", CLIENTS),
+    ("sasl.password", CLIENTS),
+    ("sasl.username", CLIENTS),
+    ("security.protocol", CLIENTS),
+    ("ssl.ca.", CLIENTS),
+    ("ssl.secure.random.implementation", "random numbers come from the system"),
+    ("username", CLIENTS),
+    ("zookeeper.connection.timeout.ms", "a broker keeps trying"),
+];
+
+fn names() -> impl Iterator<Item = &'static str> {
+    let keys = [BROKER_KEYS.as_slice(), IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS];
+    keys.into_iter().flatten().map(|key| key.name).chain(OPTION_NAMES.iter().copied())
+}
+
+pub(crate) fn is_key(name: &str) -> bool {
+    broker_key(name).is_some() || OPTION_NAMES.contains(&name)
+}
+
+/// Returns whether the node is only a controller.
+pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) -> bool {
+    if let Some(file) = file {
+        file.entries
+            .iter()
+            .for_each(|entry| translator.add(&entry.key, Setting::of_entry(&file.path, entry)));
+    }
+    images::add_variables(translator);
+    let roles = quorum::roles(translator);
+    let has_broker = roles.is_broker && translator.input.role != Role::Coordinator;
+    let id = identity(translator, has_broker);
+    directories(translator);
+    let listeners = listeners::translate(translator, file.is_some(), has_broker);
+    quorum::translate(translator, roles, id, &listeners);
+    if has_broker {
+        logins::translate(translator, &listeners);
+    }
+    let has_providers = translator.take("config.providers").inspect(|providers| {
+        translator.warn(&providers.origin, "there are no config providers; --set reads @FILE and env:NAME");
+    });
+    for (key, setting) in std::mem::take(&mut translator.settings) {
+        if has_providers.is_some() && key.starts_with("config.providers.") {
+            translator.no_effect(&setting.origin, "there are no config providers");
+        } else if has_providers.is_some()
+            && setting.value.contains("${")
+            && !translator.input.given.configs.contains_key(&key)
+        {
+            // Taken literally, the placeholder would be a password.
+            translator.reject(&setting.origin, format!("give --set {key}=@FILE or --set {key}=env:NAME"));
+        } else {
+            config(translator, &key, &setting, &listeners, has_broker);
+        }
+    }
+    !has_broker
+}
+
+/// Returns the node's id.
+fn identity(translator: &mut Translator<'_>, has_broker: bool) -> Option<i32> {
+    let setting = translator.take_first(&["node.id", "broker.id"]);
+    let id = setting.as_ref().and_then(|setting| translator.number(setting, -1));
+    match (setting, id) {
+        (Some(setting), Some(id)) if has_broker => translator.option(&setting.origin, "broker-id", id),
+        (Some(setting), Some(_)) => translator.no_effect(&setting.origin, "an ensemble numbers its servers"),
+        _ => {}
+    }
+    for (key, flag) in [
+        ("broker.rack", "rack"),
+        ("cluster.id", "cluster-id"),
+        ("zookeeper.session.timeout.ms", "session-timeout-ms"),
+    ] {
+        let Some(setting) = translator.take(key) else { continue };
+        if !has_broker {
+            translator.no_effect(&setting.origin, "this server runs no broker");
+        } else if !key.ends_with(".ms") || translator.number(&setting, 1).is_some() {
+            translator.option(&setting.origin, flag, &setting.value);
+        }
+    }
+    id
+}
+
+fn directories(translator: &mut Translator<'_>) {
+    let Some(setting) = translator.take_first(&["log.dirs", "log.dir"]) else { return };
+    let Some(first) = setting.items().next() else {
+        return translator.reject(&setting.origin, "it names no directory");
+    };
+    translator.option(&setting.origin, "data-dir", first);
+    if setting.items().count() > 1 && translator.given("data-dir").is_none() {
+        translator.warn(&setting.origin, "Loggos has one data directory, and uses only the first");
+    }
+    let all = setting.items().map(|dir| (setting.origin.clone(), dir.to_owned()));
+    translator.translation.directories.extend(all);
+}
+
+/// Translates a key that needs no other.
+fn config(
+    translator: &mut Translator<'_>,
+    key: &str,
+    setting: &Setting,
+    listeners: &Listeners,
+    has_broker: bool,
+) {
+    let (origin, value) = (&setting.origin, setting.value.as_str());
+    let scoped = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+    if scoped.is_some_and(|(name, _)| listeners.is_controller(name)) {
+        return translator.no_effect(origin, "the ensemble takes the place of the controller listener");
+    }
+    let matches = |name: &str| name == key || name.ends_with('.') && key.starts_with(name);
+    if let Some((_, why)) = WITHOUT_EFFECT.iter().find(|(name, _)| matches(name)) {
+        return translator.no_effect(origin, why);
+    }
+    if key.contains("sasl.kerberos.") || key.contains(".gssapi.") {
+        return translator.reject(origin, logins::NO_KERBEROS);
+    }
+    if key == "create.topics" {
+        return translator
+            .warn(origin, "only the image's start script creates topics; run `loggos topic create`");
+    }
+    // Kafka's keys are case-sensitive, so it has ignored one with capitals.
+    let known = broker_key(key).or_else(|| Some(scope::split(key)?.1)).filter(|_| key == key.to_lowercase());
+    let Some(known) = known.filter(|known| !matches!(known.update_mode, UpdateMode::ByOption(_))) else {
+        return unknown::report(translator, origin, key, names());
+    };
+    let value = match value {
+        "kafka.security.auth.SimpleAclAuthorizer" => loggos_config::STANDARD_AUTHORIZER,
+        other => other,
+    };
+    let is_for_logins = known.name.starts_with("ssl.") || known.name.starts_with("sasl.");
+    let is_meant_empty =
+        ["log.cleanup.policy", "ssl.endpoint.identification.algorithm"].contains(&known.name);
+    match known.validate(value) {
+        _ if value.is_empty() && !is_meant_empty => translator.no_effect(origin, "it is empty"),
+        _ if translator.input.given.configs.contains_key(key) => translator.config(origin, key, value),
+        Err(_) if known.name == authorizer_class_name.name => {
+            let text = format!("Loggos can't load {value}; it enforces ACLs as Kafka's own authorizers do");
+            translator.reject(origin, text);
+        }
+        Err(_) if loggos_config::is_sensitive(key) => translator.reject(origin, "its value is invalid"),
+        Err(error) => translator.reject(origin, error),
+        Ok(_) if !has_broker => translator.no_effect(origin, "this server runs no broker"),
+        Ok(_) if scoped.is_some_and(|(name, _)| !listeners.has(name)) => {
+            translator.warn(origin, "there is no listener of that name, so it is ignored, as by Kafka");
+        }
+        // They would change the default listener under --secure, which Kafka doesn't have.
+        Ok(_) if is_for_logins && !listeners.is_any_secured() => {
+            translator.warn(origin, "no listener has TLS or SASL, so it is ignored, as by Kafka");
+        }
+        Ok(_) if value.starts_with("env:") || value == "***" => {
+            translator
+                .reject(origin, format!("--set can't take this value literally; give --set {key}=@FILE"));
+        }
+        Ok(_) => {
+            let escape = if value.starts_with('@') && !images::is_file_reference(origin) { "@" } else { "" };
+            translator.config(origin, key, format!("{escape}{value}"));
+            if key == "log.flush.interval.ms" {
+                let text = "records are acknowledged and exposed only after their flush, so they may wait this \
+                            long; remove it, or set loggos.expose=appended";
+                translator.warn(origin, text);
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! A node's roles, and where its metadata is: KRaft's controllers become the ensemble.
+
+use std::net::SocketAddr;
+
+use super::listeners::Listeners;
+use crate::ensemble::{self, Voter};
+use crate::translator::{Setting, Translator, host_and_port};
+
+/// Where a broker that is no controller finds the coordinators, on the voters' hosts.
+const COORDINATOR_PORT: u16 = 2181;
+
+#[derive(Clone, Copy)]
+pub(super) struct Roles {
+    pub is_broker: bool,
+    is_controller: bool,
+}
+
+pub(super) fn roles(translator: &mut Translator<'_>) -> Roles {
+    let both = Roles { is_broker: true, is_controller: true };
+    let Some(setting) = translator.take("process.roles") else { return both };
+    let has = |role| setting.items().any(|item| item == role);
+    let roles = Roles { is_broker: has("broker"), is_controller: has("controller") };
+    let runs = match (roles.is_broker, roles.is_controller) {
+        _ if setting.items().any(|item| item != "broker" && item != "controller") => None,
+        (true, true) => Some("a broker and a coordination server"),
+        (true, false) => Some("a broker alone"),
+        (false, true) => Some("a coordination server alone"),
+        (false, false) => None,
+    };
+    match runs {
+        Some(runs) => translator.no_effect(&setting.origin, format!("this server is {runs}")),
+        None => translator.reject(&setting.origin, "expected broker, controller or both"),
+    }
+    if runs.is_some() { roles } else { both }
+}
+
+pub(super) fn translate(
+    translator: &mut Translator<'_>,
+    roles: Roles,
+    id: Option<i32>,
+    listeners: &Listeners,
+) {
+    zookeeper(translator);
+    if listeners.is_controller_secured && translator.given("secure").is_none() {
+        let text = "the controller listener has TLS or SASL, and the ensemble would be open; give --secure";
+        translator.reject(&listeners.origin, text);
+    }
+    let setting = translator.take_first(&["controller.quorum.voters", "controller.quorum.bootstrap.servers"]);
+    let Some(setting) = setting.filter(|setting| !ensemble::is_given(translator, &setting.origin)) else {
+        return;
+    };
+    let Some(voters) = voters(&setting) else {
+        return translator.reject(&setting.origin, "expected ID@HOST:PORT,… or HOST:PORT,…");
+    };
+    let origin = &setting.origin;
+    if !roles.is_controller {
+        let mut addresses: Vec<_> =
+            voters.iter().map(|voter| format!("{}:{COORDINATOR_PORT}", voter.host)).collect();
+        addresses.dedup();
+        return translator.option(origin, "coordinator", addresses.join(","));
+    }
+    let is_local = |voter: &Voter| {
+        ["localhost", "[::1]"].contains(&voter.host.as_str()) || voter.host.starts_with("127.")
+    };
+    let spans_machines = !voters.iter().all(is_local);
+    let has_access_control = listeners.is_any_secured()
+        || translator.settings.get("authorizer.class.name").is_some_and(|class| !class.value.is_empty());
+    let is_standalone = voters.len() == 1;
+    if is_standalone {
+        translator.no_effect(origin, "the ensemble has one server");
+    } else {
+        ensemble::form(translator, origin, voters, id);
+    }
+    // A single combined server with access control has no reason to expose its registry.
+    if is_standalone && (!spans_machines || roles.is_broker && has_access_control) {
+        return;
+    }
+    let Some(own) = &listeners.controller else { return };
+    let Some(address) = translator.listen_address(&listeners.origin, &own.host, own.port) else { return };
+    if !is_standalone {
+        translator.option(&listeners.origin, "peer-listen", address);
+    }
+    if spans_machines {
+        translator.option(
+            &listeners.origin,
+            "coordinator-listen",
+            SocketAddr::new(address.ip(), COORDINATOR_PORT),
+        );
+    }
+    if has_access_control && translator.given("secure").is_none() {
+        let text = "the ensemble's ports are as open as this controller listener, and whoever reaches them can \
+                    change ACLs and users; shield them likewise, or give --secure";
+        translator.warn(&listeners.origin, text);
+    }
+}
+
+fn voters(setting: &Setting) -> Option<Vec<Voter>> {
+    let voter = |item: &str| {
+        let (id, address) = match item.split_once('@') {
+            Some((id, address)) => (Some(id.trim().parse().ok()?), address),
+            None => (None, item),
+        };
+        let (host, port) = host_and_port(address.rsplit("://").next()?)?;
+        Some(Voter { id, host: host.to_owned(), port })
+    };
+    setting.items().map(voter).collect::<Option<Vec<_>>>().filter(|voters| !voters.is_empty())
+}
+
+/// Kafka's ZooKeeper is not used, since a broker that registered there would join Kafka's cluster.
+fn zookeeper(translator: &mut Translator<'_>) {
+    if let Some(connect) = translator.take("zookeeper.connect") {
+        match ["coordinator", "servers", "join"].into_iter().find(|flag| translator.given(flag).is_some()) {
+            Some(flag) => translator.no_effect(&connect.origin, format!("--{flag} is given")),
+            None => translator.warn(
+                &connect.origin,
+                "this ZooKeeper is not used, and the server coordinates itself; brokers of one cluster need \
+                 --servers, or --coordinator with a path that Kafka doesn't use",
+            ),
+        }
+    }
+    let is_protected = translator.given("secure").or(translator.given("coordinator-config")).is_some();
+    let switches =
+        ["zookeeper.set.acl", "zookeeper.ssl.client.enable", "zookeeper.sasl.enabled", "zookeeper.protocol"];
+    for key in switches {
+        let Some(setting) = translator.take(key) else { continue };
+        if setting.is_false() || setting.value == "PLAINTEXT" {
+            translator.no_effect(&setting.origin, "it turns nothing on");
+        } else if is_protected {
+            translator.no_effect(&setting.origin, "--secure or --coordinator-config protects the registry");
+        } else {
+            translator.reject(&setting.origin, "the registry would be open; give --secure");
+        }
+    }
+    let starts = ["zookeeper.ssl.", "zookeeper.tls.", "zookeeper.user", "zookeeper.password"];
+    let keys = translator.settings.keys().filter(|key| starts.iter().any(|start| key.starts_with(start)));
+    for key in keys.cloned().collect::<Vec<_>>() {
+        if let Some(setting) = translator.take(&key) {
+            translator.warn(
+                &setting.origin,
+                "TLS and login for an external ZooKeeper go into --coordinator-config",
+            );
+        }
+    }
+}
