@@ -17,15 +17,6 @@ use crate::error::StartError;
 
 /// The file that records the peer address, if the default port was in use.
 const PEER_FILE: &str = "peer-address";
-/// Environment variables of other brokers' images, each with our equivalent.
-const FOREIGN: [(&str, &str); 6] = [
-    ("KAFKA_ADVERTISED_LISTENERS", "LOGGOS_ADVERTISE=HOST:PORT"),
-    ("KAFKA_CFG_ADVERTISED_LISTENERS", "LOGGOS_ADVERTISE=HOST:PORT"),
-    ("KAFKA_LISTENERS", "LOGGOS_LISTEN=ADDR:PORT"),
-    ("KAFKA_CFG_LISTENERS", "LOGGOS_LISTEN=ADDR:PORT"),
-    ("KAFKA_ZOOKEEPER_CONNECT", "LOGGOS_COORDINATOR=HOST:PORT,…"),
-    ("LOGGOS_ADVERTISED_LISTENERS", "LOGGOS_ADVERTISE=HOST:PORT"),
-];
 
 /// The listeners of a running process.
 #[derive(Serialize)]
@@ -105,10 +96,11 @@ fn in_container() -> bool {
     ["/.dockerenv", "/run/.containerenv"].iter().any(|sign| Path::new(sign).exists())
 }
 
-/// Warns that other brokers' variables are ignored, which explains an unexpected advertised address.
-pub fn warn_of_foreign_variables() {
-    for (name, instead) in FOREIGN.iter().filter(|(name, _)| std::env::var_os(name).is_some()) {
-        tracing::warn!("{name} is set and means nothing to Loggos; give {instead}");
+/// Warns of a mix of our prefix and Kafka's name, which explains an unexpected advertised address.
+pub fn warn_of_misnamed_variable() {
+    const NAME: &str = "LOGGOS_ADVERTISED_LISTENERS";
+    if std::env::var_os(NAME).is_some() {
+        tracing::warn!("{NAME} is set and means nothing to Loggos; give LOGGOS_ADVERTISE=HOST:PORT");
     }
 }
 

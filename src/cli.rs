@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use loggos_tools::{ClientTool, OperatorTool};
+use loggos_translate::{Role as Target, Translation};
 
 use crate::access_tools::AccessTool;
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
+use crate::foreign_config;
 
 /// A partitioned log broker that speaks Kafka's protocol, coordinated by a Paxos ensemble that speaks
 /// ZooKeeper's. Without a command it serves with its defaults.
@@ -48,6 +50,9 @@ enum Subcommands {
     /// Turn the files of a stopped Kafka or ZooKeeper into a data directory
     #[command(subcommand)]
     Import(loggos_import::Command),
+    /// Check a config file of Loggos, Kafka or ZooKeeper, and the variables of their images
+    #[command(subcommand)]
+    Config(ConfigCommand),
     /// List the metrics of /metrics, with their descriptions
     Metrics,
     /// Write shell completions, man pages, a configuration file, alerts or a dashboard
@@ -55,6 +60,20 @@ enum Subcommands {
     Generate(crate::generate::Artifact),
     #[command(flatten)]
     Tool(Tool),
+}
+
+#[derive(Subcommand)]
+enum ConfigCommand {
+    /// Print what each key of Kafka or ZooKeeper becomes, and start nothing; exits with 2 if a server
+    /// wouldn't start
+    Check {
+        /// The same as --config
+        #[arg(value_name = "FILE")]
+        file: Option<PathBuf>,
+
+        #[command(flatten)]
+        role: Box<Role<ServeOptions>>,
+    },
 }
 
 /// A short-lived command.
@@ -93,7 +112,8 @@ struct Role<O: Args> {
     #[command(flatten)]
     options: O,
 
-    /// Read options from this TOML file; flags and environment variables override it
+    /// Read options from this TOML file, server.properties or zoo.cfg; flags and environment variables
+    /// override it
     #[arg(long, env = "LOGGOS_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -113,6 +133,8 @@ pub enum Command {
     Load(Box<loggos_load::Options>),
     Import(loggos_import::Command),
     Generate(crate::generate::Artifact),
+    /// Print what the settings become, and whether a server would start with them.
+    Check(Box<ServeOptions>, Translation),
     /// Print this text and exit.
     Print(String),
     Tool(Tool),
@@ -124,6 +146,8 @@ pub enum Exit {
     Usage(clap::Error),
     /// An invalid config file or option value.
     Options(config::OptionsError),
+    /// The settings of Kafka or ZooKeeper with which no server starts.
+    Rejected(Vec<String>),
 }
 
 /// All commands and their options.
@@ -139,16 +163,30 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     }
     let matches = without_empty(Cli::command()).try_get_matches_from(arguments).map_err(Exit::Usage)?;
     let cli = Cli::from_arg_matches(&matches).map_err(Exit::Usage)?;
-    let role_matches = matches.subcommand().map(|(_, matches)| matches);
+    let mut role_matches = &matches;
+    while let Some((_, inner)) = role_matches.subcommand() {
+        role_matches = inner;
+    }
     match cli.command {
-        Some(Subcommands::Serve(role)) => {
-            resolve(role, role_matches, |options| Command::Serve(Box::new(options)))
+        Some(Subcommands::Serve(role)) => resolve(role, role_matches, Target::Serve, server),
+        Some(Subcommands::Config(ConfigCommand::Check { file, role })) => {
+            let Role { options, config, dump_config } = *role;
+            if dump_config {
+                let role = Role { options, config: file.or(config), dump_config };
+                return resolve(role, role_matches, Target::Either, server);
+            }
+            let (options, translation) =
+                foreign_config::merge(options, role_matches, file.or(config).as_deref(), Target::Either)
+                    .map_err(Exit::Options)?;
+            Ok(Command::Check(Box::new(options), translation))
         }
         Some(Subcommands::Coordinator(CoordinatorArgs { tool: Some(tool), .. })) => {
             Ok(Command::Tool(Tool::Operator(OperatorTool::Ensemble(tool))))
         }
         Some(Subcommands::Coordinator(CoordinatorArgs { tool: None, role })) => {
-            resolve(role, role_matches, |options| Command::Coordinator(Box::new(options)))
+            resolve(role, role_matches, Target::Coordinator, |options, _| {
+                Command::Coordinator(Box::new(options))
+            })
         }
         Some(Subcommands::Mirror(options)) => Ok(Command::Mirror(options)),
         Some(Subcommands::Migrate(step)) => Ok(Command::Migrate(step)),
@@ -178,17 +216,33 @@ fn without_empty(command: clap::Command) -> clap::Command {
 
 fn resolve<O: Args + RoleOptions>(
     role: Role<O>,
-    matches: Option<&clap::ArgMatches>,
-    command: impl FnOnce(O) -> Command,
+    matches: &clap::ArgMatches,
+    target: Target,
+    command: impl FnOnce(O, &Translation) -> Command,
 ) -> Result<Command, Exit> {
-    let options = match (&role.config, matches) {
-        (Some(file), Some(matches)) => {
-            config::merge_file(role.options, matches, file).map_err(Exit::Options)?
-        }
-        _ => role.options,
-    };
-    if role.dump_config {
-        return config::dump(&options).map(Command::Print).map_err(Exit::Options);
+    let (options, translation) = foreign_config::merge(role.options, matches, role.config.as_deref(), target)
+        .map_err(Exit::Options)?;
+    if translation.has_errors() {
+        return Err(Exit::Rejected(translation.problems()));
     }
-    Ok(command(options))
+    let command = command(options, &translation);
+    if !role.dump_config {
+        return Ok(command);
+    }
+    translation.warnings().iter().for_each(|warning| loggos_runtime::telemetry::complain(warning));
+    let text = match &command {
+        Command::Serve(options) => config::dump(&**options),
+        Command::Coordinator(options) => config::dump(&**options),
+        _ => return Ok(command),
+    };
+    text.map(Command::Print).map_err(Exit::Options)
+}
+
+/// A KRaft node that is only a controller runs no broker here either.
+fn server(options: ServeOptions, translation: &Translation) -> Command {
+    if !translation.is_coordinator_only {
+        return Command::Serve(Box::new(options));
+    }
+    let ServeOptions { common, ensemble, .. } = options;
+    Command::Coordinator(Box::new(CoordinatorRoleOptions { common, ensemble, witness: false }))
 }

@@ -11,6 +11,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 use loggos_runtime::config_file::{self, Error, Node};
 use loggos_runtime::telemetry;
+use loggos_trust::client::properties::PropertiesError;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -82,6 +83,11 @@ pub struct ServeOptions {
     /// This broker's id; with -1 the registry assigns one, which is stored in the data directory
     #[arg(long, env = "LOGGOS_BROKER_ID", value_name = "ID", default_value_t = -1, allow_negative_numbers = true)]
     pub broker_id: i32,
+
+    /// The id of the cluster, if this combined server founds one; empty means a random id
+    #[arg(long, env = "LOGGOS_CLUSTER_ID", value_name = "ID", default_value = "", hide_default_value = true)]
+    #[serde(default)]
+    pub cluster_id: String,
 
     /// The rack or zone of this machine: replicas are spread over racks, consumers may read from their own
     #[arg(long, env = "LOGGOS_RACK", value_name = "NAME", default_value = "", hide_default_value = true)]
@@ -369,26 +375,24 @@ impl RoleOptions for CoordinatorRoleOptions {
     }
 }
 
-/// The options that came from the file, for errors that are found only when the server starts.
+/// The options that came from a file or from Kafka's variables, for what is reported only when the server
+/// starts.
 #[derive(Clone, Debug, Default)]
 pub struct Origins {
-    file: PathBuf,
-    /// The line of each, by the name that errors use: a flag, or a broker config.
-    lines: BTreeMap<String, usize>,
+    /// The file and line or the variable of each, by the name that errors use: a flag, or a broker config.
+    pub locations: BTreeMap<String, String>,
+    /// Settings of Kafka or ZooKeeper that don't apply as they did there.
+    pub warnings: Vec<String>,
 }
 
 impl Origins {
-    /// Appends to an error the file and line of each option that it names.
+    /// Appends to an error the location of each option that it names.
     pub fn annotate(&self, error: &str) -> String {
         let words: Vec<&str> =
             error.split(|sign: char| !sign.is_alphanumeric() && !"-._".contains(sign)).collect();
-        let named = self.lines.iter().filter(|(name, _)| words.contains(&name.as_str()));
-        named.fold(error.to_owned(), |text, (name, line)| {
-            format!(
-                "{text} ({} is set in {}, line {line})",
-                name.trim_start_matches('-'),
-                self.file.display()
-            )
+        let named = self.locations.iter().filter(|(name, _)| words.contains(&name.as_str()));
+        named.fold(error.to_owned(), |text, (name, location)| {
+            format!("{text} ({} is set in {location})", name.trim_start_matches('-'))
         })
     }
 }
@@ -400,18 +404,27 @@ pub enum OptionsError {
     Merge(#[source] toml::ser::Error),
     #[error(transparent)]
     Dump(#[from] toml::ser::Error),
+    #[error("--config: {0}")]
+    Translated(#[from] toml::de::Error),
     #[error(transparent)]
     File(#[from] config_file::ReadError),
+    #[error("--config: {}: {}", .0.display(), .1)]
+    Properties(PathBuf, #[source] PropertiesError),
     #[error(transparent)]
     Setting(#[from] crate::settings::SettingError),
 }
 
-/// Merges the config file into the options: a key applies unless a flag or an environment variable sets it.
-pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path) -> Result<O, OptionsError> {
+/// Merges a TOML file into the options: a key applies unless a flag or an environment variable sets it.
+pub fn merge_file<O: RoleOptions>(
+    options: O,
+    matches: &ArgMatches,
+    file: &Path,
+    bytes: &[u8],
+) -> Result<O, OptionsError> {
     let mut merged = Table::try_from(&options).map_err(OptionsError::Merge)?;
     let known: Vec<String> = merged.keys().cloned().collect();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
-    config_file::read(file, |root| {
+    let merge = |root: &Node| -> Result<O, Error> {
         let (mut options, mut lines) = (options, BTreeMap::new());
         for (key, node) in config_file::match_keys(root, &known)? {
             if key == "set" {
@@ -424,10 +437,12 @@ pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path)
             options = O::deserialize(Value::Table(merged.clone()))
                 .map_err(|_| node.expected(format!("a whole number from 0 to {}", i32::MAX)))?;
         }
-        options.common().origins = Origins { file: file.to_owned(), lines };
+        let locate = |(name, line): (String, usize)| (name, format!("{}, line {line}", file.display()));
+        options.common().origins.locations = lines.into_iter().map(locate).collect();
         Ok(options)
-    })
-    .map_err(OptionsError::File)
+    };
+    let merged = Node::parse(bytes).and_then(|root| merge(&root));
+    merged.map_err(|error| config_file::ReadError::Invalid(file.to_owned(), error).into())
 }
 
 /// A value of the file, converted to the type of the option's default.
@@ -463,7 +478,7 @@ pub fn dump<O: RoleOptions>(options: &O) -> Result<String, OptionsError> {
     Ok(toml::to_string(&table)?)
 }
 
-fn is_unset(matches: &ArgMatches, id: &str) -> bool {
+pub fn is_unset(matches: &ArgMatches, id: &str) -> bool {
     matches!(matches.value_source(id), None | Some(ValueSource::DefaultValue))
 }
 

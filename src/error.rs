@@ -54,6 +54,8 @@ pub enum StartError {
     Log(#[from] telemetry::LogFilterError),
     #[error(transparent)]
     DataDir(#[from] data_dir::ClaimError),
+    #[error("--data-dir: {0}")]
+    ForeignData(#[from] crate::foreign_data::ForeignData),
     #[error(transparent)]
     Imported(#[from] loggos_import::kafka::StartRefusal),
     #[error(transparent)]

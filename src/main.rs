@@ -5,9 +5,12 @@ mod access_tools;
 mod banner;
 mod cli;
 mod config;
+mod config_check;
 mod embedded_console;
 mod endpoints;
 mod error;
+mod foreign_config;
+mod foreign_data;
 mod generate;
 mod host_address;
 mod http_login;
@@ -29,6 +32,12 @@ fn main() -> ExitCode {
         Ok(command) => command,
         Err(cli::Exit::Usage(error)) => error.exit(),
         Err(cli::Exit::Options(error)) => return Failure::usage(error).report(),
+        Err(cli::Exit::Rejected(problems)) => {
+            let message =
+                "can't start with these settings; `loggos config check` shows what each key becomes";
+            loggos_runtime::telemetry::complain_with_list(message, &problems);
+            return Failure::Reported(2).report();
+        }
     };
     match command {
         cli::Command::Serve(options) => {
@@ -47,6 +56,7 @@ fn main() -> ExitCode {
         cli::Command::Agent(options) => loggos_agent::run(&options),
         cli::Command::Import(import) => loggos_import::run(&import),
         cli::Command::Generate(artifact) => exit::code(generate::run(&artifact, cli::definition())),
+        cli::Command::Check(options, translation) => exit::code(config_check::run(&options, &translation)),
         cli::Command::Print(text) => {
             exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into))
         }

@@ -24,7 +24,7 @@ use crate::error::StartError;
 use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
-use crate::{endpoints, host_address};
+use crate::{endpoints, foreign_data, host_address};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 /// Runs `loggos serve` until a signal ends it.
 pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
-    telemetry::start_for_server(&options.common.lines())?;
+    start_logging(&options.common)?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
     if external && (!options.ensemble.servers.is_empty() || !options.ensemble.join.is_empty()) {
@@ -46,9 +46,18 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
     if !external && !options.coordinator_config.is_empty() {
         return Err(StartError::ConfigWithoutCoordinator);
     }
+    foreign_data::check(&options.common.data_dir)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
-    banner::warn_of_foreign_variables();
+    banner::warn_of_misnamed_variable();
     run_until_signal(thread_pool(options.common.threads), started, start_server(options, broker_options))
+}
+
+fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
+    telemetry::start_for_server(&common.lines())?;
+    for warning in &common.origins.warnings {
+        tracing::warn!("{}", loggos_protocol::printable::escape(warning));
+    }
+    Ok(())
 }
 
 /// Starts the server and runs it until a signal, which may arrive during start-up.
@@ -156,7 +165,8 @@ fn check_imported(
 /// Runs `loggos coordinator` until a signal ends it.
 pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
-    telemetry::start_for_server(&options.common.lines())?;
+    start_logging(&options.common)?;
+    foreign_data::check(&options.common.data_dir)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     let common = &options.common;
     let starting = async {
@@ -315,7 +325,7 @@ fn is_loopback(host: &str) -> bool {
         || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartError> {
+pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartError> {
     let configs = crate::settings::resolved(&options.set)?;
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
     let advertise = advertised("--advertise", &options.advertise)?;
@@ -334,6 +344,7 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartError> {
         coordinator: options.coordinator.clone(),
         local_coordinator: None,
         broker_id: (options.broker_id >= 0).then(|| BrokerId::new(options.broker_id)),
+        cluster_id: (!options.cluster_id.is_empty()).then(|| options.cluster_id.clone()),
         rack: (!options.rack.is_empty()).then(|| options.rack.clone()),
         configs,
         config_files: crate::settings::files(&options.set)?,

@@ -41,7 +41,7 @@ pub enum FileError {
 }
 
 /// The pairs as a map; a later pair wins. The command line was split at `;`, which some values contain.
-fn parse(pieces: &[String]) -> Result<Settings, SettingError> {
+pub fn parse(pieces: &[String]) -> Result<Settings, SettingError> {
     let is_key =
         |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     let mut pairs: Vec<(&str, String)> = Vec::new();

@@ -54,6 +54,7 @@ async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), Br
     else {
         return Ok(());
     };
+    crate::lifecycle::join::reject_kafkas_tree(registry).await?;
     if registry.session().latest_children(BROKER_IDS).await?.is_empty() && registry.policy().await?.is_none()
     {
         match registry

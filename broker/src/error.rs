@@ -57,6 +57,12 @@ pub enum BrokerError {
          --coordinator, or another directory", path.display()
     )]
     OtherCluster { path: PathBuf, theirs: String, ours: String },
+    #[error(
+        "--coordinator: this tree belongs to an Apache Kafka cluster, which a Loggos broker would break; nothing \
+         was written to it. Stop Kafka and run `loggos import kafka DIR`, or move while it runs with `loggos \
+         migrate`; a new cluster needs a path of its own, as in HOST:2181/loggos"
+    )]
+    KafkasTree,
     #[error("--data-dir: can't use {}: {source}", path.display())]
     Identity { path: PathBuf, source: IdentityError },
     #[error(

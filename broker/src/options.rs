@@ -28,6 +28,8 @@ pub struct BrokerOptions {
     pub local_coordinator: Option<LocalCoordinator>,
     /// Its id; `None` for the stored one, or else one that the registry assigns.
     pub broker_id: Option<BrokerId>,
+    /// The id of a cluster that this broker founds on its local coordinator; `None` for a random one.
+    pub cluster_id: Option<String>,
     pub rack: Option<String>,
     pub configs: BTreeMap<String, String>,
     /// The files that some of their values were read from. Those of TLS stores are read again when they
@@ -48,6 +50,7 @@ impl Default for BrokerOptions {
             coordinator: "127.0.0.1:2181".to_owned(),
             local_coordinator: None,
             broker_id: None,
+            cluster_id: None,
             rack: None,
             configs: BTreeMap::new(),
             config_files: BTreeMap::new(),

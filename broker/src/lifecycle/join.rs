@@ -27,6 +27,8 @@ use crate::options::BrokerOptions;
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Nodes that Kafka makes, and Loggos doesn't.
+const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/migration"];
 
 pub struct Joined {
     pub registration: Registration,
@@ -73,9 +75,20 @@ async fn try_join(
     assigned: &mut Option<BrokerId>,
 ) -> Result<Joined, BrokerError> {
     let options = start.options;
-    let fresh = TopicId::new(uuid::Uuid::new_v4()).to_string();
-    let cluster_id = registry.ensure_roots(&fresh).await?;
+    reject_kafkas_tree(registry).await?;
     let files = IdentityFiles::new(&options.data_dir);
+    // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
+    let may_choose = options.local_coordinator.is_some() && start.dir.logs().is_empty();
+    let chosen = options.cluster_id.clone().filter(|_| may_choose);
+    let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
+    let cluster_id = registry.ensure_roots(&fresh).await?;
+    if let Some(given) = options.cluster_id.as_ref().filter(|given| **given != cluster_id) {
+        tracing::warn!(
+            given,
+            cluster_id,
+            "the cluster keeps its id: --cluster-id is for a new one of combined servers"
+        );
+    }
     let is_alone =
         options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
             && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
@@ -105,6 +118,20 @@ async fn try_join(
     let metadata = Metadata::start(registry.clone(), cluster_id, &options.configs).await?;
     start.dir.clear_suspicion()?;
     Ok(Joined { registration, epoch, session, metadata })
+}
+
+/// Refuses a tree that Apache Kafka has used and no Loggos broker has. A broker that registered there would
+/// become Kafka's controller, and stop its producers.
+pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), BrokerError> {
+    let session = registry.session();
+    if session.get_many(&KAFKAS_NODES.map(str::to_owned)).await?.iter().all(Option::is_none) {
+        return Ok(());
+    }
+    let ids = session.children(path::BROKER_LIVES).await?;
+    let paths: Vec<_> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
+    // The node is made before the first attempt, and its version counts the registrations.
+    let has_registered = session.get_many(&paths).await?.iter().flatten().any(|lives| lives.version > 0);
+    if has_registered { Ok(()) } else { Err(BrokerError::KafkasTree) }
 }
 
 /// Accepts a registration that succeeded although its process ended before it could record that.

@@ -1,0 +1,46 @@
+//! `loggos config check`: what each key of Kafka or ZooKeeper becomes, and whether a server would start.
+
+use std::io::Write;
+use std::sync::Arc;
+
+use loggos_broker::BrokerError;
+use loggos_broker::authentication::{Reloadable, Settings};
+use loggos_broker::config::BrokerConfig;
+use loggos_broker::security::authorizer::Policy;
+use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
+use loggos_translate::Translation;
+
+use crate::config::ServeOptions;
+use crate::error::StartError;
+use crate::{foreign_data, roles};
+
+pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Failure> {
+    let mut lines: Vec<_> = translation.findings.iter().map(|finding| finding.with_level()).collect();
+    let mut errors = Vec::new();
+    if !translation.has_errors() {
+        errors.extend(foreign_data::check(&options.common.data_dir).err().map(StartError::from));
+        errors.extend(check_broker(options).err());
+    }
+    let annotated = errors.iter().map(|error| options.common.origins.annotate(&error.to_string()));
+    lines.extend(annotated.map(|error| format!("{:8} {error}", "error")));
+    let is_valid = errors.is_empty() && !translation.has_errors();
+    lines.push(match (is_valid, translation.is_coordinator_only) {
+        (false, _) => "A server doesn't start with these settings.".to_owned(),
+        (true, true) => "These settings are valid for `loggos coordinator`.".to_owned(),
+        (true, false) => "These settings are valid for `loggos serve`.".to_owned(),
+    });
+    let mut out = terminal::stdout();
+    let written = lines.iter().try_for_each(|line| writeln!(out, "{line}"));
+    if is_valid { Ok(written?) } else { Err(Failure::Reported(2)) }
+}
+
+/// Reads the configs and stores as a starting broker does.
+fn check_broker(options: &ServeOptions) -> Result<(), StartError> {
+    let broker = roles::broker_options(options)?;
+    let configs = BrokerConfig::from_startup(broker.configs.clone()).map_err(BrokerError::from)?;
+    Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found).map_err(BrokerError::from)?;
+    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &broker.config_files));
+    Settings::read_all(&reloadable, &broker.listeners()?, true).map_err(BrokerError::from)?;
+    Ok(())
+}
