@@ -166,3 +166,70 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
         (resolved, _) => resolved,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::IoSlice;
+
+    use loggos_storage::disk_sim::{Faults, SimDisk};
+
+    use super::*;
+
+    fn import(disk: &SimDisk, target: &Path) -> Result<(), Box<dyn std::error::Error>> {
+        let staging = Staging::begin_on(Arc::new(disk.clone()), target.to_owned())?;
+        for part in PARTS.map(|part| staging.path().join(part)) {
+            disk.create_dir_all(&part)?;
+            let file = disk.open(&part.join("file"), OpenMode { create: true, ..OpenMode::default() })?;
+            file.write_all_at(&[IoSlice::new(b"data")], 0)?;
+        }
+        Ok(staging.commit()?)
+    }
+
+    #[test]
+    fn a_crash_at_any_step_leaves_all_or_what_the_next_import_replaces() {
+        let target = Path::new("/target");
+        let has = |disk: &SimDisk, name: &str| disk.exists(&target.join(name)).expect("a working disk");
+        for (is_mounted, seed) in
+            [true, false].into_iter().flat_map(|is_mounted| (0..5).map(move |seed| (is_mounted, seed)))
+        {
+            for step in 0.. {
+                let disk = SimDisk::new(seed, Faults::default());
+                if is_mounted {
+                    disk.create_dir_all(target)
+                        .and_then(|()| disk.sync_dir("/".as_ref()))
+                        .expect("a directory");
+                }
+                disk.set_faults(Faults { crash_at: Some(disk.steps() + step), ..Faults::default() });
+                let is_done = import(&disk, target).is_ok();
+                let disk = disk.after_crash(seed, Faults::default());
+                let is_served = !has(&disk, IMPORT_IN_PROGRESS) && PARTS.iter().any(|part| has(&disk, part));
+                assert!(is_served || !is_done, "step {step}");
+                if !is_served {
+                    import(&disk, target).expect("the second import");
+                }
+                for part in PARTS {
+                    assert!(disk.files().contains(&(target.join(part).join("file"), 4)), "step {step}");
+                }
+                if is_done {
+                    break;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_refused_or_failed_import_leaves_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (root, new) = (dir.path(), dir.path().join("new"));
+        for target in [root, &new] {
+            let staging = Staging::begin(target, &[]).expect("an empty target");
+            assert!(matches!(Staging::begin(target, &[]), Err(StagingError::InUse(_))));
+            std::fs::create_dir(staging.path().join("broker")).expect("a directory");
+        }
+        assert!(matches!(Staging::begin(&new, &[root.to_owned()]), Err(StagingError::InsideOriginal { .. })));
+        assert_eq!(FsDisk.list(root).expect("a directory"), []);
+        std::fs::create_dir(root.join("coordinator")).expect("a directory");
+        assert!(matches!(Staging::begin(root, &[]), Err(StagingError::NotEmpty { .. })));
+        assert_eq!(FsDisk.list(root).expect("a directory").len(), 1);
+    }
+}

@@ -1,3 +1,4 @@
 //! Moving in from Kafka and ZooKeeper: their config files, their data, and `loggos migrate`.
 
 mod migrate;
+mod zookeeper;

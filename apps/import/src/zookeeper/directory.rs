@@ -79,7 +79,7 @@ fn list(dir: &Path, prefix: &str) -> Result<Vec<(Zxid, PathBuf)>, ReadError> {
 }
 
 /// The zxid in a name such as `snapshot.1f` or `snapshot.1f.gz`.
-fn zxid_in(path: &Path, prefix: &str) -> Option<Zxid> {
+pub(super) fn zxid_in(path: &Path, prefix: &str) -> Option<Zxid> {
     let hex = path.file_name()?.to_str()?.strip_prefix(prefix)?.split('.').next()?;
     i64::from_str_radix(hex, 16).ok().filter(|zxid| *zxid >= 0).map(Zxid::new)
 }

@@ -15,6 +15,8 @@ mod directory;
 mod format;
 mod replay;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod txn_log;
 
 use std::io::Write;
