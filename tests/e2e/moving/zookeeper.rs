@@ -188,7 +188,7 @@ fn seeded_ensemble(extra: [&[&str]; 3]) -> Ensemble {
         Node::new(dir.path().join(format!("server{at}")), &flags, peers[at].clone())
     };
     let nodes: Vec<Node> = (0..3).map(node).collect();
-    seed::write_nodes(&nodes[2].dir, [("/imported/node".to_owned(), vec![7; 600_000])]).expect("a seed");
+    seed::write_nodes(&nodes[2].dir, [("/imported/node".to_owned(), vec![7; 600_000])], &[]).expect("a seed");
     Ensemble { nodes, dir }
 }
 
@@ -218,7 +218,7 @@ fn two_empty_servers_wait_for_the_imported_tree_and_then_do_without_its_server()
     check_tree(&ensemble);
 
     let late = ensemble.dir.path().join("late");
-    seed::write_nodes(&late, [("/other".to_owned(), Vec::new())]).expect("a seed");
+    seed::write_nodes(&late, [("/other".to_owned(), Vec::new())], &[]).expect("a seed");
     let peers: Vec<&str> = ensemble.nodes.iter().map(|node| node.peer.as_str()).collect();
     let (list, first, last) = (peers.join(","), peers[0].to_owned(), peers[2].to_owned());
     ensemble.nodes[2].kill();
@@ -244,7 +244,8 @@ fn a_witness_forms_an_ensemble_with_the_imported_tree() {
 fn a_secured_ensemble_begins_with_the_imported_tree() {
     let scratch = Scratch::new();
     let peers = [(); 3].map(|()| free_address().to_string());
-    seed::write_nodes(&scratch.path("1"), [("/imported".to_owned(), b"its data".to_vec())]).expect("a seed");
+    seed::write_nodes(&scratch.path("1"), [("/imported".to_owned(), b"its data".to_vec())], &[])
+        .expect("a seed");
     let servers = [0, 1, 2].map(|at| {
         scratch.start(&format!(
             "coordinator --secure --data-dir {at} --servers {} --peer-listen {} --coordinator-listen {ANY_PORT} \
