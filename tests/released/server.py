@@ -80,11 +80,16 @@ def start(exe: str, data: str, compacts: bool = False) -> Server:
     raise SystemExit(f"the server didn't start: {open(log.name).read()[-800:]}")
 
 
+def stored_topics(admin):
+    """Without the view of committed offsets, which is not a release's data."""
+    return {name: topic for name, topic in admin.list_topics(timeout=20).topics.items() if name != "__consumer_offsets"}
+
+
 def read_topics(kafka):
     """{topic: [[first offset, end offset, sha256 of all its records] per partition]}"""
-    meta = AdminClient({"bootstrap.servers": kafka}).list_topics(timeout=20)
+    topics = stored_topics(AdminClient({"bootstrap.servers": kafka}))
     out = {}
-    for name, topic in sorted(meta.topics.items()):
+    for name, topic in sorted(topics.items()):
         rows = []
         for number in sorted(topic.partitions):
             c = Consumer(
@@ -122,7 +127,7 @@ def read_topics(kafka):
 
 def read_configs(kafka):
     admin = AdminClient({"bootstrap.servers": kafka})
-    names = sorted(admin.list_topics(timeout=20).topics)
+    names = sorted(stored_topics(admin))
     got = admin.describe_configs([ConfigResource(ResourceType.TOPIC, n) for n in names])
     return {
         r.name: {e.name: e.value for e in f.result(20).values() if not e.is_default}

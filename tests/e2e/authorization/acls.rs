@@ -252,3 +252,19 @@ async fn open_mode_serves_all_clients_and_reports_who_would_be_denied() {
             .contains("loggos_authorization_unenforced_denials_total")
     );
 }
+
+#[tokio::test]
+async fn the_offsets_topic_needs_its_own_acl_and_a_denied_read_does_not_create_it() {
+    const TOPIC: &str = "__consumer_offsets";
+    let fixture = Fixture::new(Server::secured(&[]));
+    fixture.allow("shop", "read group, read topic orders").await;
+    fixture.allow("monitor", "read topic __consumer_offsets").await;
+    for (user, code) in [("shop", 29), ("monitor", 0)] {
+        let connection = fixture.login(user).await;
+        let listed = call(&connection, 12, &MetadataRequest::default().with_topics(None)).await;
+        assert_eq!(listed.topics.len(), usize::from(code == 0), "{user}");
+        let fetched = call(&connection, 12, &super::requests::fetch(TOPIC)).await;
+        assert_eq!(fetched.responses[0].partitions[0].error_code, code, "{user}");
+        assert_eq!(fixture.output("topic list --internal").contains(TOPIC), code == 0, "{user}");
+    }
+}

@@ -2,3 +2,6 @@
 
 mod migrate;
 mod zookeeper;
+
+mod compat;
+mod offsets_topic;
