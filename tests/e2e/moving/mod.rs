@@ -1,5 +1,7 @@
 //! Moving in from Kafka and ZooKeeper: their config files, their data, and `loggos migrate`.
 
+mod import_kafka;
+mod import_real_kafka;
 mod migrate;
 mod zookeeper;
 
