@@ -287,6 +287,18 @@ mod tests {
     }
 
     #[test]
+    fn an_imported_directory_holds_the_unnamed_incarnation() {
+        use crate::log::import::{Import, import};
+        let dir = tempfile::tempdir().expect("a directory");
+        let (broker_id, cluster_id, now) = (BrokerId::new(3), "c".to_owned(), Default::default());
+        let request = Import { broker_id, cluster_id, partitions: Vec::new(), copies: false, now };
+        let path = dir.path().join("broker");
+        import(&loggos_storage::disk::FsDisk, &path, &request, &|_| {}).expect("imported");
+        let known = known(&path).expect("it is known");
+        assert!(known.broker_id == broker_id && known.cluster_id == "c" && known.incarnations.is_unnamed());
+    }
+
+    #[test]
     fn a_file_without_incarnations_is_read() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join(FILE), br#"{"broker_id":3,"cluster_id":"c"}"#).expect("written");

@@ -18,6 +18,8 @@ mod indexes;
 mod partition;
 mod source;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::io::{self, IoSlice};
 use std::path::Path;

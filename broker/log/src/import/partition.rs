@@ -47,8 +47,6 @@ pub struct Imported {
     pub open_transactions: Vec<ImportedTransaction>,
     /// The highest one with state in the partition.
     pub highest_producer_id: Option<ProducerId>,
-    /// The highest coordinator epoch of a producer's last marker. A lower one is fenced.
-    pub highest_coordinator_epoch: Option<i32>,
     pub linked_bytes: u64,
     pub copied_bytes: u64,
     /// The torn tail of an unclean shutdown, which Kafka would truncate too.
@@ -96,10 +94,6 @@ pub(super) fn write(
             })
             .collect(),
         highest_producer_id: producers.states().map(|(id, _)| *id).max(),
-        highest_coordinator_epoch: producers
-            .states()
-            .filter_map(|(_, state)| Some(state.last_marker?.coordinator_epoch))
-            .max(),
         linked_bytes: linked,
         copied_bytes: copied,
         torn_bytes: survey.torn_bytes,

@@ -11,6 +11,7 @@ use super::formats::{self, DirName, Malformed, OFFSET_MAX};
 use crate::segment::LOG_SUFFIX;
 use crate::swap;
 
+pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 /// None of the small files is near this size.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -100,14 +101,8 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
             }
             _ => continue,
         };
-        // At a clean shutdown, only a tiered log starts before its first segment.
-        if let Some(&start) = starts.get(&key)
-            && is_clean(disk, &dir)?
-            && let Some(first) = files(disk, &dir, &entries(disk, &dir)?, LOG_SUFFIX)?.first()
-            && start < first.base
-            && !cleaned.contains_key(&key)
-        {
-            return Err(ImportError::Tiered { path: dir, start, local_start: first.base });
+        if let Some(start) = starts.get(&key).filter(|_| !cleaned.contains_key(&key)) {
+            check_local(disk, &dir, *start)?;
         }
         let of = |offsets: &formats::Offsets| offsets.get(&key).copied().unwrap_or_default();
         found.partitions.push(KafkaPartition {
@@ -123,6 +118,18 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
         });
     }
     Ok(found)
+}
+
+/// Fails if a log starts before its first segment, as only a tiered one does. After a crash, the stored log
+/// start may be outdated, so the first leader epoch has to confirm it.
+fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), ImportError> {
+    let first = entries(disk, dir)?.iter().find_map(|entry| offset_of(entry, LOG_SUFFIX));
+    let Some(local_start) = first.filter(|first| start < *first) else { return Ok(()) };
+    let epochs = parse(disk, &dir.join(EPOCHS_FILE), formats::epochs).ok().flatten().unwrap_or_default();
+    if is_clean(disk, dir)? || epochs.first().is_some_and(|(_, first)| *first < local_start) {
+        return Err(ImportError::Tiered { path: dir.to_owned(), start, local_start });
+    }
+    Ok(())
 }
 
 /// Whether the Kafka of this partition directory has shut down cleanly.

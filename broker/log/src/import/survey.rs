@@ -62,8 +62,7 @@ pub(super) fn survey(
     let mut files = batches::segments(disk, &source.dir)?;
     let deleted = files.windows(2).take_while(|pair| pair[1].base <= source.log_start).count();
     files.drain(..deleted);
-    let epochs =
-        unless_corrupt(source::parse(disk, &source.dir.join("leader-epoch-checkpoint"), formats::epochs))?;
+    let epochs = unless_corrupt(source::parse(disk, &source.dir.join(source::EPOCHS_FILE), formats::epochs))?;
     let (is_clean, epochs) = (source::is_clean(disk, &source.dir)?, Epochs::new(epochs.unwrap_or_default()));
     let surveyor = Surveyor { disk, source, files, is_clean, epochs, now };
     let first = surveyor.files.first().map_or(source.log_start, |first| first.base);
