@@ -423,7 +423,8 @@ fn mutated_files_give_an_error_or_a_log_that_opens() {
             for _ in 0..rng.random_range(1..4) {
                 let (path, mut bytes) = files[rng.random_range(0..files.len())].clone();
                 // Half of them hit a header.
-                let at = rng.random_range(0..if rng.random() { bytes.len() } else { bytes.len().min(61) });
+                let within = if rng.random() { bytes.len() } else { bytes.len().min(61) };
+                let at = rng.random_range(0..within);
                 match rng.random_range(0..4) {
                     0 => bytes.truncate(at),
                     1 => bytes[at..].iter_mut().take(8).for_each(|byte| *byte = 0xff),
