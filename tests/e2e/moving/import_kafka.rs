@@ -249,6 +249,10 @@ fn what_would_be_incomplete_is_refused_and_leaves_nothing() {
     fs::write(&segment, [0xff; 100]).expect("a file");
     refused("a b m", &["00002.log"]);
     kafka.records.write(&scratch.path("a"), TOPIC, 0);
+    // A migration to KRaft that was rolled back has left an obsolete metadata log.
+    kafka.metadata.write(&log_dir(&scratch, "z", 7), METADATA, 0);
+    scratch.write("z/meta.properties", format!("version=0\nbroker.id=7\ncluster.id={CLUSTER_ID}\n"));
+    refused("z", &["metadata is missing"]);
     scratch.run("import kafka a b m --data-dir a/new", 1, &["must stay unchanged"]);
     scratch.ok("import kafka a b m m --data-dir full");
     scratch.run("import kafka a b m --data-dir full", 1, &["is not empty"]);

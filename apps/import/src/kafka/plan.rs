@@ -224,7 +224,7 @@ fn newest_metadata(summary: &Summary) -> Result<(String, &Metadata), Problem> {
     };
     let mut copies: Vec<&Metadata> =
         summary.nodes.values().filter_map(|node| node.metadata.as_ref()).collect();
-    if copies.is_empty() {
+    if !summary.nodes.values().any(|node| node.is_kraft) {
         copies.extend(summary.zookeepers.values().filter_map(|server| server.clusters.get(id)));
         let voters = summary.zookeepers.values().map(|server| server.voters).max().unwrap_or(0);
         if (1..=voters / 2).contains(&copies.len()) {

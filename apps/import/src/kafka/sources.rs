@@ -20,6 +20,7 @@ use super::{kraft, offsets, transactions, zookeeper_mode};
 use crate::zookeeper;
 
 const META_PROPERTIES: &str = "meta.properties";
+const REPLAY_THREADS: usize = 8;
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 #[derive(Default)]
@@ -99,27 +100,30 @@ impl Sources {
     }
 
     fn add_log_dir(&mut self, dir: &Path) -> Result<(), Error> {
-        let (id, cluster_id) = identity(&dir.join(META_PROPERTIES))?;
-        let new = || Node { cluster_id: cluster_id.clone(), ..Node::default() };
+        let (id, described) = identity(&dir.join(META_PROPERTIES))?;
+        let new = || described.clone();
         let (node, local) =
             (self.summary.nodes.entry(id).or_insert_with(new), self.local.entry(id).or_default());
-        if node.cluster_id != cluster_id {
+        if node.cluster_id != described.cluster_id {
             return Err(Error::OtherCluster(dir.to_owned()));
         }
         let listed = import::list(&FsDisk, dir)?;
         local.skipped.extend(listed.skipped);
-        for partition in listed.partitions {
+        let states = coordinator_states(&listed.partitions)?;
+        for (partition, state) in listed.partitions.into_iter().zip(states) {
             let name = format!("{}-{}", partition.topic, partition.partition);
             if let Some(other) = local.seen.insert(name.clone(), dir.to_owned()) {
                 return Err(Error::Duplicate(other, dir.to_owned(), name));
             }
             if partition.topic.as_str() == METADATA_TOPIC {
-                node.metadata = Some(kraft_metadata(&partition.dir)?);
+                // A broker in ZooKeeper mode has it from a migration that is unfinished or was rolled back.
+                match described.is_kraft {
+                    true => node.metadata = Some(kraft_metadata(&partition.dir)?),
+                    false => local.skipped.push(partition.dir),
+                }
                 continue;
             }
-            let state = is_coordinators(partition.topic.as_str()).then(|| coordinator_state(&partition));
-            let replica =
-                Replica { topic_id: partition.topic_id.map(|id| id.to_string()), state: state.transpose()? };
+            let replica = Replica { topic_id: partition.topic_id.map(|id| id.to_string()), state };
             node.replicas.entry(partition.topic.clone()).or_default().insert(partition.partition, replica);
             local.partitions.push(partition);
         }
@@ -140,17 +144,18 @@ impl Sources {
     }
 }
 
-/// The node id and the cluster id in a `meta.properties`.
-fn identity(file: &Path) -> Result<(BrokerId, Option<String>), Error> {
+/// The node that a `meta.properties` describes.
+fn identity(file: &Path) -> Result<(BrokerId, Node), Error> {
     let malformed = || Error::Decode(file.to_owned(), DecodeError::Malformed);
     let properties = Properties::parse(&fs::read(file).map_err(Error::io(file))?).map_err(|_| malformed())?;
     let number = |key| properties.get(key).and_then(|text| text.parse::<i32>().ok()).ok_or_else(malformed);
-    let id = match number("version")? {
-        0 => number("broker.id")?,
-        1 => number("node.id")?,
+    let (id, is_kraft) = match number("version")? {
+        0 => (number("broker.id")?, false),
+        1 => (number("node.id")?, true),
         other => return Err(Error::decode(file)(DecodeError::UnknownVersion(META_PROPERTIES, other.into()))),
     };
-    Ok((BrokerId::new(id), properties.get("cluster.id").map(str::to_owned)))
+    let cluster_id = properties.get("cluster.id").map(str::to_owned);
+    Ok((BrokerId::new(id), Node { cluster_id, is_kraft, ..Node::default() }))
 }
 
 fn kraft_metadata(dir: &Path) -> Result<Metadata, Error> {
@@ -186,6 +191,25 @@ fn static_voters(dir: &Path) -> Vec<BrokerId> {
     let ids =
         state["currentVoters"].as_array().into_iter().flatten().filter_map(|voter| voter["voterId"].as_i64());
     ids.filter_map(|id| i32::try_from(id).ok()).map(BrokerId::new).collect()
+}
+
+/// Replays the coordinators' partitions among these, which are read in full and can have gigabytes.
+fn coordinator_states(partitions: &[KafkaPartition]) -> Result<Vec<Option<CoordinatorState>>, Error> {
+    let mut states = vec![None; partitions.len()];
+    let mut due: Vec<_> =
+        partitions.iter().zip(&mut states).filter(|(one, _)| is_coordinators(one.topic.as_str())).collect();
+    let share = due.len().div_ceil(REPLAY_THREADS).max(1);
+    let replay = |chunk: &mut [(&KafkaPartition, &mut Option<CoordinatorState>)]| -> Result<(), Error> {
+        for (partition, state) in chunk {
+            **state = Some(coordinator_state(partition)?);
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = due.chunks_mut(share).map(|chunk| scope.spawn(move || replay(chunk))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("a replay doesn't panic"))
+    })?;
+    Ok(states)
 }
 
 fn coordinator_state(partition: &KafkaPartition) -> Result<CoordinatorState, Error> {

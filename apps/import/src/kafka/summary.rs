@@ -37,6 +37,7 @@ pub struct Summary {
 pub struct Node {
     /// Kafka stores it since 2.4.
     pub cluster_id: Option<String>,
+    pub is_kraft: bool,
     /// Its copy of KRaft's metadata.
     pub metadata: Option<Metadata>,
     pub replicas: BTreeMap<TopicName, BTreeMap<PartitionId, Replica>>,

@@ -128,6 +128,9 @@ fn topic_config(plan: &Plan, source: &KafkaPartition, broker: &BrokerConfig) -> 
 /// The topics whose oldest segment proves a static retention above the default, which would delete it.
 fn old_topics(plan: &Plan, import: &Import) -> Vec<String> {
     let (broker, mut old) = (dynamic_configs(plan, import.broker_id), BTreeSet::new());
+    if retention_ms.synonyms.iter().any(|key| broker.sources().is_set(key)) {
+        return Vec::new();
+    }
     for (_, source) in &import.partitions {
         let (name, config) = (source.topic.as_str(), topic_config(plan, source, &broker));
         let has_own =

@@ -61,7 +61,7 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
         6 => return Ok(None),
         other => return Err(DecodeError::Unknown("transaction state", other.into())),
     };
-    // In protocol version 2 a decision bumps the epoch, and its producer may repeat EndTxn with the one before.
+    // In protocol version 2 a decision bumps the epoch, and a repeated EndTxn has the one before.
     if protocol_version >= 2 && record.state.outcome().is_some() {
         record.previous = match epoch {
             1.. => Some(Producer::new(id, epoch - 1)),
