@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
+use loggos_client::admin::{ConfigChange, ConfigOwner};
 use loggos_runtime::instant;
 use tokio::time::{Instant, sleep};
 
@@ -13,10 +14,12 @@ use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
 use crate::model::{Names, OPEN, Phase, Snapshot, Stage};
 use crate::output::{self, count};
-use crate::side::IN_FLIGHT;
+use crate::side::{IN_FLIGHT, Side};
 use crate::{checks, groups, plan, state};
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// With these, Apache Kafka would replace or reject the times of copied records.
+const WITHHELD: [&str; 2] = ["message.timestamp.type", "message.timestamp.before.max.ms"];
 
 #[derive(Args, Debug)]
 pub struct CutoverOptions {
@@ -32,6 +35,10 @@ pub struct CutoverOptions {
     /// timeout
     #[arg(long)]
     ignore_members: bool,
+
+    /// Accept copies whose configs differ from their originals'
+    #[arg(long)]
+    ignore_configs: bool,
 }
 
 /// Both sides of topics that were quiet and equal.
@@ -137,7 +144,11 @@ async fn attempt(
     commits.buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
     let (last, target) = tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;
     let absent = checks::absent(topics, &target, to.name);
-    check([unsettled(&source, &last), absent, checks::differences(&last, &target)].concat())?;
+    let is_config = |finding: &Finding| matches!(finding, Finding::Config { .. });
+    let (configs, others): (Vec<_>, Vec<_>) =
+        checks::differences(&last, &target).into_iter().partition(is_config);
+    check([unsettled(&source, &last), absent, others].concat())?;
+    align_configs(to, configs, options).await?;
 
     let partitions = last.topics.values().map(|topic| topic.partitions.len()).sum();
     output::line(format_args!(
@@ -149,4 +160,29 @@ async fn attempt(
     let heading = format!("groups that have read further in {} and keep their offsets there", to.name);
     output::section(&heading, checks::groups_ahead(&last.groups, &target.groups));
     Ok(Verified { source: last, target })
+}
+
+/// Sets the configs that the mirror has withheld. Any other difference is somebody's choice.
+async fn align_configs(
+    to: &Side,
+    findings: Vec<Finding>,
+    options: &CutoverOptions,
+) -> Result<(), MigrateError> {
+    let (mut withheld, mut chosen) = (Vec::new(), Vec::new());
+    for finding in findings {
+        match finding {
+            Finding::Config { topic, name, value } if WITHHELD.contains(&name.as_str()) => {
+                withheld.push((ConfigOwner::Topic(topic), [ConfigChange::Set(name, value)]));
+            }
+            other => chosen.push(other),
+        }
+    }
+    if !options.ignore_configs {
+        require_none("", std::mem::take(&mut chosen))?;
+    }
+    output::section("ignored", chosen);
+    for (topic, change) in &withheld {
+        to.retrying(|| to.admin.alter_configs(topic, change)).await?;
+    }
+    Ok(())
 }

@@ -23,7 +23,7 @@ pub enum Finding {
     PartitionCount { topic: TopicName, original: usize, copy: usize },
     #[error("{partition} ends at {original}, and its copy at {copy}")]
     End { partition: TopicPartition, original: Offset, copy: Offset },
-    #[error("the copy of topic {topic} lacks the config {name}={value}")]
+    #[error("the copy of topic {topic} lacks the config {name}={value}; set it, or pass --ignore-configs")]
     Config { topic: TopicName, name: String, value: String },
     #[error(
         "group {group} has not reached offset {offset} in the copy of {partition}; its offsets can't be set while \
@@ -66,7 +66,6 @@ impl Finding {
             | Self::HasMembers(_)
             | Self::Unreadable(..)
             | Self::Missing(..)
-            | Self::Config { .. }
             | Self::GroupBehind { .. } => true,
             _ => false,
         }
