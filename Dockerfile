@@ -3,7 +3,19 @@ FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --profile dist --locked --bin loggos --features cloud \
-    && packaging/image-root target/dist/loggos /image
+    && packaging/image-root target/dist/loggos /image \
+    && packaging/kafka-image/root target/dist/loggos /kafka-image
+
+# `--target kafka`: a replacement for the images of Kafka and ZooKeeper, with a shell, their paths and their user id.
+FROM docker.io/library/debian:bookworm-slim AS kafka
+RUN apt-get update && apt-get install -y --no-install-recommends netcat-openbsd && rm -rf /var/lib/apt/lists/*
+COPY --from=build /kafka-image /
+USER 1000:0
+WORKDIR /var/lib/kafka/data
+VOLUME /var/lib/kafka/data
+EXPOSE 9092
+HEALTHCHECK --interval=2s --timeout=3s --start-period=60s --retries=5 CMD ["loggos", "health"]
+CMD ["/etc/kafka/docker/run"]
 
 FROM scratch
 COPY --from=build /image /
