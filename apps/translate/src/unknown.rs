@@ -68,6 +68,9 @@ pub(crate) fn report(
     key: &str,
     known: impl Iterator<Item = &'static str>,
 ) {
+    if key.starts_with([';', '/']) {
+        return translator.no_effect(origin, "it is meant as a comment");
+    }
     let lower = key.to_ascii_lowercase();
     let distances = known.map(|name| (strsim::osa_distance(&lower, &name.to_ascii_lowercase()), name));
     let similar = distances.min().filter(|(typos, _)| *typos <= TYPOS_MAX.min(key.len() / 4));

@@ -132,7 +132,10 @@ impl Keys<'_, '_> {
     fn add(&mut self, key: &str, setting: Setting) {
         let key = key.strip_prefix("zookeeper.").unwrap_or(key);
         if let Some(id) = server_id(key) {
-            self.servers.insert(id, setting);
+            let why = format!("replaced by {}", setting.origin.location());
+            if let Some(earlier) = self.servers.insert(id, setting) {
+                self.translator.no_effect(&earlier.origin, why);
+            }
         } else {
             self.spellings.insert(squashed(key), key.to_owned());
             self.translator.add(&squashed(key), setting);

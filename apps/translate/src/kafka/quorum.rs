@@ -63,8 +63,6 @@ pub(super) fn translate(
         ["localhost", "[::1]"].contains(&voter.host.as_str()) || voter.host.starts_with("127.")
     };
     let spans_machines = !voters.iter().all(is_local);
-    let has_access_control = listeners.is_any_secured()
-        || translator.settings.get("authorizer.class.name").is_some_and(|class| !class.value.is_empty());
     let is_standalone = voters.len() == 1;
     if is_standalone {
         translator.no_effect(origin, "the ensemble has one server");
@@ -72,7 +70,7 @@ pub(super) fn translate(
         ensemble::form(translator, origin, voters, id);
     }
     // A single combined server with access control has no reason to expose its registry.
-    if is_standalone && (!spans_machines || roles.is_broker && has_access_control) {
+    if is_standalone && (!spans_machines || roles.is_broker && has_access_control(translator, listeners)) {
         return;
     }
     let Some(own) = &listeners.controller else { return };
@@ -87,9 +85,23 @@ pub(super) fn translate(
             SocketAddr::new(address.ip(), COORDINATOR_PORT),
         );
     }
-    if has_access_control && translator.given("secure").is_none() {
-        let text = "the ensemble's ports are as open as this controller listener, and whoever reaches them can \
-                    change ACLs and users; shield them likewise, or give --secure";
+}
+
+fn has_access_control(translator: &Translator<'_>, listeners: &Listeners) -> bool {
+    let authorizer = translator.settings.get("authorizer.class.name");
+    listeners.is_any_secured() || authorizer.is_some_and(|class| !class.value.is_empty())
+}
+
+/// Kafka's metadata was as open, but on other ports, which a firewall may treat differently.
+pub(super) fn warn_of_open_registry(translator: &mut Translator<'_>, listeners: &Listeners) {
+    let flag = "coordinator-listen";
+    let listen = translator.given(flag).or(translator.translation.option(flag).map(|(_, address)| address));
+    let is_exposed =
+        listen.and_then(|text| text.parse::<SocketAddr>().ok()).is_some_and(|at| !at.ip().is_loopback());
+    let is_protected = translator.given("secure").or(translator.given("coordinator")).is_some();
+    if is_exposed && !is_protected && has_access_control(translator, listeners) {
+        let text = "whoever reaches --coordinator-listen or --peer-listen can change ACLs and users; shield them \
+                    as Kafka's controller or ZooKeeper was, or give --secure";
         translator.warn(&listeners.origin, text);
     }
 }
