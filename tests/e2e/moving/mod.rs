@@ -1,5 +1,7 @@
 //! Moving in from Kafka and ZooKeeper: their config files, their data, and `loggos migrate`.
 
+mod deployments;
+mod foreign_data;
 mod import_kafka;
 mod import_real_kafka;
 mod migrate;

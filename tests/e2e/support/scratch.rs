@@ -46,6 +46,11 @@ impl Scratch {
         self.spawn(Command::new(binary()).env(name, value), line, None)
     }
 
+    /// The same, with several.
+    pub fn start_with_variables(&self, line: &str, variables: &[(&str, &str)]) -> Running {
+        self.spawn(Command::new(binary()).envs(variables.iter().copied()), line, None)
+    }
+
     fn spawn(&self, command: &mut Command, line: &str, stderr: Option<File>) -> Running {
         let log = NamedTempFile::new().expect("a file");
         let output = || log.as_file().try_clone().expect("a descriptor");
