@@ -31,8 +31,11 @@ pub(crate) struct Seed {
 
 impl Seed {
     fn verify(state: Bytes) -> Result<Self, TreeError> {
-        let tree = Tree::restore(&state)?;
-        Ok(Self { id: SeedId { zxid: tree.zxid().raw(), digest: tree.digest() }, state })
+        let zxid = Tree::restore(&state)?.zxid().raw();
+        // Equal trees have equal snapshots, which end with their checksum.
+        let checksum = u32::from_be_bytes(*state.last_chunk().ok_or(TreeError::Malformed)?);
+        let digest = ((state.len() as u64) << 32) | u64::from(checksum);
+        Ok(Self { id: SeedId { zxid, digest }, state })
     }
 
     pub fn into_parts(self) -> (SeedId, Bytes) {

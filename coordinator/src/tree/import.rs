@@ -87,7 +87,7 @@ impl Tree {
     pub fn import(
         zxid: Zxid,
         sessions: impl IntoIterator<Item = ImportedSession>,
-        nodes: BTreeMap<String, ImportedNode>,
+        mut nodes: BTreeMap<String, ImportedNode>,
     ) -> Result<Self, ImportError> {
         if !(0..ZXID_LIMIT).contains(&zxid.raw()) {
             return Err(ImportError::Zxid(zxid.raw()));
@@ -100,7 +100,6 @@ impl Tree {
             tree.sessions.insert(id, session);
             tree.passwords.insert(password, id);
         }
-        let mut nodes = nodes;
         for (path, node) in &Self::default().nodes {
             let given = nodes.remove(&**path).filter(|_| &**path != CONFIG).map(Node::from);
             let node = Node { owner: Owner::None, children: 0, ..given.unwrap_or_else(|| Node::clone(node)) };
