@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use loggos_client::simple::FetchedRaw;
 use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
-use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
+use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
+use loggos_registry::clock;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
@@ -17,9 +19,12 @@ use crate::format::Format;
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
 use crate::staging::Staging;
 use crate::store::{Root, Store, dir_of};
+use crate::tombstones::Tombstones;
 
 /// Bytes of one fetch.
 pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
+pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
+    within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
 /// The first and the longest pause after an empty fetch.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
@@ -31,6 +36,8 @@ pub struct Loaded {
     pub files: u64,
     /// Another run owns it, or has taken it over.
     pub taken: bool,
+    /// Tombstones may have expired before they were loaded.
+    pub missed_deletions: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +56,10 @@ pub struct Job {
     pub follow: bool,
     /// This run's name in manifests.
     pub run: String,
+    /// How long the topic keeps tombstones, if it is compacted.
+    pub tombstone_ms: Option<i64>,
+    /// A time before the goals were read.
+    pub started: Timestamp,
     /// Counts the offsets that are read.
     pub progress: indicatif::ProgressBar,
 }
@@ -61,6 +72,7 @@ struct Drain<'a> {
     manifest: Manifest,
     loaded: Loaded,
     clock: Instant,
+    tombstones: Option<Tombstones>,
 }
 
 /// Another run has taken the partition over, so this one must not touch it any more.
@@ -162,7 +174,8 @@ impl Job {
         let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
-        let mut drain = Drain { job: self, tp, store, manifest, loaded: Loaded::default(), clock };
+        let mut drain =
+            Drain { job: self, tp, store, manifest, loaded: Loaded::default(), clock, tombstones: None };
         let held = match drain.recover(&files).await? {
             Ok(()) => drain.run(goal, &mut stop).await?,
             lost => lost,
@@ -211,7 +224,9 @@ pub fn parse(tp: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
 }
 
 impl Drain<'_> {
-    async fn swap(&mut self, manifest: Manifest) -> Held {
+    async fn swap(&mut self, mut manifest: Manifest) -> Held {
+        let since = self.tombstones.and_then(|tombstones| tombstones.since(manifest.next()));
+        manifest.unloaded_since = since.or(manifest.unloaded_since);
         if !self.store.swap(&manifest.to_bytes()).await? {
             tracing::warn!(partition = %self.tp, "another run has taken the partition over; this run stops loading it");
             return Ok(Err(Lost));
@@ -237,6 +252,11 @@ impl Drain<'_> {
             let records = self.manifest.pending_records();
             held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         }
+        // Without an earlier file, no deleted key can have been loaded.
+        let next = self.manifest.next();
+        let is_first = spans.iter().all(|span| span.first >= next);
+        let since = if is_first { Some(self.job.started) } else { self.manifest.unloaded_since };
+        self.tombstones = self.job.tombstone_ms.map(|ms| Tombstones::new(ms, next, since));
         match recovery.repeat {
             Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice)).await,
             None => Ok(Ok(())),
@@ -260,8 +280,9 @@ impl Drain<'_> {
     }
 
     /// Records from `position` on, and the next fetch offset. Records that retention has deleted are skipped.
-    async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), LoadError> {
-        let outcome = self.job.consumer.fetch(self.tp, position, FETCH_BYTES, Duration::ZERO).await;
+    async fn fetch(&mut self, position: Offset) -> Result<(Vec<Record>, Offset), LoadError> {
+        let sent = clock::now();
+        let outcome = self.job.consumer.fetch_raw(self.tp, position, FETCH_BYTES, Duration::ZERO).await;
         if outcome.as_ref().map_or_else(
             |error| !error.retriable() || error.code().is_some(),
             |fetched| fetched.next != position,
@@ -269,7 +290,10 @@ impl Drain<'_> {
             self.job.check_topic(self.tp).await?;
         }
         match outcome {
-            Ok(fetched) => Ok((fetched.records, fetched.next)),
+            Ok(fetched) => {
+                self.watch_tombstones(position, &fetched, sent);
+                Ok((fetched.records_from(position)?, fetched.next))
+            }
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
                 tracing::error!(partition = %self.tp, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
                 Ok((Vec::new(), log_start))
@@ -278,6 +302,30 @@ impl Drain<'_> {
                 Err(LoadError::Partition(self.tp.clone(), PartitionError::BeyondEnd { offset, end }))
             }
             Err(error) => Err(error.into()),
+        }
+    }
+
+    fn watch_tombstones(&mut self, position: Offset, fetched: &FetchedRaw, sent: Timestamp) {
+        let Some(tombstones) = &mut self.tombstones else { return };
+        let first = fetched.batches.first().map_or(sent, |batch| batch.header.max_timestamp);
+        if fetched.has_gaps
+            && tombstones.may_have_expired(first, clock::now())
+            && !self.loaded.missed_deletions
+        {
+            self.loaded.missed_deletions = true;
+            tracing::error!(partition = %self.tp, offset = %position, "{MISSED_DELETIONS}");
+        }
+        tombstones.advance(fetched.next, (fetched.high_watermark, sent));
+    }
+
+    /// Stores that an idle partition has no unloaded tombstones.
+    async fn renew(&mut self, is_last: bool) -> Held {
+        let (next, stored) = (self.manifest.next(), self.manifest.unloaded_since);
+        let is_due =
+            |watch: Tombstones| watch.is_due(next, stored) || (is_last && watch.since(next) > stored);
+        match self.tombstones.is_some_and(is_due) {
+            true => self.swap(self.manifest.claimed(&self.job.run)).await,
+            false => Ok(Ok(())),
         }
     }
 
@@ -295,6 +343,7 @@ impl Drain<'_> {
                 }
             };
             if next == position {
+                held!(self.renew(false).await);
                 tokio::select! {
                     () = sleep(idle) => idle = (idle * 2).min(IDLE.1),
                     _ = stop.wait_for(|stop| *stop) => {}
@@ -326,7 +375,10 @@ impl Drain<'_> {
         if !self.job.follow && position >= goal && self.manifest.next() < goal {
             held!(self.swap(self.manifest.moved(&self.job.run, goal)).await);
         }
-        Ok(Ok(()))
+        if let Some(tombstones) = self.tombstones.as_mut().filter(|_| !self.job.follow) {
+            tombstones.advance(position, (goal, self.job.started));
+        }
+        self.renew(true).await
     }
 
     fn put(&self, open: &mut Option<Open>, record: Record) -> io::Result<()> {

@@ -7,6 +7,7 @@
 //! | `layout` (pure), `dataset` | directories by time and column types; which of them a dataset has |
 //! | `staging` | the files of one range of offsets, before they are visible |
 //! | `environment` (pure) | the variables that configure an object store |
+//! | `tombstones` (pure) | whether deletions may have been missed |
 //! | `drain` | one partition, from its manifest's offset on |
 //! | `group` | several runs as members of a group |
 //! | `store`, `store_types`, `local`, `object` | a partition's files, in a directory or in a bucket |
@@ -31,6 +32,7 @@ mod object;
 mod staging;
 mod store;
 mod store_types;
+mod tombstones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -39,7 +41,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::{ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_client::admin::ConfigOwner;
+use loggos_client::{Admin, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::instant;
@@ -48,7 +51,7 @@ use loggos_runtime::{exit, signals, telemetry};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use self::drain::{Job, Loaded};
+use self::drain::{Job, Loaded, MISSED_DELETIONS};
 use self::error::LoadError;
 use self::file_limits::Limits;
 use self::format::Format;
@@ -57,6 +60,8 @@ use self::store::Root;
 
 /// How often a follower looks for new partitions.
 const DISCOVERY: Duration = Duration::from_secs(2);
+/// Kafka's default `delete.retention.ms`.
+const DEFAULT_TOMBSTONE_MS: i64 = 86_400_000;
 
 /// Options of `loggos load`.
 #[derive(Args, Clone, Debug)]
@@ -149,7 +154,10 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
             taken => format!("; {taken} partitions are another run's"),
         };
         telemetry::complain(&format!("{records} records in {files} files{others}"));
-        Ok(())
+        match done.iter().any(|one| one.missed_deletions) {
+            true => Err(exit::Failure::failed(MISSED_DELETIONS)),
+            false => Ok(()),
+        }
     };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
@@ -164,6 +172,8 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
     let consumer = SimpleConsumer::with_security(config, source.security);
     let mut job = Job {
         subject: dataset::describe(options, &consumer, &root).await?,
+        tombstone_ms: tombstone_ms(&consumer, &options.topic).await,
+        started: loggos_registry::clock::now(),
         consumer,
         root,
         format: options.format,
@@ -195,6 +205,18 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
         Some(group) => group::load(&job, group, goals, options.parallel as usize, stopped).await,
         None => load_without_group(&job, goals, options, stopped).await,
     }
+}
+
+/// How long the topic keeps tombstones, if it is compacted.
+async fn tombstone_ms(consumer: &SimpleConsumer, topic: &str) -> Option<i64> {
+    let owner = ConfigOwner::Topic(topic.into());
+    // A user that may only consume can't read configs. A gap then tells that the topic is compacted.
+    let Ok(configs) = Admin::new(consumer.cluster().clone()).describe_configs(&owner).await else {
+        return Some(DEFAULT_TOMBSTONE_MS);
+    };
+    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+    value("cleanup.policy").filter(|policy| policy.contains("compact"))?;
+    value("delete.retention.ms")?.parse().ok()
 }
 
 /// Loads partitions, `--parallel` at a time. With `--follow` it loads all at once, and those that are added

@@ -6,7 +6,7 @@
 //! manifest is changed by compare-and-set, and the loser stops. With time directories, a declared span has
 //! one file of the same name in each directory that its records belong to.
 
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{Layout, Period};
@@ -130,6 +130,9 @@ pub struct Manifest {
     /// Files and records that were committed, including those that a rewind removed.
     files: u64,
     records: u64,
+    /// In a compacted topic: the records from `next` on were written after this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unloaded_since: Option<Timestamp>,
 }
 
 /// The repairs that an interrupted run has made necessary.
@@ -157,6 +160,7 @@ impl Manifest {
             pending_records: 0,
             files: 0,
             records: 0,
+            unloaded_since: None,
         }
     }
 
@@ -261,7 +265,8 @@ impl Manifest {
     /// Continues at `offset`: backwards, which disowns the files from there on, or past offsets without
     /// records.
     pub fn moved(&self, run: &str, offset: Offset) -> Self {
-        Self { next: offset.raw(), pending: None, pending_records: 0, ..self.turned(run) }
+        let unloaded_since = self.unloaded_since.filter(|_| offset >= self.next());
+        Self { next: offset.raw(), unloaded_since, pending: None, pending_records: 0, ..self.turned(run) }
     }
 
     /// The repairs to make before anything new is loaded. `files` are those that were visible after this run

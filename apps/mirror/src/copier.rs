@@ -1,461 +1,498 @@
-//! Copies partitions: each record at the offset that it has in the source.
+//! Moves batches: one fetch per source broker and one round of writes per target broker are in flight, with
+//! a bounded queue per partition between them.
 //!
-//! A partition resumes at the target's end offset. A topic with given offsets (Loggos, created by a mirror)
-//! accepts no other writes; elsewhere an acknowledgement with another offset than the source's ends the
-//! mirror, because it shows that another producer writes there.
+//! Errors that pass are retried here. Any other stops only its partition, until it is started anew.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
-use loggos_client::{
-    Admin, ClientError, ConsumerConfig, Delivery, Message, OffsetSpec, Producer, Reader, RecordMeta,
-    SimpleConsumer,
-};
-use loggos_protocol::batch::{Record, RecordHeader};
-use loggos_protocol::ids::{Offset, TopicPartition};
-use loggos_protocol::kafka::ErrorCode;
-use tokio::time::{Instant, sleep, timeout};
+use loggos_client::simple::FetchFrom;
+use loggos_client::{ClientError, Cluster, SimpleConsumer};
+use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
+use loggos_registry::clock;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
-use crate::error::{SessionError, SourceError, TopicDeleted};
-use crate::plan::{GAP_HEADER, GAP_LIMIT, Step, step, strides};
+use crate::error::Trouble;
 use crate::recreated::{TopicIds, is_gone};
+use crate::shape::{Found, Piece, Rules, shape};
 use crate::status::Status;
+use crate::writer::{self, Failure, Identity, Write, Written};
 
-/// The limit on unacknowledged records.
-const IN_FLIGHT: usize = 50_000;
-/// The longest wait of one poll.
-pub const POLL: Duration = Duration::from_millis(500);
-/// Without given offsets, a killed mirror's last request may still arrive, so end offsets must be stable for
-/// this long.
-const QUIET_PERIOD: Duration = Duration::from_millis(500);
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The fetch size when one record is compared.
-const ONE_RECORD: usize = 1024 * 1024;
+/// The longest wait of a fetch, and that of one which leaves partitions out.
+const FETCH_WAIT: Duration = Duration::from_millis(500);
+const SHORT_WAIT: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The queued bytes of a partition, and of all, at which fetching pauses.
+const QUEUE_BYTES: usize = 4 << 20;
+const QUEUES_BYTES: usize = 48 << 20;
+/// The bytes of one round of writes, and its requests; a connection has room for 64.
+const ROUND_BYTES: usize = 16 << 20;
+const ROUND_REQUESTS: usize = 60;
 
-/// The rules that a target topic's configuration sets for its records.
-#[derive(Clone, Copy, Debug)]
-pub struct TargetRules {
-    /// Whether it takes a record only at the offset that the producer names.
-    pub given_offsets: bool,
-    /// Whether offsets can stay without a record. Otherwise each gets a filler.
-    pub takes_gaps: bool,
-    /// Whether it is compacted. Apache Kafka then rejects records without a key.
-    pub compacted: bool,
-}
-
-impl TargetRules {
-    /// The most offsets that can stay without a record before the next one.
-    const fn longest_gap(self) -> i64 {
-        if self.takes_gaps { Producer::GAP_MAX } else { 0 }
-    }
-}
-
-#[derive(Debug)]
+/// How a partition is copied, and how far it has got.
+#[derive(Clone, Debug)]
 pub struct PartitionCopy {
     /// Its name in the target.
     pub target: TopicPartition,
     pub ids: TopicIds,
-    rules: TargetRules,
-    /// The offset that the next record gets.
-    end: Offset,
-    /// Everything before it is acknowledged.
+    pub rules: Rules,
+    /// Absent with given offsets.
+    pub identity: Option<Identity>,
+    /// Where copying ends, if it does.
+    pub goal: Option<Offset>,
+    /// The next offset to fetch.
+    pub position: Offset,
+    /// The end of the copy.
     pub acknowledged: Offset,
-    /// The source's end offset when copying began.
-    goal: Offset,
+    /// The source's high watermark.
+    pub source_end: Offset,
+    /// Whether an open transaction begins at `position`.
+    pub is_held: bool,
+    /// No offset from here on was missing in the source.
+    pub last_gap: Offset,
+    /// The last offsets that the source deleted before they were fetched.
+    pub lost: Option<Range<Offset>>,
+    /// The last error since any progress.
+    pub trouble: Option<Trouble>,
+    /// When it stopped because of `trouble`.
+    pub stopped: Option<Instant>,
 }
 
-#[derive(Clone, Debug)]
-pub struct NewPartition {
-    pub source_tp: TopicPartition,
-    pub target: TopicPartition,
-    pub ids: TopicIds,
-    pub rules: TargetRules,
+impl PartitionCopy {
+    pub fn is_done(&self) -> bool {
+        self.goal.is_some_and(|goal| self.acknowledged >= goal)
+    }
 }
 
 #[derive(Debug)]
-struct Sent {
-    delivery: Delivery,
-    source_tp: TopicPartition,
-    offset: Offset,
+struct Flow {
+    copy: PartitionCopy,
+    /// Tells its responses from those of an earlier flow of the partition.
+    number: u64,
+    /// The pieces that are not acknowledged.
+    queue: VecDeque<Piece>,
+    bytes: usize,
+    is_fetching: bool,
+    is_writing: bool,
+    /// The last response had no room for its next batch.
+    is_starved: bool,
+    not_before: Instant,
 }
 
-/// All partitions that this mirror copies now.
+impl Flow {
+    /// Where the copy ends after the queue.
+    fn end(&self) -> Offset {
+        self.queue.back().map_or(self.copy.acknowledged, |piece| piece.offsets().end)
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.not_before = Instant::now() + RETRY_BACKOFF;
+        self.copy.trouble = Some(match failure {
+            Failure::Retry(trouble) => trouble,
+            Failure::Stop(trouble) => {
+                self.stop();
+                trouble
+            }
+        });
+    }
+
+    fn stop(&mut self) {
+        (self.copy.stopped, self.bytes) = (Some(Instant::now()), 0);
+        self.queue.clear();
+    }
+
+    fn fetched(&mut self, outcome: Result<Chunk, Trouble>) {
+        let copy = &mut self.copy;
+        match outcome {
+            Ok(Chunk { pieces, next, readable_end, high_watermark, has_gaps }) => {
+                self.is_starved = next == copy.position && next < readable_end;
+                (copy.position, copy.source_end) = (next, high_watermark);
+                copy.is_held = (readable_end..high_watermark).contains(&next);
+                copy.last_gap = if has_gaps { next } else { copy.last_gap };
+                self.bytes += pieces.iter().map(Piece::bytes).sum::<usize>();
+                self.queue.extend(pieces);
+                copy.trouble.take_if(|_| self.queue.is_empty());
+            }
+            // Retention has overtaken the mirror, so the deleted records become a gap.
+            Err(Trouble::Partition(_, ClientError::OffsetOutOfRange { offset, log_start, .. }))
+                if offset < log_start =>
+            {
+                (copy.position, copy.lost) = (log_start, Some(offset..log_start));
+            }
+            // What was fetched before the trouble is still written.
+            Err(_) if !self.queue.is_empty() => self.not_before = Instant::now() + RETRY_BACKOFF,
+            Err(
+                trouble @ (Trouble::Deleted(_) | Trouble::Partition(_, ClientError::OffsetOutOfRange { .. })),
+            ) => {
+                self.fail(Failure::Stop(trouble));
+            }
+            Err(trouble) if trouble.is_lasting() => self.fail(Failure::Stop(trouble)),
+            Err(trouble) => self.fail(Failure::Retry(trouble)),
+        }
+    }
+
+    fn written(&mut self, written: Written) {
+        for piece in self.queue.drain(..written.pieces.min(self.queue.len())) {
+            self.bytes -= piece.bytes();
+            (self.copy.acknowledged, self.copy.trouble) = (piece.offsets().end, None);
+            if let Piece::Batch(batch) = piece {
+                Status::count(batch.header.record_count.unsigned_abs().into());
+                if let Some(producer) = self.copy.identity.as_mut().and_then(|own| own.producer.as_mut()) {
+                    producer.base_sequence = producer.base_sequence.plus(batch.header.record_count);
+                }
+            }
+        }
+        if let Some(failure) = written.failure {
+            self.fail(failure);
+        }
+    }
+}
+
+/// A partition's share of a fetch.
+struct Read {
+    from: FetchFrom,
+    number: u64,
+    end: Offset,
+    rules: Rules,
+    source_id: Option<String>,
+    goal: Option<Offset>,
+}
+
+/// What it has brought.
+struct Chunk {
+    pieces: Vec<Piece>,
+    next: Offset,
+    readable_end: Offset,
+    high_watermark: Offset,
+    has_gaps: bool,
+}
+
+/// At most one task of each is in flight.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    Fetch(BrokerId),
+    Write(BrokerId),
+    RefreshSource,
+    RefreshTarget,
+}
+
+enum Outcome {
+    Fetched(Result<Chunk, Trouble>),
+    Written(Written),
+}
+
+/// What a task has achieved for each partition, with the number of its flow.
+type Outcomes = Vec<(TopicPartition, u64, Outcome)>;
+
+#[derive(Default)]
+struct Tasks {
+    running: JoinSet<(Task, Outcomes)>,
+    busy: BTreeSet<Task>,
+}
+
+impl Tasks {
+    fn spawn(&mut self, task: Task, work: impl Future<Output = Outcomes> + Send + 'static) {
+        if self.busy.insert(task) {
+            self.running.spawn(async move { (task, work.await) });
+        }
+    }
+
+    fn refresh(&mut self, task: Task, cluster: &Cluster, topics: BTreeSet<TopicName>) {
+        if !topics.is_empty() {
+            let (cluster, topics) = (cluster.clone(), Vec::from_iter(topics));
+            self.spawn(task, async move {
+                // If this fails too, the next attempt says why.
+                let _ = cluster.refresh(&topics).await;
+                sleep(RETRY_BACKOFF).await;
+                Vec::new()
+            });
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Flows {
+    by_source: BTreeMap<TopicPartition, Flow>,
+    started: u64,
+}
+
+/// All partitions that this mirror copies now. They move only while [`run`](Self::run) is polled.
 #[derive(Debug)]
 pub struct Copier {
-    /// Writes to the target.
-    pub producer: Producer,
-    /// Reads the target's offsets and records.
-    pub target: SimpleConsumer,
     from: SimpleConsumer,
-    reader: Reader,
-    partitions: BTreeMap<TopicPartition, PartitionCopy>,
-    sent: VecDeque<Sent>,
-    /// Whether the target has acknowledged any record.
-    pub has_copied: bool,
+    to: Cluster,
+    flows: Mutex<Flows>,
+    work: Notify,
+    /// Notified when a partition stops, and when none is on its way to a goal any more.
+    pub attention: Notify,
 }
 
 impl Copier {
-    pub fn new(from: SimpleConsumer, producer: Producer) -> Self {
-        let target = SimpleConsumer::with_cluster(producer.cluster().clone(), ConsumerConfig::default());
-        let reader = Reader::new(from.clone(), []);
-        Self {
-            producer,
-            target,
-            from,
-            reader,
-            partitions: BTreeMap::new(),
-            sent: VecDeque::new(),
-            has_copied: false,
-        }
+    pub fn new(from: SimpleConsumer, to: Cluster) -> Self {
+        Self { from, to, flows: Mutex::default(), work: Notify::new(), attention: Notify::new() }
     }
 
-    pub fn has(&self, source_tp: &TopicPartition) -> bool {
-        self.partitions.contains_key(source_tp)
+    pub fn start(&self, source_tp: TopicPartition, copy: PartitionCopy) {
+        let mut flows = self.flows.lock();
+        flows.started += 1;
+        let flow = Flow {
+            copy,
+            number: flows.started,
+            queue: VecDeque::new(),
+            bytes: 0,
+            is_fetching: false,
+            is_writing: false,
+            is_starved: false,
+            not_before: Instant::now(),
+        };
+        flows.by_source.insert(source_tp, flow);
+        self.work.notify_one();
     }
 
     /// Each source partition with its progress.
-    pub fn iter(&self) -> impl Iterator<Item = (&TopicPartition, &PartitionCopy)> {
-        self.partitions.iter()
+    pub fn copies(&self) -> BTreeMap<TopicPartition, PartitionCopy> {
+        let flows = self.flows.lock();
+        flows.by_source.iter().map(|(source_tp, flow)| (source_tp.clone(), flow.copy.clone())).collect()
     }
 
-    pub fn targets(&self) -> BTreeSet<TopicPartition> {
-        self.partitions.values().map(|copy| copy.target.clone()).collect()
+    /// Lets go of partitions. It waits for their writes in flight, which must not arrive after a mirror has
+    /// read the target's end.
+    pub async fn release(&self, source_tps: &[TopicPartition]) -> Vec<(TopicPartition, PartitionCopy)> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while self.stop(source_tps) && Instant::now() < deadline {
+            sleep(SHORT_WAIT).await;
+        }
+        let mut flows = self.flows.lock();
+        let released = source_tps.iter().filter_map(|source_tp| flows.by_source.remove_entry(source_tp));
+        released.map(|(source_tp, flow)| (source_tp, flow.copy)).collect()
     }
 
-    /// Starts copying partitions, each at its target's end offset.
-    pub async fn begin(&mut self, fresh: Vec<NewPartition>) -> Result<(), SessionError> {
-        let mut ends = self.ends(&fresh).await?;
-        while fresh.iter().any(|one| !one.rules.given_offsets) {
-            sleep(QUIET_PERIOD).await;
-            let again = self.ends(&fresh).await?;
-            if again == ends {
-                break;
+    /// Returns whether some of the partitions are still being written.
+    fn stop(&self, source_tps: &[TopicPartition]) -> bool {
+        let (mut flows, mut is_writing) = (self.flows.lock(), false);
+        for source_tp in source_tps {
+            if let Some(flow) = flows.by_source.get_mut(source_tp) {
+                flow.stop();
+                is_writing |= flow.is_writing;
             }
-            ends = again;
         }
-        for (one, end) in fresh.into_iter().zip(ends) {
-            self.begin_with(one, end).await?;
-        }
-        Ok(())
+        is_writing
     }
 
-    async fn ends(&self, fresh: &[NewPartition]) -> Result<Vec<Offset>, ClientError> {
-        let ends = fresh.iter().map(|one| self.target.offset(&one.target, OffsetSpec::Latest));
-        futures::future::try_join_all(ends).await
-    }
-
-    /// Verifies that the target is a copy of the source, and resumes at its end.
-    async fn begin_with(&mut self, fresh: NewPartition, mut end: Offset) -> Result<(), SessionError> {
-        let NewPartition { source_tp, target, ids, rules } = fresh;
-        let first = self.from.offset(&source_tp, OffsetSpec::Earliest).await?;
-        let goal = self.from.offset(&source_tp, OffsetSpec::Latest).await?;
-        if end > goal {
-            return Err(SessionError::Fatal(SourceError::TargetAhead {
-                partition: source_tp,
-                target,
-                end,
-                goal,
-            }));
-        }
-        if end > first && end > Offset::ZERO {
-            self.compare(&source_tp, &target, end.plus(-1)).await?;
-        }
-        // A compacted topic may reject deleting the padding, so its first record follows a gap instead.
-        if end == Offset::ZERO && first > Offset::ZERO && !(rules.takes_gaps && rules.compacted) {
-            self.skip(&target, rules, first).await?;
-            end = first;
-        }
-        if end > Offset::ZERO && end < first {
-            report_loss(&source_tp, end, first);
-        }
-        tracing::info!(partition = %source_tp, %target, offset = %end.max(first), "mirroring");
-        self.reader.seek(source_tp.clone(), end.max(first));
-        self.partitions.insert(source_tp, PartitionCopy { target, ids, rules, end, acknowledged: end, goal });
-        Ok(())
-    }
-
-    async fn compare(
-        &self,
-        source_tp: &TopicPartition,
-        target: &TopicPartition,
-        at: Offset,
-    ) -> Result<(), SessionError> {
-        let one = |consumer: SimpleConsumer, source_tp: TopicPartition| async move {
-            match consumer.fetch(&source_tp, at, ONE_RECORD, POLL).await {
-                Err(ClientError::OffsetOutOfRange { log_start, .. }) if at < log_start => Ok(None),
-                outcome => {
-                    outcome.map(|fetched| fetched.records.into_iter().find(|record| record.offset == at))
+    /// Runs until it is dropped.
+    pub async fn run(&self) -> std::convert::Infallible {
+        let mut tasks = Tasks::default();
+        loop {
+            self.start_writes(&mut tasks);
+            self.start_fetches(&mut tasks);
+            tokio::select! {
+                Some(ended) = tasks.running.join_next() => {
+                    let (task, outcomes) = ended.expect("a task neither panics nor is aborted");
+                    tasks.busy.remove(&task);
+                    self.apply(outcomes);
                 }
+                () = self.work.notified() => {}
+                () = sleep(RETRY_BACKOFF) => {}
             }
-        };
-        let in_target = one(self.target.clone(), target.clone()).await?;
-        let in_source = one(self.from.clone(), source_tp.clone()).await?;
-        let differ = match (&in_source, &in_target) {
-            (Some(in_source), Some(in_target)) => {
-                !is_filler(in_target)
-                    && (&in_source.key, &in_source.value, &in_source.headers)
-                        != (&in_target.key, &in_target.value, &in_target.headers)
-            }
-            // Compaction or retention may have removed either.
-            _ => false,
-        };
-        if differ {
-            let diverged = SourceError::Diverged { partition: source_tp.clone(), target: target.clone(), at };
-            return Err(SessionError::Fatal(diverged));
-        }
-        Ok(())
-    }
-
-    /// Makes an empty partition start at the source's start offset: earlier offsets are filled, and deleted
-    /// at once.
-    async fn skip(
-        &self,
-        target: &TopicPartition,
-        rules: TargetRules,
-        first: Offset,
-    ) -> Result<(), SessionError> {
-        if first.raw() > GAP_LIMIT && !rules.takes_gaps {
-            return Err(SessionError::Fatal(SourceError::StartTooHigh { target: target.clone(), first }));
-        }
-        let mut last = None;
-        for gap in strides(Offset::ZERO, first.plus(-1), rules.longest_gap()) {
-            last = Some(self.queue(target, rules, gap, filler(None, rules)).await?);
-        }
-        if let Some(last) = last {
-            let written = last.await.map_err(with_hint)?;
-            if written.offset.next() != first {
-                return Err(another_writer(target, first.plus(-1), written.offset));
-            }
-        }
-        match Admin::new(self.producer.cluster().clone()).delete_records(target, first).await {
-            // A topic that is only compacted rejects this; its fillers are tombstones.
-            Err(error) if error.code() != Some(ErrorCode::POLICY_VIOLATION) => Err(error.into()),
-            _ => Ok(()),
         }
     }
 
-    async fn queue(
-        &self,
-        target: &TopicPartition,
-        rules: TargetRules,
-        gap: Range<Offset>,
-        message: Message,
-    ) -> Result<Delivery, ClientError> {
-        if rules.given_offsets {
-            return self.producer.queue_after_gap(target, gap, message).await;
-        }
-        self.producer.queue(&target.topic, Some(target.partition), message).await
-    }
-
-    /// Fetches once, and sends the records.
-    pub async fn copy(&mut self) -> Result<(), SessionError> {
-        match self.reader.poll(POLL).await {
-            Ok(found) => {
-                self.check_sources(found.iter().map(|(source_tp, _)| source_tp).collect()).await?;
-                for (source_tp, fetched) in found {
-                    self.write(&source_tp, fetched.records).await?;
-                }
-            }
-            // Retention has overtaken the mirror, so the deleted records become a gap.
-            Err(ClientError::OffsetOutOfRange { partition, offset, log_start, .. }) if offset < log_start => {
-                self.check_sources(vec![&partition]).await?;
-                report_loss(&partition, offset, log_start);
-                self.reader.seek(partition, log_start);
-            }
-            Err(error) => return Err(error.into()),
-        }
-        self.collect()
-    }
-
-    /// Ends the session if one of these source topics is gone. Fetches go by name, so this runs between each
-    /// fetch and its write: records of a new topic must not follow those of the old one.
-    pub async fn check_sources(&self, source_tps: Vec<&TopicPartition>) -> Result<(), SessionError> {
-        let ids = source_tps
-            .into_iter()
-            .filter_map(|source_tp| Some((source_tp.topic.clone(), &self.partitions.get(source_tp)?.ids)));
-        let ids: BTreeMap<_, _> = ids.collect();
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let now = self.from.cluster().refresh_now(&ids.keys().cloned().collect::<Vec<_>>()).await?;
-        match ids.iter().find(|(topic, ids)| is_gone(ids.source.as_deref(), now.topics.get(*topic))) {
-            Some((topic, _)) => Err(SessionError::Deleted(TopicDeleted::InSource(topic.clone()))),
-            None => Ok(()),
-        }
-    }
-
-    async fn write(&mut self, source_tp: &TopicPartition, records: Vec<Record>) -> Result<(), SessionError> {
-        for record in records {
-            let Some(copy) = self.partitions.get_mut(source_tp) else { return Ok(()) };
-            match step(copy.end, record.offset) {
-                Step::Write | Step::Fill(_) => {}
-                Step::AlreadyCopied => continue,
-                Step::TooFar(_) if copy.rules.takes_gaps => {}
-                Step::TooFar(gap) => {
-                    return Err(SessionError::Fatal(SourceError::GapTooLong {
-                        partition: source_tp.clone(),
-                        gap,
-                        from: copy.end,
-                    }));
-                }
-            }
-            let (target, rules) = (copy.target.clone(), copy.rules);
-            let mut end = std::mem::replace(&mut copy.end, record.offset.next());
-            for gap in strides(end, record.offset, rules.longest_gap()).filter(|gap| gap.end < record.offset)
-            {
-                end = gap.end.next();
-                self.send(source_tp, (&target, rules), filler(Some(&record), rules), gap).await?;
-            }
-            let message = Message {
-                key: record.key,
-                value: record.value,
-                headers: record.headers,
-                timestamp: Some(record.timestamp),
+    fn apply(&self, outcomes: Outcomes) {
+        let mut flows = self.flows.lock();
+        let (mut has_stopped, mut has_arrived) = (false, false);
+        let has_ended = |copy: &PartitionCopy| copy.is_done() || copy.stopped.is_some() || copy.is_held;
+        for (source_tp, number, outcome) in outcomes {
+            let Some(flow) = flows.by_source.get_mut(&source_tp).filter(|flow| flow.number == number) else {
+                continue;
             };
-            self.send(source_tp, (&target, rules), message, end..record.offset).await?;
+            let (was_running, was_done, was_held) =
+                (flow.copy.stopped.is_none(), flow.copy.is_done(), flow.copy.is_held);
+            match outcome {
+                Outcome::Fetched(chunk) => {
+                    flow.is_fetching = false;
+                    if was_running {
+                        flow.fetched(chunk);
+                    }
+                }
+                Outcome::Written(written) => {
+                    flow.is_writing = false;
+                    flow.written(written);
+                }
+            }
+            has_stopped |= was_running && flow.copy.stopped.is_some();
+            has_arrived |=
+                flow.copy.goal.is_some() && (was_done, was_held) != (flow.copy.is_done(), flow.copy.is_held);
         }
-        Ok(())
+        if has_stopped || (has_arrived && flows.by_source.values().all(|flow| has_ended(&flow.copy))) {
+            self.attention.notify_one();
+        }
     }
 
-    async fn send(
-        &mut self,
-        source_tp: &TopicPartition,
-        (target, rules): (&TopicPartition, TargetRules),
-        message: Message,
-        gap: Range<Offset>,
-    ) -> Result<(), SessionError> {
-        if self.sent.len() >= IN_FLIGHT {
-            let sent = self.sent.pop_front().expect("it is full");
-            let outcome = sent.delivery.await;
-            self.on_delivery(&sent.source_tp, sent.offset, outcome)?;
-        }
-        let offset = gap.end;
-        let delivery = self.queue(target, rules, gap, message).await?;
-        self.sent.push_back(Sent { delivery, source_tp: source_tp.clone(), offset });
-        Ok(())
-    }
-
-    fn collect(&mut self) -> Result<(), SessionError> {
-        while let Some(front) = self.sent.front_mut() {
-            let Some(outcome) = front.delivery.try_outcome() else { break };
-            let sent = self.sent.pop_front().expect("it was in front");
-            self.on_delivery(&sent.source_tp, sent.offset, outcome)?;
-        }
-        Ok(())
-    }
-
-    fn on_delivery(
-        &mut self,
-        source_tp: &TopicPartition,
-        offset: Offset,
-        outcome: Result<RecordMeta, ClientError>,
-    ) -> Result<(), SessionError> {
-        let Some(copy) = self.partitions.get_mut(source_tp) else { return Ok(()) };
-        let written = outcome.map_err(with_hint)?;
-        if written.offset != offset {
-            return Err(another_writer(&copy.target, offset, written.offset));
-        }
-        copy.acknowledged = offset.next();
-        self.has_copied = true;
-        Status::count(1);
-        Ok(())
-    }
-
-    /// Waits for the records in flight, which must not be written after a mirror has read the target's end
-    /// offset.
-    pub async fn flush(&mut self) -> Result<(), SessionError> {
-        let deadline = Instant::now() + FLUSH_TIMEOUT;
-        let mut outcome = Ok(());
-        while let Some(sent) = self.sent.pop_front() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match timeout(left, sent.delivery).await {
-                Ok(written) => outcome = outcome.and(self.on_delivery(&sent.source_tp, sent.offset, written)),
-                Err(_) => break,
+    fn start_fetches(&self, tasks: &mut Tasks) {
+        let (mut flows, metadata, now) = (self.flows.lock(), self.from.cluster().known(), Instant::now());
+        let has_room = flows.by_source.values().map(|flow| flow.bytes).sum::<usize>() < QUEUES_BYTES;
+        let mut by_leader: BTreeMap<BrokerId, Vec<(&TopicPartition, &mut Flow)>> = BTreeMap::new();
+        let mut stale = BTreeSet::new();
+        for (source_tp, flow) in &mut flows.by_source {
+            if flow.copy.stopped.is_some() || flow.copy.goal.is_some_and(|goal| flow.end() >= goal) {
+                continue;
+            }
+            let leader = metadata.leader(&source_tp.topic, source_tp.partition);
+            if leader.is_none() || flow.not_before > now {
+                stale.insert(source_tp.topic.clone());
+            }
+            match leader {
+                Some(leader) if has_room && !tasks.busy.contains(&Task::Fetch(leader)) => {
+                    by_leader.entry(leader).or_default().push((source_tp, flow));
+                }
+                Some(_) => {}
+                None => flow.copy.trouble = Some(no_leader(source_tp)),
             }
         }
-        outcome
+        for (leader, mut own) in by_leader {
+            let all = own.len();
+            own.retain(|(_, flow)| !flow.is_fetching && flow.bytes < QUEUE_BYTES && flow.not_before <= now);
+            // Only the first batch of a response may exceed the limits, so the others must stand back once.
+            let has_starved = own.iter().any(|(_, flow)| flow.is_starved);
+            own.retain(|(_, flow)| flow.is_starved || !has_starved);
+            let wait = if own.len() < all { SHORT_WAIT } else { FETCH_WAIT };
+            let max_bytes = self.from.config().partition_max_bytes;
+            let reads = Vec::from_iter(own.into_iter().map(|(source_tp, flow)| {
+                flow.is_fetching = true;
+                let PartitionCopy { position, rules, goal, ref ids, .. } = flow.copy;
+                let from = FetchFrom { partition: source_tp.clone(), offset: position, max_bytes };
+                Read {
+                    from,
+                    number: flow.number,
+                    end: flow.end(),
+                    rules,
+                    source_id: ids.source.clone(),
+                    goal,
+                }
+            }));
+            // An empty fetch may still have to pad a copy to the source's start.
+            let wait = if reads.iter().any(|read| read.goal.is_some() && read.end < read.from.offset) {
+                SHORT_WAIT
+            } else {
+                wait
+            };
+            if !reads.is_empty() {
+                tasks.spawn(Task::Fetch(leader), fetch(self.from.clone(), leader, reads, wait));
+            }
+        }
+        tasks.refresh(Task::RefreshSource, self.from.cluster(), stale);
     }
 
-    /// Releases the partitions that are no longer assigned, after their records in flight have completed.
-    pub async fn release(&mut self, kept: &BTreeSet<TopicPartition>) -> Result<(), SessionError> {
-        let gone: Vec<TopicPartition> = self
-            .partitions
+    fn start_writes(&self, tasks: &mut Tasks) {
+        let (mut flows, metadata, now) = (self.flows.lock(), self.to.known(), Instant::now());
+        let mut by_leader: BTreeMap<BrokerId, Vec<(&TopicPartition, &mut Flow)>> = BTreeMap::new();
+        let mut stale = BTreeSet::new();
+        for (source_tp, flow) in &mut flows.by_source {
+            if flow.queue.is_empty() || flow.is_writing {
+                continue;
+            }
+            let target = &flow.copy.target;
+            match metadata.leader(&target.topic, target.partition) {
+                Some(leader) if flow.not_before <= now => {
+                    if !tasks.busy.contains(&Task::Write(leader)) {
+                        by_leader.entry(leader).or_default().push((source_tp, flow));
+                    }
+                }
+                leader => {
+                    stale.insert(target.topic.clone());
+                    if leader.is_none() {
+                        flow.copy.trouble = Some(no_leader(target));
+                    }
+                }
+            }
+        }
+        for (leader, own) in by_leader {
+            let share = ROUND_BYTES / own.len();
+            let (mut keys, mut writes) = (Vec::new(), Vec::new());
+            for (source_tp, flow) in own {
+                let most = if flow.copy.rules.given_offsets { ROUND_REQUESTS } else { 1 };
+                let mut bytes = 0;
+                let fits = |piece: &&Piece| {
+                    let has_room = bytes <= share;
+                    bytes += piece.bytes();
+                    has_room
+                };
+                let pieces = flow.queue.iter().take(most).take_while(fits).cloned().collect();
+                writes.push(Write { target: flow.copy.target.clone(), pieces, identity: flow.copy.identity });
+                keys.push((source_tp.clone(), flow.number));
+                flow.is_writing = true;
+            }
+            let cluster = self.to.clone();
+            tasks.spawn(Task::Write(leader), async move {
+                let written = writer::write(&cluster, leader, &writes).await;
+                let outcomes = keys.into_iter().zip(written);
+                outcomes
+                    .map(|((source_tp, number), one)| (source_tp, number, Outcome::Written(one)))
+                    .collect()
+            });
+        }
+        tasks.refresh(Task::RefreshTarget, &self.to, stale);
+    }
+}
+
+fn no_leader(partition: &TopicPartition) -> Trouble {
+    Trouble::Partition(partition.clone(), ClientError::NoLeader { partition: partition.clone() })
+}
+
+async fn fetch(from: SimpleConsumer, leader: BrokerId, reads: Vec<Read>, wait: Duration) -> Outcomes {
+    let chunks = match chunks(&from, leader, &reads, wait).await {
+        Ok(chunks) => chunks,
+        Err(error) => reads
             .iter()
-            .filter(|(_, copy)| !kept.contains(&copy.target))
-            .map(|(source_tp, _)| source_tp.clone())
-            .collect();
-        if gone.is_empty() {
-            return Ok(());
+            .map(|read| Err(Trouble::Partition(read.from.partition.clone(), error.clone())))
+            .collect(),
+    };
+    let outcomes = reads.into_iter().zip(chunks);
+    outcomes.map(|(read, chunk)| (read.from.partition, read.number, Outcome::Fetched(chunk))).collect()
+}
+
+async fn chunks(
+    from: &SimpleConsumer,
+    leader: BrokerId,
+    reads: &[Read],
+    wait: Duration,
+) -> Result<Vec<Result<Chunk, Trouble>>, ClientError> {
+    let request = Vec::from_iter(reads.iter().map(|read| read.from.clone()));
+    let fetched = from.fetch_raw_from(leader, &request, wait).await?;
+    let mut topics = Vec::new();
+    for (read, (source_tp, outcome)) in reads.iter().zip(&fetched) {
+        if !outcome.as_ref().is_ok_and(|raw| raw.next == read.from.offset) {
+            topics.push(source_tp.topic.clone());
         }
-        self.flush().await?;
-        for source_tp in &gone {
-            tracing::info!(partition = %source_tp, "partition handed over to another mirror");
-            self.reader.remove(source_tp);
-            self.partitions.remove(source_tp);
+    }
+    topics.dedup();
+    // Fetches go by name, and records of a new topic must not follow those of the old one.
+    let metadata = if topics.is_empty() { None } else { Some(from.cluster().refresh_now(&topics).await?) };
+    let mut chunks = Vec::with_capacity(reads.len());
+    for (read, (source_tp, outcome)) in reads.iter().zip(fetched) {
+        let topic = &source_tp.topic;
+        if metadata.as_ref().is_some_and(|now| is_gone(read.source_id.as_deref(), now.topics.get(topic))) {
+            chunks.push(Err(Trouble::Deleted(topic.clone())));
+            continue;
         }
-        Ok(())
+        chunks.push(outcome.map_err(|error| Trouble::Partition(source_tp.clone(), error)).and_then(|raw| {
+            let offsets = read.from.offset..raw.next;
+            let found = Found { offsets, batches: &raw.batches, hidden: &raw.hidden, now: clock::now() };
+            let must_reach = read.goal.is_some_and(|goal| raw.next >= goal);
+            let pieces = shape(read.rules, read.end, &found, must_reach);
+            Ok(Chunk {
+                pieces: pieces.map_err(|error| Trouble::Shape(source_tp.clone(), error))?,
+                next: raw.next,
+                readable_end: raw.readable_end,
+                high_watermark: raw.high_watermark,
+                has_gaps: raw.has_gaps,
+            })
+        }));
     }
-
-    /// Whether each partition is copied up to the end offset that it had at the start.
-    pub fn are_done(&self) -> bool {
-        let is_done = |(source_tp, copy): (&TopicPartition, &PartitionCopy)| {
-            self.reader.position(source_tp).is_none_or(|position| position >= copy.goal)
-        };
-        self.sent.is_empty() && self.partitions.iter().all(is_done)
-    }
-
-    /// For each partition, up to where it is mirrored and where the source ends.
-    pub fn progress(&self) -> impl Iterator<Item = (&TopicPartition, Offset, Offset)> {
-        self.partitions.iter().map(|(source_tp, copy)| {
-            (source_tp, copy.acknowledged, self.reader.high_watermark(source_tp).unwrap_or(copy.goal))
-        })
-    }
-
-    /// A group's offsets under the target's names: never beyond what is mirrored, and never backwards.
-    pub fn translated(&self, in_source: &CommittedOffsets, in_target: &CommittedOffsets) -> CommittedOffsets {
-        let translate = |(source_tp, committed): (&TopicPartition, &OffsetAndMetadata)| {
-            let copy = self.partitions.get(source_tp)?;
-            let offset = committed.offset.min(copy.acknowledged);
-            let ahead = in_target.get(&copy.target).is_some_and(|known| known.offset >= offset);
-            let metadata = committed.metadata.clone();
-            (!ahead).then(|| (copy.target.clone(), OffsetAndMetadata { offset, metadata }))
-        };
-        in_source.iter().filter_map(translate).collect()
-    }
-}
-
-/// Adds the usual cause to a rejection. The session ends, and the next one reads the target's end offset
-/// again.
-fn with_hint(mut error: ClientError) -> SessionError {
-    if let ClientError::Refused { code, message: message @ None, .. } = &mut error {
-        let hint = match *code {
-            ErrorCode::INVALID_RECORD => Some("another mirror may have written there first"),
-            ErrorCode::MESSAGE_TOO_LARGE => Some("raise max.message.bytes of the target's topic"),
-            ErrorCode::INVALID_TIMESTAMP => Some("raise message.timestamp.*.max.ms of the target's topic"),
-            _ => None,
-        };
-        *message = hint.map(str::to_owned);
-    }
-    error.into()
-}
-
-fn report_loss(source_tp: &TopicPartition, from: Offset, to: Offset) {
-    tracing::error!(partition = %source_tp, %from, %to, "the source deleted records before they were mirrored; the copy has a gap");
-}
-
-fn another_writer(target: &TopicPartition, expected: Offset, found: Offset) -> SessionError {
-    SessionError::Fatal(SourceError::OtherWriter { target: target.clone(), expected, found })
-}
-
-/// A placeholder for an offset without a record, with the timestamp of the next record.
-fn filler(before: Option<&Record>, rules: TargetRules) -> Message {
-    let header = RecordHeader { key: GAP_HEADER.into(), value: None };
-    let timestamp = before.map(|record| record.timestamp);
-    Message { key: rules.compacted.then(|| GAP_HEADER.into()), value: None, headers: vec![header], timestamp }
-}
-
-fn is_filler(record: &Record) -> bool {
-    record.headers.iter().any(|header| header.key == GAP_HEADER)
+    Ok(chunks)
 }

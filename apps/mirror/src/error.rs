@@ -1,15 +1,17 @@
-//! The errors that end the mirror, one of its sources, or a session.
+//! The errors that end the mirror or one of its sources, and the trouble of single topics.
 
 use loggos_client::{ClientError, ConsumerError};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::client_config::ClientConfigError;
 use loggos_runtime::config_file::ReadError;
 use loggos_runtime::http::HttpError;
 use loggos_runtime::telemetry::LogFilterError;
 use tokio::task::JoinError;
 
-use crate::plan::{GAP_LIMIT, SelectionError};
+use crate::plan::SelectionError;
 use crate::recreated::{Recreated, choices};
+use crate::shape::ShapeError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
@@ -40,74 +42,114 @@ pub enum MirrorError {
 /// Why a source can't be mirrored any further.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// With `--once`, a failed login or an error that persists.
+    /// With `--once`, a failed login or an error that persists. Otherwise it is retried.
     #[error(transparent)]
-    Client(ClientError),
-    #[error("{0}; raise max.message.bytes of the target's topic")]
-    RecordTooLarge(#[source] ClientError),
+    Client(#[from] ClientError),
     #[error("the group doesn't take this mirror: {0}")]
     Group(#[source] ConsumerError),
     #[error(transparent)]
     Recreated(Recreated),
+}
+
+impl From<ConsumerError> for SourceError {
+    fn from(error: ConsumerError) -> Self {
+        match error {
+            ConsumerError::Client(error) => Self::Client(error),
+            error => Self::Group(error),
+        }
+    }
+}
+
+/// Why a topic's copy is not whole. It stops no other topic.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Trouble {
+    #[error("topic {0}: {1}")]
+    Topic(TopicName, #[source] ClientError),
+    #[error("{0}: {1}")]
+    Partition(TopicPartition, #[source] ClientError),
+    #[error("{0}: {1}")]
+    Shape(TopicPartition, #[source] ShapeError),
+    /// Another mirror was quicker, or the copy was opened. Reading its end again tells which.
+    #[error("{0}: {1}")]
+    Overtaken(TopicPartition, #[source] ClientError),
+    #[error("{0} takes no transaction markers: {1}")]
+    NoMarkers(TopicPartition, #[source] ClientError),
+    #[error("topic {0} is not ready in the target")]
+    NotReady(TopicName),
+    #[error("{0} has another writer")]
+    Busy(TopicPartition),
+    #[error("topic {0} was deleted in the source")]
+    Deleted(TopicName),
+    #[error("topic {0} can't be mirrored: with the prefix, its name is too long")]
+    NameTooLong(TopicName),
+    #[error("topic {0} would be mirrored onto itself: name another target, or a --prefix")]
+    Itself(TopicName),
+    #[error(transparent)]
+    Recreated(Recreated),
     #[error(
-        "{target} has records up to {end}, and {partition} only up to {goal}: it is no mirror of it; {}",
+        "{target} has records up to {end}, and its source only up to {goal}: it is no mirror of it; {}",
         choices(&.target.topic)
     )]
-    TargetAhead { partition: TopicPartition, target: TopicPartition, end: Offset, goal: Offset },
+    TargetAhead { target: TopicPartition, end: Offset, goal: Offset },
     #[error(
-        "{target} holds another record at {at} than {partition}: it is no mirror of it, or has another writer; {}",
+        "{target} holds another record at {at} than its source: it is no mirror of it, or has another writer; {}",
         choices(&.target.topic)
     )]
-    Diverged { partition: TopicPartition, target: TopicPartition, at: Offset },
-    #[error(
-        "the source of {target} begins at {first}: offsets can be kept where no more than {} are missing",
-        GAP_LIMIT
-    )]
-    StartTooHigh { target: TopicPartition, first: Offset },
-    #[error(
-        "{partition} has no record at {gap} offsets from {from} on: no more than {} can be filled",
-        GAP_LIMIT
-    )]
-    GapTooLong { partition: TopicPartition, gap: i64, from: Offset },
+    Diverged { target: TopicPartition, at: Offset },
     #[error(
         "a record for offset {expected} of {target} was written at {found}: another producer writes there, and from \
          {expected} on it is no mirror any more; delete the topic and let the mirror make it again"
     )]
     OtherWriter { target: TopicPartition, expected: Offset, found: Offset },
+    #[error("{0} has records that its copy lacks, and the copy has been opened for producers")]
+    Opened(TopicPartition),
+    #[error("topic {0} came from the target and has new records: --reverse copies them back")]
+    NeedsReverse(TopicName),
+    #[error("topic {0} came from the target, but its original is no longer there")]
+    NoOriginal(TopicName),
+    #[error(
+        "{0} and its original have both got records since the cut-over, so they can't go back at their offsets: \
+         copy them with `loggos consume` and `loggos produce`"
+    )]
+    Forked(TopicPartition),
+    #[error("{partition}: an open transaction holds back the offsets from {from} to before {to}")]
+    OpenTransaction { partition: TopicPartition, from: Offset, to: Offset },
+    #[error("{partition}: the source deleted offsets {from} to before {to} before they were mirrored")]
+    Lost { partition: TopicPartition, from: Offset, to: Offset },
+    #[error(
+        "{target} keeps {keys} deleted keys, the first at offset {first}: the source removed their tombstones after \
+         delete.retention.ms, before they were mirrored; delete the copy to mirror it anew"
+    )]
+    MissedDeletions { target: TopicPartition, keys: usize, first: Offset },
+    #[error(
+        "{target} will not keep its records as long as the source: {name} is {value} there and {planned} in the \
+         source; change it, or accept it with --exclude-configs {name}"
+    )]
+    KeepsLess { target: TopicName, name: String, value: String, planned: String },
 }
 
-/// A deletion after which a new session starts from the current metadata.
-#[derive(Debug, thiserror::Error)]
-pub enum TopicDeleted {
-    #[error("topic {0} was deleted in the source")]
-    InSource(TopicName),
-    #[error("topic {0} was deleted in the target and is made anew")]
-    InTarget(TopicName),
-    #[error("topic {0} was deleted and created again in the source; its old copy is deleted and made anew")]
-    Replaced(TopicName),
-}
-
-#[derive(Debug)]
-pub enum SessionError {
-    Retriable(ClientError),
-    Deleted(TopicDeleted),
-    Fatal(SourceError),
-}
-
-impl From<ClientError> for SessionError {
-    fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::RecordTooLarge { .. } => Self::Fatal(SourceError::RecordTooLarge(error)),
-            error => Self::Retriable(error),
+impl Trouble {
+    /// Whether it lasts until somebody does something about it.
+    pub fn is_lasting(&self) -> bool {
+        match self {
+            Self::Topic(_, error) | Self::Partition(_, error) => is_lasting(error),
+            Self::Overtaken(..)
+            | Self::NoMarkers(..)
+            | Self::NotReady(_)
+            | Self::Busy(_)
+            | Self::Deleted(_)
+            | Self::OpenTransaction { .. } => false,
+            _ => true,
         }
     }
 }
 
-impl From<ConsumerError> for SessionError {
-    fn from(error: ConsumerError) -> Self {
-        match error {
-            ConsumerError::Client(error) => error.into(),
-            error => Self::Fatal(SourceError::Group(error)),
-        }
+pub fn is_lasting(error: &ClientError) -> bool {
+    match error {
+        ClientError::UnknownPartition { .. } | ClientError::OffsetOutOfRange { .. } => false,
+        // Brokers also report transient storage trouble so.
+        ClientError::Refused { code: ErrorCode::UNKNOWN_SERVER_ERROR, .. } => false,
+        ClientError::Refused { code: ErrorCode::CORRUPT_MESSAGE, .. } => true,
+        error => !error.retriable(),
     }
 }

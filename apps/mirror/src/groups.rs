@@ -1,12 +1,12 @@
 //! The consumer groups of one cluster. The origins of mirrored topics are stored as committed offsets too.
 //!
-//! Nothing is retried here: an error ends the session, and the next one starts over.
+//! Nothing is retried here: the next pass starts over.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::admin::BrokerAdmin;
-use loggos_client::group_admin::CommittedOffsets;
-use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId};
+use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
+use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId, Offset, TopicPartition};
 
 /// The errors with which a group that has members rejects a commit from outside.
 const HAS_MEMBERS: [ErrorCode; 3] =
@@ -16,16 +16,17 @@ const HAS_MEMBERS: [ErrorCode; 3] =
 pub struct Groups(Admin);
 
 impl Groups {
-    pub const fn of(cluster: Cluster) -> Self {
-        Self(Admin::new(cluster))
+    pub fn of(cluster: &Cluster) -> Self {
+        Self(Admin::new(cluster.clone()))
     }
 
     /// The consumer groups of all brokers.
     pub async fn list(&self) -> Result<BTreeSet<String>, ClientError> {
         let mut names = BTreeSet::new();
         for listed in self.0.each_broker(BrokerAdmin::list_groups).await?.into_values() {
-            let consumers =
-                listed?.into_iter().filter(|(_, protocol)| matches!(protocol.as_str(), "" | "consumer"));
+            let consumers = listed?
+                .into_iter()
+                .filter(|(_, protocol)| matches!(protocol.as_str(), "" | "consumer" | "streams"));
             names.extend(consumers.map(|(group, _)| group.id.as_str().to_owned()));
         }
         Ok(names)
@@ -43,5 +44,26 @@ impl Groups {
             Err(error) if error.code().is_some_and(|code| HAS_MEMBERS.contains(&code)) => Ok(false),
             result => result.map(|()| true),
         }
+    }
+
+    /// Copies a group's offsets to `target`, never beyond a copy's end and never backwards. `copies` has the
+    /// name and the end of each source partition's copy. Returns as [`commit`](Self::commit).
+    pub async fn mirror(
+        &self,
+        group: &str,
+        target: &Self,
+        copies: &BTreeMap<TopicPartition, (TopicPartition, Offset)>,
+    ) -> Result<bool, ClientError> {
+        let mut offsets = CommittedOffsets::new();
+        for (source_tp, OffsetAndMetadata { offset, metadata }) in self.committed(group).await? {
+            if let Some((copy, end)) = copies.get(&source_tp) {
+                offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(*end), metadata });
+            }
+        }
+        if !offsets.is_empty() {
+            let known = target.committed(group).await?;
+            offsets.retain(|copy, new| known.get(copy).is_none_or(|known| known.offset < new.offset));
+        }
+        if offsets.is_empty() { Ok(true) } else { target.commit(group, &offsets).await }
     }
 }

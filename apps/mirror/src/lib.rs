@@ -2,34 +2,44 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `plan` (pure) | topic selection, gaps, loops |
-//! | `recreated` (pure) | source topics that were deleted and created again |
-//! | `source` | sessions with one source: discovery, assignment, group offsets |
-//! | `copier` | copies partitions, record by record |
-//! | `groups` | offsets of consumer groups, and where topics have come from |
-//! | `status`, `error` | progress; why a session ends |
+//! | `spec`, `plan` (pure) | what is mirrored; topic selection |
+//! | `session` | one source: a pass every few seconds, and when it is done |
+//! | `survey` | what a cluster holds at the start of a pass |
+//! | `topic`, `settings` (pure) | whether a topic is mirrored; its copy's configs |
+//! | `origin` (pure), `recreated` (pure) | where a copy has come from; topics that were created again |
+//! | `partition`, `compare` | where a partition resumes, and the checks of its copy |
+//! | `copier`, `shape` (pure), `writer` | fetches batches, fits them to the target, and writes them |
+//! | `groups`, `left_behind` | offsets of consumer groups; what no mirror copies |
+//! | `report` (pure), `status`, `error` | progress and trouble |
 //!
 //! It is an ordinary Kafka client of both clusters.
 
+mod compare;
 mod copier;
 mod error;
 mod groups;
+mod left_behind;
+mod origin;
+mod partition;
 mod plan;
 mod recreated;
 mod report;
+mod session;
 mod settings;
-mod source;
+mod shape;
+mod spec;
 mod status;
+mod survey;
+mod topic;
+mod writer;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use futures::future::BoxFuture;
-use loggos_client::{ClusterConfig, ConsumerConfig, ProducerConfig, SimpleConsumer};
 use loggos_protocol::batch::Compression;
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::share::Share;
@@ -39,60 +49,28 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::error::MirrorError;
-pub use self::plan::{GAP_HEADER, ORIGINS_GROUP, Selection, SelectionError, whole};
+pub use self::origin::ORIGINS_GROUP;
+pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;
 pub use self::report::{PartitionReport, Report, TopicReport, TopicState};
 pub use self::settings::{TopicPlan, config_differences, plan_topic};
-use self::source::{Source, reading};
+pub use self::shape::GAP_HEADER;
+use self::spec::Source;
+pub use self::spec::Spec;
 use self::status::Status;
 
 const DEFAULT_SOURCE: &str = "source";
-/// The delivery timeout: a mirror never gives up on a record.
-const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// The largest record that is mirrored.
-const RECORD_LIMIT: usize = 64 * 1024 * 1024;
-
-/// What [`copy`] mirrors.
-#[derive(Clone, Debug)]
-pub struct Spec {
-    pub from: Target,
-    pub to: Target,
-    pub selection: Selection,
-    /// The groups whose offsets are mirrored; see [`whole`].
-    pub groups: Option<regex::Regex>,
-    /// Whether to end when the copies have reached the ends that the source had at the start.
-    pub once: bool,
-    /// The way back: `from` holds opened copies of `to`'s topics, and what was written since returns there.
-    pub reverse: bool,
-}
 
 /// Mirrors until `stop` is true, or with `once` to the end. `progress` always has the latest report.
 ///
-/// A topic's trouble is in the report and not an error: see [`Report::problems`].
+/// A topic's trouble is in the report and not an error: see [`Report::problems`]. Several mirrors may write
+/// the same partition at once only if it has given offsets.
 pub fn copy(
     spec: Spec,
     stop: watch::Receiver<bool>,
     progress: watch::Sender<Report>,
 ) -> BoxFuture<'static, Result<Report, MirrorError>> {
-    Box::pin(async move {
-        let Spec { from: Target { cluster, security }, to, selection, groups, once, .. } = spec;
-        let from = reading(ConsumerConfig { cluster, ..ConsumerConfig::default() });
-        let source = Source {
-            name: DEFAULT_SOURCE.to_owned(),
-            selection,
-            groups,
-            share: None,
-            member_group: None,
-            once,
-            on_recreated: OnRecreated::Pause,
-            from: SimpleConsumer::with_security(from, security),
-            to: ProducerConfig { cluster: to.cluster, ..ProducerConfig::default() },
-            to_security: to.security,
-            status: Arc::default(),
-        };
-        source.run(stop).await?;
-        Ok(progress.borrow().clone())
-    })
+    Box::pin(session::run(Source::new(DEFAULT_SOURCE.to_owned(), spec), stop, progress))
 }
 
 /// Options of `loggos mirror`.
@@ -138,6 +116,14 @@ pub struct Options {
     #[arg(long)]
     once: bool,
 
+    /// The way back: the target's topics become copies of the source's, which were mirrored from them
+    #[arg(long)]
+    reverse: bool,
+
+    /// Topic configs that may differ in the target, such as 'retention.*'
+    #[arg(long, value_name = "REGEX")]
+    exclude_configs: Option<String>,
+
     /// Divide the partitions with other mirrors, as a member of this group in the target
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
@@ -146,9 +132,9 @@ pub struct Options {
     #[arg(long, value_name = "I/N", value_parser = Share::parse, conflicts_with = "group")]
     share: Option<Share>,
 
-    /// How batches are compressed: none, gzip, snappy, lz4 or zstd
-    #[arg(long, value_name = "CODEC", default_value = "lz4")]
-    compression: String,
+    /// Compress all batches anew: none, gzip, snappy, lz4 or zstd [default: each keeps its codec]
+    #[arg(long, value_name = "CODEC")]
+    compression: Option<String>,
 
     /// A TOML file with several [[source]]s: see docs/guides/mirror.md
     #[arg(long, value_name = "FILE")]
@@ -269,51 +255,51 @@ fn start(options: &Options) -> Result<ExitCode, MirrorError> {
     let (sources, to) = options.resolve()?;
     let sources =
         sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, MirrorError>>()?;
-    let work = async { mirror(options, sources, to).await.map_err(exit::Failure::failed) };
+    let work = async {
+        match mirror(options, sources, to).await.map_err(exit::Failure::failed)? {
+            problems if problems.is_empty() => Ok(()),
+            problems => Err(exit::Failure::Listed("not everything was mirrored".to_owned(), problems)),
+        }
+    };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
+/// Returns the problems that are left after `--once`.
 async fn mirror(
     options: &Options,
     sources: Vec<(Target, SourceConfig)>,
     to: Target,
-) -> Result<(), MirrorError> {
+) -> Result<Vec<String>, MirrorError> {
     let status = Arc::new(Status::default());
     let (stop, stopped) = watch::channel(false);
     if let Some(address) = options.http_listen {
         let (listener, shown) = (http::bind(address).await?, Arc::clone(&status));
         http::serve_status(listener, move || shown.to_json(), stopped.clone())?;
     }
-    let producer = ProducerConfig {
-        cluster: ClusterConfig { auto_create_topics: false, ..to.cluster },
-        compression: Compression::from_name(&options.compression).ok_or(MirrorError::Compression)?,
-        linger: Duration::from_millis(5),
-        batch_bytes: 256 * 1024,
-        max_request_bytes: RECORD_LIMIT,
-        buffer_bytes: RECORD_LIMIT,
-        max_block: FOREVER,
-        delivery_timeout: FOREVER,
-        ..ProducerConfig::default()
-    };
+    let codec = |name| Compression::from_name(name).ok_or(MirrorError::Compression);
+    let codec = options.compression.as_deref().map(codec).transpose()?;
+    let pattern =
+        |option, pattern: &Option<String>| pattern.as_deref().map(|text| whole(option, text)).transpose();
     let mut running = JoinSet::new();
-    for (Target { cluster, security }, one) in sources {
-        let source = Source {
+    for (from, one) in sources {
+        let spec = Spec {
+            from,
+            to: to.clone(),
             selection: Selection::new(&one.topics, one.exclude.as_deref(), &one.prefix)?,
-            groups: one.groups.as_deref().map(|pattern| whole("groups", pattern)).transpose()?,
+            groups: pattern("groups", &one.groups)?,
+            once: options.once,
+            reverse: options.reverse,
+        };
+        let source = Source {
+            spec,
             share: options.share,
             member_group: options.group.as_ref().map(|group| group_of(group, &one.name)),
-            once: options.once,
             on_recreated: one.on_recreated.unwrap_or(options.on_recreated),
-            from: SimpleConsumer::with_security(
-                reading(ConsumerConfig { cluster, ..ConsumerConfig::default() }),
-                security,
-            ),
-            to: producer.clone(),
-            to_security: to.security.clone(),
-            status: Arc::clone(&status),
+            codec,
+            excluded_configs: pattern("exclude-configs", &options.exclude_configs)?,
             name: one.name,
         };
-        running.spawn(source.run(stopped.clone()));
+        running.spawn(show(source, Arc::clone(&status), stopped.clone()));
     }
     tokio::spawn(async move {
         signals::wait().await;
@@ -321,7 +307,7 @@ async fn mirror(
     });
     let drawing = tokio::spawn(status.draw_progress());
     // One failed source doesn't stop the others.
-    let mut first = Ok(());
+    let (mut first, mut problems) = (Ok(()), Vec::new());
     while let Some(ended) = running.join_next().await {
         let outcome = ended.map_err(MirrorError::Task).and_then(|outcome| outcome);
         if let Err(error) = &outcome {
@@ -330,11 +316,30 @@ async fn mirror(
                 "mirroring of a source has failed for good; the others continue"
             );
         }
-        first = first.and(outcome);
+        first = first
+            .and(outcome.map(|report| problems.extend(report.problems().filter(|_| options.once).cloned())));
     }
     drawing.abort();
     let _ = drawing.await;
-    first
+    first.map(|()| problems)
+}
+
+/// Mirrors a source, and shows its progress in `status`.
+async fn show(
+    source: Source,
+    status: Arc<Status>,
+    stop: watch::Receiver<bool>,
+) -> Result<Report, MirrorError> {
+    let (progress, mut latest) = watch::channel(Report::default());
+    let (name, spec) = (source.name.clone(), source.spec.clone());
+    let showing = async {
+        while latest.changed().await.is_ok() {
+            status.show(&name, &latest.borrow_and_update());
+        }
+    };
+    let (report, (), ()) =
+        tokio::join!(session::run(source, stop, progress), showing, left_behind::warn(&name, &spec));
+    report
 }
 
 /// Each source of a file has a group of its own.

@@ -34,9 +34,12 @@ impl TopicIds {
         Self { source: id_of(source), target: id_of(target) }
     }
 
-    /// Whether `target` is still this copy, but `source` is no longer its original.
-    pub fn is_recreated(&self, source: &TopicMetadata, target: &TopicMetadata) -> bool {
-        differs(self.source.as_deref(), source) && !differs(self.target.as_deref(), target)
+    pub fn is_source(&self, topic: &TopicMetadata) -> bool {
+        !differs(self.source.as_deref(), topic)
+    }
+
+    pub fn is_target(&self, topic: &TopicMetadata) -> bool {
+        !differs(self.target.as_deref(), topic)
     }
 }
 

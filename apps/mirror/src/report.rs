@@ -11,6 +11,8 @@ pub struct Report {
     pub topics: BTreeMap<TopicName, TopicReport>,
     /// Why a group's offsets are not mirrored, by group.
     pub groups: BTreeMap<String, String>,
+    /// What holds up all topics, such as a cluster that can't be reached.
+    pub error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +53,7 @@ impl PartitionReport {
 impl Report {
     /// The problems of all topics and groups. A run with `once` was a success only if there are none.
     pub fn problems(&self) -> impl Iterator<Item = &String> {
-        self.topics.values().flat_map(|topic| &topic.problems).chain(self.groups.values())
+        let of_topics = self.topics.values().flat_map(|topic| &topic.problems);
+        self.error.iter().chain(of_topics).chain(self.groups.values())
     }
 }

@@ -4,7 +4,22 @@ use std::collections::BTreeMap;
 
 use loggos_client::admin::ConfigValue;
 
+/// The topic config under which Loggos accepts records only at the offsets that the producer gives.
+pub const APPEND_OFFSETS: &str = "loggos.append.offsets";
+pub const GIVEN: &str = "given";
+pub const ASSIGNED: &str = "assigned";
+
 const MIN_ISR: &str = "min.insync.replicas";
+const POLICY: &str = "cleanup.policy";
+const RETENTION: [&str; 3] = [POLICY, "retention.ms", "retention.bytes"];
+const TOMBSTONES: &str = "delete.retention.ms";
+const TIME_BEFORE: &str = "message.timestamp.before.max.ms";
+const TIME_AFTER: &str = "message.timestamp.after.max.ms";
+/// What Kafka before 3.6 has instead of the two above.
+const TIME_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
+/// The values with which any target keeps the times of old records.
+const KEEPS_TIMES: [(&str, &str); 2] =
+    [("message.timestamp.type", "CreateTime"), (TIME_BEFORE, "9223372036854775807")];
 
 /// A topic's copy, as it should be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,11 +37,17 @@ pub fn plan_topic(configs: &[ConfigValue], replicas: usize, brokers: usize) -> T
     let mut plan =
         TopicPlan { replication_factor: i16::try_from(factor).unwrap_or(i16::MAX), ..TopicPlan::default() };
     if factor < replicas {
-        plan.left_behind.push(format!("replication factor {replicas}: the target has brokers for {factor}"));
+        plan.left_behind.push(format!("replication factor {replicas}: the copy has {factor}"));
     }
     for config in configs {
         let (name, Some(value)) = (config.name.as_str(), config.value.as_deref()) else { continue };
-        if name == MIN_ISR && value.parse().is_ok_and(|minimum: usize| minimum > factor) {
+        if name == MIN_ISR && config.is_default {
+            // The target's default may be safer.
+        } else if name == TIME_DIFFERENCE {
+            for key in [TIME_BEFORE, TIME_AFTER] {
+                plan.configs.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+            }
+        } else if name == MIN_ISR && value.parse().is_ok_and(|minimum: usize| minimum > factor) {
             plan.left_behind.push(format!("{name}={value}: the copy has {factor} replicas"));
             plan.configs.insert(name.to_owned(), factor.to_string());
         } else if loggos_config::topic_key(name).is_some_and(|key| key.is_mirrored) {
@@ -45,4 +66,146 @@ pub fn config_differences(plan: &TopicPlan, target: &[ConfigValue]) -> BTreeMap<
         (config.value.as_ref() != Some(planned)).then(|| (config.name.clone(), planned.clone()))
     });
     differing.collect()
+}
+
+pub fn value<'a>(configs: &'a [ConfigValue], name: &str) -> Option<&'a str> {
+    configs.iter().find(|config| config.name == name)?.value.as_deref()
+}
+
+/// Whether `cleanup.policy` includes `compact` or `delete`.
+pub fn has_policy(configs: &[ConfigValue], policy: &str) -> bool {
+    value(configs, POLICY).is_some_and(|policies| policies.contains(policy))
+}
+
+/// How long a topic keeps tombstones, if it is compacted.
+pub fn tombstone_ms(configs: &[ConfigValue]) -> Option<i64> {
+    value(configs, TOMBSTONES)?.parse().ok().filter(|_| has_policy(configs, "compact"))
+}
+
+fn default_of(name: &str) -> Option<&'static str> {
+    loggos_config::topic_key(name)?.default
+}
+
+/// Whether `value` of the config `name` removes records that `other` keeps.
+fn keeps_less(name: &str, value: &str, other: &str) -> bool {
+    let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
+    match name {
+        POLICY => {
+            ["compact", "delete"].iter().any(|policy| value.contains(policy) && !other.contains(policy))
+        }
+        _ if RETENTION.contains(&name) || [TOMBSTONES, "min.compaction.lag.ms"].contains(&name) => {
+            limit(value) < limit(other)
+        }
+        _ => false,
+    }
+}
+
+impl TopicPlan {
+    /// Leaves out what would make a target replace or reject the times of copied records. With `is_ours`,
+    /// it also overrides such defaults of the target.
+    pub(crate) fn keep_times(&mut self, is_ours: bool) {
+        for (name, lenient) in KEEPS_TIMES {
+            let Some(planned) = self.configs.remove(name) else { continue };
+            if planned != lenient {
+                self.left_behind.push(format!("{name}={planned}, until you set it after the cut-over"));
+            }
+            self.configs.extend(is_ours.then(|| (name.to_owned(), lenient.to_owned())));
+        }
+    }
+
+    /// The planned configs in the form that [`changes`](Self::changes) takes as `before`.
+    pub(crate) fn baseline(&self) -> BTreeMap<String, String> {
+        let mut configs = self.configs.clone();
+        configs.retain(|name, value| default_of(name) != Some(value.as_str()));
+        configs
+    }
+
+    /// What to set in a copy so that it follows the source, whose configs were `before`. A value that
+    /// somebody chose for the copy stays, and so does a longer retention that the source never had.
+    pub(crate) fn changes(
+        &self,
+        target: &[ConfigValue],
+        before: Option<&BTreeMap<String, String>>,
+    ) -> BTreeMap<String, String> {
+        let mut changes = config_differences(self, target);
+        for ConfigValue { name, value, is_own, .. } in target {
+            let (Some(planned), Some(value)) = (changes.get(name), value.as_deref()) else { continue };
+            let earlier = before.and_then(|before| before.get(name).map(String::as_str).or(default_of(name)));
+            if earlier != Some(value) && (*is_own || keeps_less(name, planned, value)) {
+                changes.remove(name);
+            }
+        }
+        changes
+    }
+
+    /// The configs with which `target` removes records that the source keeps, each with both values.
+    pub(crate) fn shorter<'a>(&'a self, target: &'a [ConfigValue]) -> Vec<(&'a str, &'a str, &'a str)> {
+        let applies = |name: &str| {
+            name == POLICY || has_policy(target, if RETENTION.contains(&name) { "delete" } else { "compact" })
+        };
+        let shorter = self.configs.iter().filter_map(|(name, planned)| {
+            let value =
+                value(target, name).filter(|value| applies(name) && keeps_less(name, value, planned))?;
+            Some((name.as_str(), value, planned.as_str()))
+        });
+        shorter.collect()
+    }
+
+    /// Whether `target` has the source's retention, and so is not meant to outlast it.
+    pub(crate) fn has_same_retention(&self, target: &[ConfigValue]) -> bool {
+        RETENTION.iter().all(|name| self.configs.get(*name).map(String::as_str) == value(target, name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `key=value` is inherited from the broker, and `key==value` is the topic's own.
+    fn configs(text: &str) -> Vec<ConfigValue> {
+        let config = |pair: &str| {
+            let (name, value) = pair.split_once('=').unwrap();
+            let (name, is_own, value) = (name.to_owned(), value.starts_with('='), value.replace('=', ""));
+            ConfigValue { name, value: Some(value), is_default: false, is_own, read_only: false }
+        };
+        text.split_whitespace().map(config).collect()
+    }
+
+    #[test]
+    fn inherited_configs_come_along_and_the_rest_is_named() {
+        let source = "retention.ms=-1 flush.messages==5 flush.ms=9 min.insync.replicas=3 \
+                      message.timestamp.difference.max.ms=7";
+        let plan = plan_topic(&configs(source), 3, 2);
+        let expected = [(TIME_AFTER, "7"), (TIME_BEFORE, "7"), (MIN_ISR, "2"), ("retention.ms", "-1")];
+        assert_eq!(plan.configs, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        assert_eq!(plan.replication_factor, 2);
+        let left = plan.left_behind.join(";");
+        assert!(
+            left.contains("factor 3") && left.contains("messages=5") && !left.contains("flush.ms"),
+            "{left}"
+        );
+    }
+
+    #[test]
+    fn a_copy_follows_its_source_unless_somebody_chose_otherwise() {
+        let follows = |source: &str, before: Option<&str>, target: &str| {
+            let plan = |value| plan_topic(&configs(&format!("retention.ms={value}")), 1, 1);
+            let before = before.map(|value| plan(value).baseline());
+            !plan(source).changes(&configs(&format!("retention.ms{target}")), before.as_ref()).is_empty()
+        };
+        assert!(follows("-1", None, "=5"), "an inherited retention is raised");
+        assert!(follows("3", Some("5"), "==5") && follows("3", Some("604800000"), "=604800000"));
+        assert!(!follows("3", None, "=5") && !follows("3", Some("3"), "=5"), "an archive keeps its records");
+        assert!(!follows("3", Some("4"), "==-1") && !follows("-1", Some("-1"), "==5"));
+    }
+
+    #[test]
+    fn only_configs_that_remove_records_make_a_copy_shorter() {
+        let plan = plan_topic(&configs("cleanup.policy=compact retention.ms=-1 segment.ms=9"), 1, 1);
+        assert_eq!(plan.shorter(&configs("cleanup.policy=compact retention.ms=5 segment.ms=1")), []);
+        assert_eq!(
+            plan.shorter(&configs("cleanup.policy=delete retention.ms=5")),
+            [(POLICY, "delete", "compact"), ("retention.ms", "5", "-1")]
+        );
+    }
 }

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use loggos_protocol::ids::{Offset, TopicPartition};
 use serde::Serialize;
+
+use crate::report::{Report, TopicState};
 
 loggos_metrics::declare! {
     RECORDS_TOTAL: Counter(Count) = "loggos_mirror_records_total", "Records that the target has acknowledged";
     PAUSED_PARTITIONS: Gauge(Count) = "loggos_mirror_paused_partitions",
         "Partitions that are not being mirrored; /status says why";
+    PROBLEMS: Gauge(Count) = "loggos_mirror_problems",
+        "Reasons why a source's copies are not whole; the log and /status name them";
     LAG_RECORDS: Gauge(Count) = "loggos_mirror_lag_records",
         "Records of a partition that aren't mirrored yet";
 }
@@ -26,6 +29,9 @@ struct Progress {
     /// Why it is not mirrored.
     #[serde(skip_serializing_if = "Option::is_none")]
     paused: Option<String>,
+    /// What is wrong with its topic, although that is mirrored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -39,20 +45,25 @@ impl Status {
         RECORDS_TOTAL.increment(records);
     }
 
-    /// Updates a source's partitions: the mirrored offset, the source's end offset, and why one is paused.
-    /// Those that are no longer listed belong to another mirror.
-    pub fn show<'a>(
-        &self,
-        source: &str,
-        partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset, Option<String>)>,
-    ) {
+    /// Updates a source's partitions. Those that are no longer listed belong to another mirror.
+    pub fn show(&self, source: &str, report: &Report) {
         let mut shown = BTreeMap::new();
-        for (partition, mirrored, end, paused) in partitions {
-            let lag = (end.raw() - mirrored.raw()).max(0);
-            let progress = Progress { mirrored_to: mirrored.raw(), source_end: end.raw(), lag, paused };
-            lag_of(source, &partition.to_string(), lag);
-            shown.insert(partition.to_string(), progress);
+        for (name, topic) in &report.topics {
+            let problem = topic.problems.first().or(report.error.as_ref()).cloned();
+            let (paused, problem) = match topic.state {
+                TopicState::Mirroring => (None, problem),
+                TopicState::Opened => (problem.or_else(|| Some("the copy has been opened".to_owned())), None),
+                TopicState::Paused | TopicState::CameFromTarget => (problem, None),
+            };
+            for (number, one) in &topic.partitions {
+                let (partition, lag) = (format!("{name}-{number}"), one.lag());
+                let (mirrored_to, source_end) = (one.mirrored_to.raw(), one.source_end.raw());
+                lag_of(source, &partition, lag);
+                let (paused, problem) = (paused.clone(), problem.clone());
+                shown.insert(partition, Progress { mirrored_to, source_end, lag, paused, problem });
+            }
         }
+        PROBLEMS.with([("source", source.to_owned())]).set(report.problems().count() as f64);
         let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
         PAUSED_PARTITIONS.with([("source", source.to_owned())]).set(paused as f64);
         let mut sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

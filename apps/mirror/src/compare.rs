@@ -1,0 +1,167 @@
+//! Compares the records of a partition and its copy.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
+use std::time::Duration;
+
+use loggos_client::{ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_protocol::batch::Record;
+use loggos_protocol::ids::{Offset, TopicPartition};
+use loggos_runtime::client_config::Target;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+use crate::error::Trouble;
+use crate::recreated::TopicIds;
+use crate::shape::is_filler;
+
+/// How many offsets before the common end are compared, and the size of their fetches.
+const WINDOW: i64 = 16;
+const WINDOW_BYTES: usize = 64 * 1024;
+const SCAN_BYTES: usize = 4 << 20;
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+
+/// A partition and its copy.
+#[derive(Clone, Debug)]
+pub struct Pair {
+    pub source: TopicPartition,
+    pub target: TopicPartition,
+    pub in_source: Range<Offset>,
+    pub in_target: Range<Offset>,
+}
+
+/// It has connections of its own, because the copier's wait for records.
+#[derive(Debug)]
+pub struct Comparer {
+    from: Cluster,
+    to: Cluster,
+    /// The last common end at which each source partition was equal to its copy.
+    equal: Mutex<BTreeMap<TopicPartition, (TopicIds, Offset)>>,
+    /// One scan at a time bounds the memory for keys.
+    scanning: Semaphore,
+}
+
+impl Comparer {
+    pub fn new(from: &Target, to: &Target) -> Self {
+        let cluster = |side: &Target| Cluster::with_security(side.cluster.clone(), side.security.clone());
+        Self { from: cluster(from), to: cluster(to), equal: Mutex::default(), scanning: Semaphore::new(1) }
+    }
+
+    /// Checks that the shorter of the two ends with records that the other has too.
+    pub async fn check(&self, pair: &Pair, ids: &TopicIds, is_compacted: bool) -> Result<(), Trouble> {
+        let end = pair.in_source.end.min(pair.in_target.end);
+        let window = end.plus(-WINDOW).max(pair.in_source.start).max(pair.in_target.start)..end;
+        let verified = (ids.clone(), end);
+        if window.is_empty() || self.equal.lock().get(&pair.source) == Some(&verified) {
+            return Ok(());
+        }
+        let (mut originals, mut copies) = (Vec::new(), BTreeMap::new());
+        let (from, to) =
+            (reader(&self.from, Isolation::ReadCommitted), reader(&self.to, Isolation::ReadUncommitted));
+        let keep_original = |record: Record| originals.extend((!is_filler(&record)).then_some(record));
+        let keep_copy = |record: Record| drop(copies.insert(record.offset, record));
+        tokio::try_join!(
+            read(&from, &pair.source, window.clone(), WINDOW_BYTES, keep_original),
+            read(&to, &pair.target, window.clone(), WINDOW_BYTES, keep_copy),
+        )?;
+        let last = originals.last().map(|record| record.offset);
+        for original in originals.iter().rev() {
+            let is_removable = original.key.is_none()
+                || original.value.is_none()
+                || Some(original.offset) != last
+                || pair.in_target.end > end;
+            let is_same = copies.get(&original.offset).map_or(is_compacted && is_removable, |copy| {
+                (&copy.key, &copy.value, &copy.headers) == (&original.key, &original.value, &original.headers)
+            });
+            if !is_same {
+                return Err(Trouble::Diverged { target: pair.target.clone(), at: original.offset });
+            }
+        }
+        self.equal.lock().insert(pair.source.clone(), verified);
+        Ok(())
+    }
+
+    /// Checks that each key with a value in the copy still has a record in the source. Reads all of both.
+    pub async fn check_deletions(
+        &self,
+        source: &TopicPartition,
+        target: &TopicPartition,
+    ) -> Result<(), Trouble> {
+        let _turn = self.scanning.acquire().await;
+        let (hasher, mut live) = (RandomState::new(), HashMap::new());
+        let everything = Offset::ZERO..Offset::new(i64::MAX);
+        let (from, to) =
+            (reader(&self.from, Isolation::ReadCommitted), reader(&self.to, Isolation::ReadCommitted));
+        let note = |Record { key, value, offset, .. }| {
+            let Some(key) = key.map(|key| hasher.hash_one(key)) else { return };
+            match value {
+                Some(_) => live.insert(key, offset),
+                None => live.remove(&key),
+            };
+        };
+        read(&to, target, everything.clone(), SCAN_BYTES, note).await?;
+        let strike = |record: Record| {
+            if let Some(key) = record.key {
+                live.remove(&hasher.hash_one(key));
+            }
+        };
+        read(&from, source, everything, SCAN_BYTES, strike).await?;
+        // Retention removes keys without a tombstone.
+        let start = from.offset(source, OffsetSpec::Earliest).await;
+        let start = start.map_err(|error| Trouble::Partition(source.clone(), error))?;
+        live.retain(|_, offset| *offset >= start);
+        match live.values().min() {
+            Some(&first) => Err(Trouble::MissedDeletions { target: target.clone(), keys: live.len(), first }),
+            None => Ok(()),
+        }
+    }
+}
+
+fn reader(cluster: &Cluster, isolation: Isolation) -> SimpleConsumer {
+    SimpleConsumer::with_cluster(cluster.clone(), ConsumerConfig { isolation, ..ConsumerConfig::default() })
+}
+
+/// Visits the readable records in `offsets`.
+async fn read(
+    consumer: &SimpleConsumer,
+    partition: &TopicPartition,
+    mut offsets: Range<Offset>,
+    max_bytes: usize,
+    mut visit: impl FnMut(Record),
+) -> Result<(), Trouble> {
+    let (timeout, mut advanced) = (consumer.cluster().config().request_timeout, Instant::now());
+    while !offsets.is_empty() {
+        let error = match consumer.fetch(partition, offsets.start, max_bytes, Duration::ZERO).await {
+            Ok(fetched) if fetched.next > offsets.start || fetched.next >= fetched.high_watermark => {
+                for record in fetched.records {
+                    if record.offset < offsets.end {
+                        visit(record);
+                    }
+                }
+                offsets.start =
+                    if fetched.next >= fetched.high_watermark { offsets.end } else { fetched.next };
+                advanced = Instant::now();
+                continue;
+            }
+            // A quota makes responses empty.
+            Ok(_) if advanced.elapsed() < timeout => {
+                sleep(RETRY_BACKOFF).await;
+                continue;
+            }
+            Ok(_) => {
+                ClientError::Timeout { what: format!("reading offset {}", offsets.start), after: timeout }
+            }
+            Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > offsets.start => {
+                offsets.start = log_start;
+                continue;
+            }
+            Err(error) => error,
+        };
+        // The partition may be newer than the cached metadata.
+        let _ = consumer.cluster().refresh_now(std::slice::from_ref(&partition.topic)).await;
+        return Err(Trouble::Partition(partition.clone(), error));
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Names what a source has beside its topics, which a mirror doesn't copy.
+
+use std::time::Duration;
+
+use loggos_client::{Admin, ClientError, Cluster};
+use loggos_protocol::acl::AclFilter;
+use loggos_protocol::kafka::ErrorCode;
+use tokio::time::timeout;
+
+use crate::groups::Groups;
+use crate::origin::ORIGINS_GROUP;
+use crate::spec::Spec;
+
+/// The mirror's exit waits for this, so it is short.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub async fn warn(source: &str, spec: &Spec) {
+    let cluster = Cluster::with_security(spec.from.cluster.clone(), spec.from.security.clone());
+    let (admin, groups, all) = (Admin::new(cluster.clone()), Groups::of(&cluster), AclFilter::default());
+    let lookups = async {
+        // The session reports a source that can't be reached.
+        cluster.refresh_all().await.ok()?;
+        Some(tokio::join!(
+            admin.describe_acls(&all),
+            admin.list_users(),
+            admin.describe_quotas(),
+            groups.list()
+        ))
+    };
+    let Ok(Some((acls, users, quotas, groups))) = timeout(TIMEOUT, lookups).await else { return };
+    let found = [
+        describe("ACLs", acls.map(|acls| acls.len())),
+        describe("SCRAM users", users.map(|users| users.len())),
+        describe("quotas", quotas.map(|quotas| quotas.len())),
+    ];
+    let found = Vec::from_iter(found.into_iter().flatten());
+    if !found.is_empty() {
+        tracing::warn!(source, "left behind: {}; `loggos migrate` moves access too", found.join(", "));
+    }
+    let groups = groups.unwrap_or_default().iter().filter(|group| *group != ORIGINS_GROUP).count();
+    if groups > 0 && spec.groups.is_none() {
+        tracing::warn!(
+            source,
+            "left behind: the offsets of consumer groups ({groups}); --groups copies them"
+        );
+    }
+}
+
+fn describe(what: &str, count: Result<usize, ClientError>) -> Option<String> {
+    match count {
+        Ok(0) | Err(ClientError::Unsupported { .. }) => None,
+        Ok(count) => Some(format!("{what} ({count})")),
+        Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => None,
+        Err(_) => Some(format!("any {what} (they can't be listed)")),
+    }
+}

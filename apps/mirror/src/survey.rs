@@ -1,0 +1,137 @@
+//! What a cluster holds at one moment: topics, their origins, and the offsets of their partitions.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use loggos_client::admin::{EARLIEST, LATEST, Results};
+use loggos_client::cluster::Metadata;
+use loggos_client::{Admin, ClientError, Cluster, Isolation};
+use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
+use loggos_protocol::kafka::messages::ApiVersionsRequest;
+use loggos_protocol::kafka::{ApiKey, StrBytes};
+
+use crate::error::Trouble;
+use crate::groups::Groups;
+use crate::origin::{ORIGINS_GROUP, Origin};
+use crate::shape::Gaps;
+
+/// A broker that hangs holds up the discovery of other brokers' partitions for so long.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many topics, partitions or groups are worked on at once.
+const CONCURRENCY: usize = 16;
+
+/// The outputs of `futures`, in order.
+pub async fn concurrently<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
+    stream::iter(futures).buffered(CONCURRENCY).collect().await
+}
+
+pub struct Survey {
+    pub admin: Admin,
+    pub cluster_id: String,
+    pub metadata: Arc<Metadata>,
+    /// Each copied partition's origin, and how far it was mirrored then.
+    pub origins: BTreeMap<TopicPartition, (Origin, Offset)>,
+    ranges: Results<TopicPartition, Range<Offset>>,
+}
+
+impl Survey {
+    pub async fn of(cluster: &Cluster) -> Result<Self, ClientError> {
+        let metadata = cluster.refresh_all().await?;
+        let mut origins = BTreeMap::new();
+        for (partition, committed) in Groups::of(cluster).committed(ORIGINS_GROUP).await? {
+            // An origin can outlast its topic.
+            let topic = metadata.topics.get(&partition.topic);
+            let origin = Origin::parse(&committed.metadata);
+            if let Some(origin) =
+                origin.filter(|origin| topic.is_some_and(|topic| origin.ids.is_target(topic)))
+            {
+                origins.insert(partition, (origin, committed.offset));
+            }
+        }
+        let cluster_id = metadata.cluster_id.clone().unwrap_or_default();
+        Ok(Self { admin: Admin::new(cluster.clone()), cluster_id, metadata, origins, ranges: Results::new() })
+    }
+
+    pub fn origin(&self, topic: &TopicName) -> Option<&Origin> {
+        let first = TopicPartition::new(topic.clone(), PartitionId::new(0));
+        let (partition, (origin, _)) = self.origins.range(first..).next()?;
+        (partition.topic == *topic).then_some(origin)
+    }
+
+    pub fn partitions(&self, topic: &TopicName) -> Vec<TopicPartition> {
+        let numbers = self.metadata.topics.get(topic).into_iter().flat_map(|known| known.partitions.keys());
+        numbers.map(|number| TopicPartition::new(topic.clone(), *number)).collect()
+    }
+
+    /// Reads the log starts and high watermarks of partitions, without retries.
+    pub async fn read_ranges(&mut self, partitions: Vec<TopicPartition>) {
+        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+        for partition in partitions {
+            if let Some(leader) = self.metadata.leader(&partition.topic, partition.partition) {
+                by_leader.entry(leader).or_default().push(partition);
+            }
+        }
+        let mut reads = Vec::new();
+        for (leader, partitions) in by_leader {
+            reads.push(ranges(&self.admin, leader, partitions));
+        }
+        let found = join_all(reads).await;
+        self.ranges.extend(found.into_iter().flatten());
+    }
+
+    /// From a partition's log start to its high watermark.
+    pub fn range(&self, partition: &TopicPartition) -> Result<Range<Offset>, Trouble> {
+        let no_leader = || Err(ClientError::NoLeader { partition: partition.clone() });
+        let range = self.ranges.get(partition).cloned().unwrap_or_else(no_leader);
+        range.map_err(|error| Trouble::Partition(partition.clone(), error))
+    }
+
+    /// How all brokers take gaps in topics with given offsets.
+    pub async fn gaps(&self) -> Result<Gaps, ClientError> {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(StrBytes::from_static_str("loggos"))
+            .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")))
+            .with_unknown_tagged_field(VERBATIM_TAG, Default::default());
+        let mut calls = Vec::new();
+        for id in self.metadata.brokers.keys() {
+            calls.push(self.admin.broker(*id).with_timeout(BROKER_TIMEOUT).call(&request));
+        }
+        let mut responses = join_all(calls).await;
+        if responses.iter().any(Result::is_ok) {
+            responses.retain(Result::is_ok);
+        }
+        let responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
+        // The first release rejects gaps, and is the only one without this API.
+        let producers = ApiKey::DescribeProducers as i16;
+        Ok(if responses.iter().all(|one| one.unknown_tagged_fields.contains_key(&VERBATIM_TAG)) {
+            Gaps::Padded
+        } else if responses.iter().all(|one| one.api_keys.iter().any(|api| api.api_key == producers)) {
+            Gaps::BesideRecords
+        } else {
+            Gaps::Fillers
+        })
+    }
+}
+
+async fn ranges(
+    admin: &Admin,
+    leader: BrokerId,
+    partitions: Vec<TopicPartition>,
+) -> Results<TopicPartition, Range<Offset>> {
+    let broker = admin.broker(leader).with_timeout(BROKER_TIMEOUT);
+    let list = |at| broker.list_offsets(&partitions, at, Isolation::ReadUncommitted);
+    let listed = tokio::try_join!(list(EARLIEST), list(LATEST));
+    let range = |partition: &TopicPartition| {
+        let (starts, ends) = listed.as_ref().map_err(Clone::clone)?;
+        let missing = || ClientError::NoLeader { partition: partition.clone() };
+        let (start, _) = starts.get(partition).cloned().ok_or_else(missing)??;
+        let (end, _) = ends.get(partition).cloned().ok_or_else(missing)??;
+        Ok::<_, ClientError>(start.min(end)..end)
+    };
+    partitions.iter().map(|partition| (partition.clone(), range(partition))).collect()
+}

@@ -1,0 +1,419 @@
+//! Decides in each pass whether a topic is mirrored, and keeps its copy's partitions and configs in step.
+
+use std::collections::BTreeMap;
+
+use loggos_client::admin::{ConfigChange, ConfigOwner, ConfigValue, NewTopic};
+use loggos_client::cluster::TopicMetadata;
+use loggos_client::{Admin, ClientError};
+use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+
+use crate::compare::{Comparer, Pair};
+use crate::error::{Trouble, is_lasting};
+use crate::origin::Origin;
+use crate::recreated::{OnRecreated, Recreated, TopicIds};
+use crate::report::TopicState;
+use crate::settings::{self, APPEND_OFFSETS, ASSIGNED, GIVEN, TopicPlan, has_policy, value};
+use crate::shape::{Gaps, Rules};
+use crate::spec::Source;
+use crate::survey::Survey;
+
+/// What all topics of a pass have in common.
+pub struct Pass<'a> {
+    pub source: &'a Source,
+    pub from: &'a Survey,
+    pub to: &'a Survey,
+    pub comparer: &'a Comparer,
+    /// How the target takes gaps with given offsets, and how if it is not Loggos.
+    pub gaps: (Gaps, Gaps),
+}
+
+/// How a topic is copied.
+#[derive(Clone, Debug)]
+pub struct Copying {
+    pub origin: Origin,
+    pub rules: Rules,
+    /// Whether the copy accepts DeleteRecords, and whether it follows the source's log start.
+    pub can_trim: bool,
+    pub follows_start: bool,
+    /// How long the source keeps tombstones, if it is compacted.
+    pub tombstone_ms: Option<i64>,
+}
+
+/// A selected topic of the source.
+#[derive(Debug)]
+pub struct Topic {
+    pub name: TopicName,
+    pub target: TopicName,
+    pub state: TopicState,
+    /// Present while its state is `Mirroring`.
+    pub copying: Option<Copying>,
+    /// Whether `copying` is from this pass. Otherwise running partitions go on, and no other starts.
+    pub is_current: bool,
+    pub troubles: Vec<Trouble>,
+    pub left_behind: Vec<String>,
+    /// Whether the target was fenced only for this run.
+    pub is_borrowed: bool,
+    /// This run has created the copy, and not set all its configs yet.
+    is_new: bool,
+    /// This run has found that the topic can go back to its original.
+    is_returning: bool,
+    /// The values that the target has rejected.
+    rejected: BTreeMap<String, (String, ClientError)>,
+}
+
+/// The name of a selected topic in the target. On the way back it is the original's, without any prefix.
+pub fn target_of(source: &Source, from: &Survey, to: &Survey, topic: &TopicName) -> Option<TopicName> {
+    let named = source.spec.selection.target(topic)?;
+    let origin = from.origin(topic).filter(|origin| source.spec.reverse && origin.came_from(&to.cluster_id));
+    let id = origin.and_then(|origin| origin.ids.source.as_deref());
+    let original = id.and_then(|id| to.metadata.topics.iter().find(|(_, known)| known.id.to_string() == id));
+    Some(original.map_or(named, |(name, _)| name.clone()))
+}
+
+impl Topic {
+    pub const fn new(name: TopicName, target: TopicName) -> Self {
+        Self {
+            name,
+            target,
+            state: TopicState::Paused,
+            copying: None,
+            is_current: false,
+            troubles: Vec::new(),
+            left_behind: Vec::new(),
+            is_borrowed: false,
+            is_new: false,
+            is_returning: false,
+            rejected: BTreeMap::new(),
+        }
+    }
+
+    pub async fn refresh(&mut self, pass: &Pass<'_>) {
+        let before = self.state;
+        self.troubles.clear();
+        let outcome = self.decide(pass).await;
+        self.is_current = outcome.is_ok();
+        self.state = match &outcome {
+            Ok(state) => *state,
+            Err(Trouble::Topic(..) | Trouble::NotReady(_)) if self.copying.is_some() => TopicState::Mirroring,
+            Err(_) => TopicState::Paused,
+        };
+        self.troubles.extend(outcome.err());
+        self.copying.take_if(|_| self.state != TopicState::Mirroring);
+        let topic = &self.name;
+        match self.state {
+            _ if self.state == before => {}
+            TopicState::Opened => {
+                tracing::info!(%topic, "left alone: its copy has been opened for producers")
+            }
+            TopicState::CameFromTarget => tracing::info!(%topic, "left alone: it has come from the target"),
+            TopicState::Mirroring | TopicState::Paused => {}
+        }
+    }
+
+    fn failed(&self, error: ClientError) -> Trouble {
+        Trouble::Topic(self.name.clone(), error)
+    }
+
+    async fn decide(&mut self, pass: &Pass<'_>) -> Result<TopicState, Trouble> {
+        let Pass { source, from, to, .. } = *pass;
+        source.spec.selection.target(&self.name).ok_or_else(|| Trouble::NameTooLong(self.name.clone()))?;
+        let (metadata, copy) = (&from.metadata.topics[&self.name], to.metadata.topics.get(&self.target));
+        for known in [Some(metadata), copy].into_iter().flatten() {
+            known.error.ok().map_err(|code| self.failed(ClientError::refused("reading metadata", code)))?;
+        }
+        if self.name == self.target
+            && from.cluster_id == to.cluster_id
+            && from.metadata.brokers == to.metadata.brokers
+        {
+            return Err(Trouble::Itself(self.name.clone()));
+        }
+        let (theirs, ours) = (from.origin(&self.name), to.origin(&self.target));
+        let returning = theirs.filter(|origin| origin.has_passed(&to.cluster_id));
+        if let Some(origin) = returning
+            && !(origin.came_from(&to.cluster_id) && copy.is_some_and(|copy| origin.ids.is_source(copy)))
+        {
+            return match source.spec.reverse {
+                true => Err(Trouble::NoOriginal(self.name.clone())),
+                false => Ok(TopicState::CameFromTarget),
+            };
+        }
+        if let Some(origin) = ours.filter(|origin| returning.is_none() && !origin.ids.is_source(metadata)) {
+            return Err(self.recreated(pass, origin).await);
+        }
+        let configs = describe(&from.admin, &self.name).await.map_err(|error| self.failed(error))?;
+        let Some(copy) = copy else {
+            self.copying = None;
+            self.create(pass, metadata, &configs).await.map_err(|error| self.failed(error))?;
+            return Err(Trouble::NotReady(self.target.clone()));
+        };
+        let in_target = describe(&to.admin, &self.target).await.map_err(|error| self.failed(error))?;
+        let (mode, ids) = (value(&in_target, APPEND_OFFSETS), TopicIds::of(metadata, copy));
+        // An original that has never been this topic's copy has no origin that counts here.
+        let ours = ours.filter(|ours| returning.is_none_or(|theirs| ours.reversals > theirs.reversals));
+        let was_fenced = ours.is_some_and(|ours| ours.fenced == Some(true));
+        if was_fenced && mode == Some(ASSIGNED) {
+            for (pair, is_same) in self.compare(pass, &ids, &in_target).await? {
+                let lacks_records = !is_same || pair.in_target.end < pair.in_source.end;
+                self.troubles.extend(lacks_records.then_some(Trouble::Opened(pair.source)));
+            }
+            return Ok(TopicState::Opened);
+        }
+        // Origins expire, so `--reverse` doesn't depend on them.
+        if !was_fenced && (returning.is_some() || (source.spec.reverse && ours.is_none())) {
+            let was_opened = value(&configs, APPEND_OFFSETS) == Some(ASSIGNED)
+                && returning.is_some_and(|theirs| theirs.fenced != Some(false));
+            // A run that was killed has left it fenced.
+            self.is_borrowed |= !source.spec.reverse && mode == Some(GIVEN) && ours.is_some();
+            if !self.is_returning && !self.returns(pass, &ids, &in_target, was_opened).await? {
+                return Ok(TopicState::CameFromTarget);
+            }
+            self.is_returning = true;
+            if mode == Some(ASSIGNED) {
+                self.is_borrowed = !source.spec.reverse;
+                self.set_offsets(&to.admin, GIVEN).await?;
+                return Err(Trouble::NotReady(self.target.clone()));
+            }
+        }
+        self.grow(pass, metadata, copy).await?;
+        let plan = self.plan(pass, (metadata, &configs), replicas(copy), mode == Some(GIVEN));
+        let before = ours.or(returning).and_then(|origin| origin.configs.as_ref());
+        let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
+        self.left_behind.extend(plan.left_behind.iter().cloned());
+        self.troubles.extend(plan.shorter(&in_target).into_iter().map(|(name, value, planned)| {
+            let [name, value, planned] = [name, value, planned].map(str::to_owned);
+            Trouble::KeepsLess { target: self.target.clone(), name, value, planned }
+        }));
+        let rules = rules(pass, &in_target);
+        let origin = Origin {
+            clusters: theirs.cloned().unwrap_or_default().through(&from.cluster_id, &to.cluster_id),
+            ids,
+            fenced: Some(rules.given_offsets && !self.is_borrowed),
+            reversals: returning.map_or(0, |theirs| theirs.reversals.saturating_add(1)),
+            configs: Some(baseline),
+            checked: None,
+        };
+        self.copying = Some(Copying {
+            origin,
+            rules,
+            can_trim: has_policy(&in_target, "delete"),
+            follows_start: plan.has_same_retention(&in_target),
+            tombstone_ms: settings::tombstone_ms(&configs),
+        });
+        Ok(TopicState::Mirroring)
+    }
+
+    /// Applies `--on-recreated replace` to a topic whose copy is of another topic by that name.
+    async fn recreated(&mut self, pass: &Pass<'_>, origin: &Origin) -> Trouble {
+        let same_cluster = origin.came_from(&pass.from.cluster_id);
+        // A mistyped --from must not delete the copies of another source.
+        if pass.source.on_recreated != OnRecreated::Replace || !same_cluster {
+            return Trouble::Recreated(Recreated {
+                topic: self.name.clone(),
+                target: self.target.clone(),
+                same_cluster,
+            });
+        }
+        self.copying = None;
+        if let Err(error) = pass.to.admin.delete_topic(&self.target).await {
+            return self.failed(error);
+        }
+        tracing::warn!(
+            "topic {} was deleted and created again in the source; its copy is made anew",
+            self.name
+        );
+        Trouble::NotReady(self.target.clone())
+    }
+
+    /// Each partition with its copy, and whether they are equal up to their common end.
+    async fn compare(
+        &self,
+        pass: &Pass<'_>,
+        ids: &TopicIds,
+        in_target: &[ConfigValue],
+    ) -> Result<Vec<(Pair, bool)>, Trouble> {
+        let (mut compared, copies) = (Vec::new(), pass.to.partitions(&self.target).len());
+        for (index, source) in pass.from.partitions(&self.name).into_iter().enumerate() {
+            let target = TopicPartition::new(self.target.clone(), source.partition);
+            let range = if index < copies { pass.to.range(&target)? } else { Offset::ZERO..Offset::ZERO };
+            let pair = Pair { in_source: pass.from.range(&source)?, in_target: range, source, target };
+            let is_same = match pass.comparer.check(&pair, ids, has_policy(in_target, "compact")).await {
+                Err(Trouble::Diverged { .. }) => false,
+                checked => checked.map(|()| true)?,
+            };
+            compared.push((pair, is_same));
+        }
+        Ok(compared)
+    }
+
+    /// Whether the topic goes back to its original. A mere copy never has a record that its original lacks,
+    /// so mirrors in both directions leave it alone.
+    async fn returns(
+        &self,
+        pass: &Pass<'_>,
+        ids: &TopicIds,
+        in_target: &[ConfigValue],
+        was_opened: bool,
+    ) -> Result<bool, Trouble> {
+        let (spec, pairs) = (&pass.source.spec, self.compare(pass, ids, in_target).await?);
+        let has_news =
+            pairs.iter().any(|(pair, is_same)| !is_same || pair.in_source.end > pair.in_target.end);
+        let fork = pairs.iter().find(|(pair, is_same)| !is_same || pair.in_target.end > pair.in_source.end);
+        match fork {
+            Some((pair, _)) if spec.reverse || has_news => Err(Trouble::Forked(pair.source.clone())),
+            Some(_) => Ok(false),
+            None if has_news && !spec.reverse && !spec.once => Err(Trouble::NeedsReverse(self.name.clone())),
+            // Even without new records, groups may have moved on.
+            None => Ok(spec.reverse
+                || has_news
+                || self.is_borrowed
+                || (spec.once && was_opened && spec.groups.is_some())),
+        }
+    }
+
+    pub async fn set_offsets(&self, admin: &Admin, mode: &str) -> Result<(), Trouble> {
+        let change = [ConfigChange::Set(APPEND_OFFSETS.to_owned(), mode.to_owned())];
+        admin
+            .alter_configs(&ConfigOwner::Topic(self.target.clone()), &change)
+            .await
+            .map_err(|error| self.failed(error))?;
+        tracing::info!(topic = %self.target, "set {APPEND_OFFSETS}={mode} in the target");
+        Ok(())
+    }
+
+    /// Gives the copy the source's partitions.
+    async fn grow(
+        &self,
+        pass: &Pass<'_>,
+        metadata: &TopicMetadata,
+        copy: &TopicMetadata,
+    ) -> Result<(), Trouble> {
+        if copy.partitions.len() >= metadata.partitions.len() {
+            return Ok(());
+        }
+        let count = i32::try_from(metadata.partitions.len()).unwrap_or(i32::MAX);
+        match pass.to.admin.create_partitions(&self.target, count).await {
+            // Another mirror may have been quicker.
+            Err(error) if error.code() != Some(ErrorCode::INVALID_PARTITIONS) => Err(self.failed(error)),
+            _ => Err(Trouble::NotReady(self.target.clone())),
+        }
+    }
+
+    fn plan(
+        &self,
+        pass: &Pass<'_>,
+        (metadata, configs): (&TopicMetadata, &[ConfigValue]),
+        most_replicas: usize,
+        is_given: bool,
+    ) -> TopicPlan {
+        let mut plan = settings::plan_topic(configs, replicas(metadata), most_replicas);
+        if !is_given || pass.gaps.0 != Gaps::Padded {
+            plan.keep_times(!self.is_returning);
+        }
+        let excluded = pass.source.excluded_configs.as_ref();
+        plan.configs.retain(|name, _| excluded.is_none_or(|excluded| !excluded.is_match(name)));
+        plan
+    }
+
+    /// Creates the copy; in Loggos, one that accepts records only at given offsets.
+    async fn create(
+        &mut self,
+        pass: &Pass<'_>,
+        metadata: &TopicMetadata,
+        configs: &[ConfigValue],
+    ) -> Result<(), ClientError> {
+        let plan = self.plan(pass, (metadata, configs), pass.to.metadata.brokers.len(), true);
+        let mut set = plan.configs;
+        set.retain(|name, _| configs.iter().any(|config| config.name == *name && !config.is_default));
+        let given = BTreeMap::from([(APPEND_OFFSETS.to_owned(), GIVEN.to_owned())]);
+        let both = set.clone().into_iter().chain(given.clone()).collect();
+        let mut created = Ok(());
+        // Apache Kafka doesn't know the last config. Others that are rejected are named by the next pass.
+        for configs in [both, given, set, BTreeMap::new()] {
+            let new = NewTopic {
+                name: self.target.clone(),
+                partitions: i32::try_from(metadata.partitions.len()).ok(),
+                // The target's default is at least as safe as one replica.
+                replication_factor: (replicas(metadata) > 1).then_some(plan.replication_factor),
+                configs,
+            };
+            created = pass.to.admin.create_topic(&new).await;
+            if created.as_ref().err().and_then(ClientError::code) != Some(ErrorCode::INVALID_CONFIG) {
+                break;
+            }
+        }
+        match created {
+            // Another mirror was quicker.
+            Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => return Ok(()),
+            created => created?,
+        }
+        tracing::info!(topic = %self.name, target = %self.target, "created the target topic");
+        self.is_new = true;
+        Ok(())
+    }
+
+    /// Sets the configs that have changed in the source. Returns the copy's configs, and the next `before`.
+    async fn follow(
+        &mut self,
+        admin: &Admin,
+        plan: &TopicPlan,
+        mut in_target: Vec<ConfigValue>,
+        before: Option<&BTreeMap<String, String>>,
+    ) -> Result<(Vec<ConfigValue>, BTreeMap<String, String>), Trouble> {
+        let changes = match self.is_new {
+            true => settings::config_differences(plan, &in_target),
+            false => plan.changes(&in_target, before),
+        };
+        let (owner, mut baseline) = (ConfigOwner::Topic(self.target.clone()), plan.baseline());
+        self.rejected.retain(|name, (value, _)| changes.get(name) == Some(&*value));
+        self.left_behind.clear();
+        for config in &mut in_target {
+            let (name, Some(planned)) = (config.name.clone(), changes.get(&config.name)) else { continue };
+            if !self.rejected.contains_key(&name) {
+                match admin.alter_configs(&owner, &[ConfigChange::Set(name.clone(), planned.clone())]).await {
+                    Ok(()) => {
+                        tracing::info!(topic = %self.target, "set {name}={planned} in the target");
+                        config.value = Some(planned.clone());
+                    }
+                    Err(error) if is_lasting(&error) => {
+                        drop(self.rejected.insert(name.clone(), (planned.clone(), error)))
+                    }
+                    Err(error) => return Err(self.failed(error)),
+                }
+            }
+            if let Some((_, error)) = self.rejected.get(&name) {
+                self.left_behind.push(format!("{name}={planned}: {error}"));
+                // So the next run tries again.
+                baseline.extend(config.value.clone().map(|value| (name, value)));
+            }
+        }
+        self.is_new = false;
+        Ok((in_target, baseline))
+    }
+}
+
+async fn describe(admin: &Admin, topic: &TopicName) -> Result<Vec<ConfigValue>, ClientError> {
+    admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await
+}
+
+/// The replication factor. A partition that is being moved has more replicas.
+fn replicas(topic: &TopicMetadata) -> usize {
+    topic.partitions.values().map(|partition| partition.replicas.len()).min().unwrap_or(1)
+}
+
+fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {
+    let mode = value(configs, APPEND_OFFSETS);
+    let bytes = |name| value(configs, name).and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX);
+    let (gaps, segment_bytes) = match mode {
+        Some(GIVEN) => (pass.gaps.0, usize::MAX),
+        Some(_) => (Gaps::Fillers, usize::MAX),
+        None => (pass.gaps.1, bytes("segment.bytes")),
+    };
+    Rules {
+        given_offsets: mode == Some(GIVEN),
+        gaps,
+        compacted: has_policy(configs, "compact"),
+        max_bytes: bytes("max.message.bytes").min(segment_bytes),
+        codec: pass.source.codec,
+    }
+}
