@@ -66,6 +66,7 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
     // A copy that can't be described may be open already, and must not be written.
     require_none(NOT_PROMOTED, checks::unreadable(&survey.new).collect())?;
     require_none(NOT_PROMOTED, Vec::from_iter(migration.copy_access(&mut Access::default()).await.err()))?;
+    migration.move_in_again(&survey).await?;
     let (verified, left_behind) = tokio::try_join!(
         settle(migration, Direction::Forward, &topics, options, NOT_PROMOTED),
         plan::left_behind(migration, &survey)

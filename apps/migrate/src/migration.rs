@@ -1,5 +1,6 @@
 //! The two clusters and the selection, and what several steps do with them.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +18,7 @@ use tokio::time::{Instant, interval_at};
 use crate::access::Access;
 use crate::error::MigrateError;
 use crate::finding::Finding;
-use crate::model::{Names, Snapshot, Survey};
+use crate::model::{Names, Phase, Snapshot, Survey};
 use crate::samples::{self, Tolerance};
 use crate::side::{IN_FLIGHT, Side};
 use crate::{groups, output, state};
@@ -165,7 +166,7 @@ impl<'a> Migration<'a> {
             selection,
             groups: Some(self.groups.clone()).filter(|_| !matches!(until, Until::RecordsCopied)),
             once: !matches!(until, Until::Signal(_)),
-            reverse: direction == Direction::Back,
+            reverse: direction == Direction::Back || matches!(until, Until::RolesChanged),
         };
         let ((stop, stopped), (reports, latest)) = (watch::channel(false), watch::channel(Report::default()));
         let watcher = async {
@@ -196,6 +197,17 @@ impl<'a> Migration<'a> {
             report = loggos_mirror::copy(spec, stopped, reports) => Ok(report?),
             never = stopper => never,
         }
+    }
+
+    /// Makes the new cluster's topics that have returned copies again. Only such a short run may change
+    /// roles: a lasting one would undo a later `reverse`.
+    pub async fn move_in_again(&self, survey: &Survey) -> Result<(), MigrateError> {
+        let returned = survey.old_topics(|phase| phase == Phase::Returned);
+        if !returned.is_empty() {
+            // The next run reports any problem.
+            self.mirror(Direction::Forward, selection_of(&returned)?, Until::RolesChanged).await?;
+        }
+        Ok(())
     }
 
     /// Compares samples of each partition that both snapshots have. Also returns the number of records.
@@ -281,6 +293,8 @@ pub enum Until<'a> {
     /// At the source's ends, without group offsets.
     RecordsCopied,
     AllCopied,
+    /// The same, for topics that move in again after they have returned.
+    RolesChanged,
     /// At a signal, or when a report passes this test.
     Signal(&'a dyn Fn(&Report) -> bool),
 }
@@ -290,8 +304,11 @@ pub fn selection_of(topics: &Names) -> Result<Selection, MigrateError> {
     Ok(Selection::new(&topics.iter().map(literal).collect::<Vec<_>>().join("|"), None, "")?)
 }
 
+/// Records that the source deleted before they were copied are no loss to a move: its applications don't have
+/// them either. Kafka Streams deletes from its repartition topics all the time.
 pub fn problems(report: &Report) -> Vec<Finding> {
-    report.problems().cloned().map(Finding::Mirror).collect()
+    let losses: BTreeSet<_> = report.topics.values().flat_map(|topic| &topic.losses).collect();
+    report.problems().filter(|problem| !losses.contains(problem)).cloned().map(Finding::Mirror).collect()
 }
 
 fn literal(topic: &TopicName) -> String {
@@ -325,7 +342,7 @@ fn progress(report: &Report, copied: &mut Option<i64>) -> String {
     if lag > 0 && rate > 0 {
         text += &format!(", {rate} records/s, about {} s left", lag / rate + 1);
     }
-    match report.problems().count() {
+    match problems(report).len() {
         0 => text,
         problems => format!("{text}; {} in the log", output::count(problems, "problem")),
     }

@@ -75,9 +75,7 @@ async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> 
     }
     require_none(NOT_RETURNED, findings)?;
     require_none(NOT_RETURNED, migration.compare(Direction::Back, &new, &survey.old).await.1)?;
-    state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await?;
-    // An old Loggos cluster is fenced like a new one, and keeps offsets without a record as gaps.
-    migration.old.set_append_offsets(&closable(&survey.old, topics), CLOSED).await
+    state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await
 }
 
 async fn finish(
@@ -96,6 +94,7 @@ async fn finish(
         let outcome = "the topics are closed in the new cluster; repeat reverse to complete the old one";
         verified = settle(migration, Direction::Back, topics, options, outcome).await?;
     }
+    // The mirror has closed them if the old cluster is Loggos too.
     old.set_append_offsets(&closable(&verified.target, topics), OPEN).await?;
     state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
     match (migration.access(new).await, migration.access(old).await) {

@@ -30,6 +30,7 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
     let mut seen = Access::default();
     require_none("nothing was copied", Vec::from_iter(migration.copy_access(&mut seen).await.err()))?;
     output::line(format_args!("copying {}", output::count(awaiting.len(), "topic")));
+    migration.move_in_again(&survey).await?;
     let selection = migration.selection_without(&survey.old_topics(|phase| !phase.awaits_promotion()))?;
     let all_promoted = |report: &Report| {
         !report.topics.is_empty() && report.topics.values().all(|topic| topic.state == TopicState::Opened)
