@@ -4,13 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::admin::ConfigValue;
 use loggos_client::group_admin::CommittedOffsets;
+pub use loggos_mirror::{APPEND_OFFSETS, ASSIGNED as OPEN, GIVEN as CLOSED};
 use loggos_protocol::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
 use serde::{Deserialize, Serialize};
-
-/// The topic config that closes a Loggos topic to all producers but the mirror.
-pub const APPEND_OFFSETS: &str = "loggos.append.offsets";
-pub const CLOSED: &str = "given";
-pub const OPEN: &str = "assigned";
 
 pub type Names = BTreeSet<TopicName>;
 

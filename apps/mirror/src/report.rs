@@ -23,6 +23,8 @@ pub struct TopicReport {
     pub partitions: BTreeMap<PartitionId, PartitionReport>,
     /// Why the copy is not, or not yet, a whole one. Each is a sentence that names the topic or partition.
     pub problems: Vec<String>,
+    /// Those problems that are only records which the source deleted before they were mirrored.
+    pub losses: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

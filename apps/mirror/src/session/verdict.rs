@@ -82,13 +82,15 @@ impl Session<'_> {
         for (name, topic) in &self.topics {
             let problems = topic.troubles.iter().map(|one| note(one.to_string(), one.is_lasting())).collect();
             let (target, state) = (topic.target.clone(), topic.state);
-            report
-                .topics
-                .insert(name.clone(), TopicReport { target, state, partitions: BTreeMap::new(), problems });
+            report.topics.insert(
+                name.clone(),
+                TopicReport { target, state, partitions: BTreeMap::new(), problems, losses: Vec::new() },
+            );
         }
         for (source_tp, partition) in &self.partitions {
             let Some(topic) = report.topics.get_mut(&source_tp.topic) else { continue };
             for trouble in self.troubles(source_tp, partition) {
+                topic.losses.extend(matches!(trouble, Trouble::Lost { .. }).then(|| trouble.to_string()));
                 topic.problems.push(note(trouble.to_string(), trouble.is_lasting()));
             }
             let fetched = self.copies.get(source_tp).map(|copy| copy.source_end);
