@@ -149,12 +149,15 @@ fn check_imported(
     let (dir, listeners) = (&options.common.data_dir, broker.listeners()?);
     let EnsembleOptions { servers, join, .. } = &options.ensemble;
     let is_alone = servers.len() <= 1 && join.is_empty() && options.coordinator.is_empty();
+    let is_new = trust.options().is_unused;
+    // The mode changes only once the coordinator runs, and not in a cluster that exists already.
+    let will_be_secure = options.common.secure && (is_new || is_alone);
     let start = loggos_import::kafka::Start {
         configs: &mut broker.configs,
-        is_secure: trust.mode() == loggos_trust::Mode::Required,
+        is_secure: will_be_secure || trust.mode() == loggos_trust::Mode::Required,
         has_sasl: listeners.iter().filter_map(|listener| listener.protocol).any(|one| one.has_sasl()),
         is_exposed: listeners.iter().any(|listener| !listener.listen.ip().is_loopback()),
-        is_founding_alone: is_alone && !dir.join(data_dir::ADDRESSES_FILE).exists(),
+        is_founding_alone: is_alone && is_new,
     };
     for warning in loggos_import::kafka::check_start(dir, start)? {
         tracing::warn!("{warning}");

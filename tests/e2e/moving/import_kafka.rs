@@ -228,6 +228,16 @@ fn a_broker_goes_on_with_its_transactions_and_leaves_the_originals_alone() {
 }
 
 #[test]
+fn a_secured_server_enforces_the_imported_acls() {
+    let scratch = Scratch::new();
+    single_broker(&scratch);
+    scratch.ok("import kafka a b m --data-dir new");
+    let server = Server::start_in(&scratch.path("new"), &["--secure"]);
+    assert!(!server.log().contains("would not be enforced"));
+    scratch.run(&format!("why a read {TOPIC} --data-dir new"), 0, &["yes"]);
+}
+
+#[test]
 fn what_would_be_incomplete_is_refused_and_leaves_nothing() {
     let scratch = Scratch::new();
     let mut kafka = single_broker(&scratch);

@@ -28,7 +28,9 @@ const SHARED: [&str; 4] = [
     "allow.everyone.if.no.acl.found=true",
     "auto.create.topics.enable=false",
 ];
-const SMALL_AND_QUICK: &str = "offsets.topic.num.partitions=5\ntransaction.state.log.num.partitions=5\n\
+/// The checkpoint keeps a killed Kafka from forgetting its log starts.
+const SMALL_AND_QUICK: &str = "log.initial.task.delay.ms=0\nlog.flush.start.offset.checkpoint.interval.ms=500\n\
+    offsets.topic.num.partitions=5\ntransaction.state.log.num.partitions=5\n\
     group.initial.rebalance.delay.ms=0\nlog.cleaner.backoff.ms=500\nlog.cleaner.dedupe.buffer.size=4000000\n";
 /// With an authorizer, the controllers must log in to each other.
 const CONTROLLER_LOGIN: &str = "super.users=User:kafka\nsasl.mechanism.controller.protocol=PLAIN\n\

@@ -144,6 +144,9 @@ def fill():
     spanning = transactional("spanning")
     begin(spanning, "spanning", 7)
     eventually(lambda: len(read("table", 1)["records"]) <= 28)
+    # No cleaner may change the table while both sides are compared.
+    setting = ConfigEntry("min.compaction.lag.ms", "86400000", incremental_operation=AlterConfigOpType.SET)
+    done(admin.incremental_alter_configs([ConfigResource(ResourceType.TOPIC, "table", incremental_configs=[setting])]))
     print("filled", flush=True)
     if sys.stdin.readline():
         spanning.commit_transaction(TIMEOUT)

@@ -17,8 +17,11 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
     let (linked, copied) = (mebibytes(|log| log.linked_bytes), mebibytes(|log| log.copied_bytes));
     let configs = plan.metadata.client_configs.values().flat_map(|configs| configs.keys());
     let quotas = configs.filter(|key| loggos_protocol::quota::QuotaType::from_key(key).is_some()).count();
+    let (brokers, controllers) = (plan.brokers(), &plan.metadata.controllers);
+    let is_controller = controllers.contains(&me) && !brokers.contains(&me) && !brokers.is_empty();
+    let role = if is_controller { "controller" } else { "broker" };
     let mut out = terminal::stdout();
-    writeln!(out, "Imported broker {me} of cluster {} into {}:", plan.cluster_id, data_dir.display())?;
+    writeln!(out, "Imported {role} {me} of cluster {} into {}:", plan.cluster_id, data_dir.display())?;
     writeln!(out, "  topics:            {}", plan.metadata.topics.len())?;
     writeln!(
         out,
@@ -39,15 +42,19 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
         writeln!(out, "Left behind:")?;
         registry.left_behind.iter().try_for_each(|note| writeln!(out, "  {note}"))?;
     }
-    let is_cluster = plan.brokers().iter().any(|broker| *broker != me);
-    let servers = if is_cluster { " --servers HOST,HOST,HOST" } else { "" };
+    let is_cluster = brokers.iter().chain(controllers).any(|node| *node != me);
+    // KRaft's file names the ensemble's servers.
+    let servers = if is_cluster && controllers.is_empty() { " --servers HOST,HOST,HOST" } else { "" };
     writeln!(
         out,
         "Kafka's directories don't hold its listeners, authorizer or default retention. Start with its file:"
     )?;
     writeln!(out, "  loggos serve --config server.properties --data-dir {}{servers}", data_dir.display())?;
     if is_cluster {
-        writeln!(out, "Import every broker before you start one, and give all of them the same --servers.")?;
+        writeln!(
+            out,
+            "Import every broker and controller before you start one. All need the same --servers or voters."
+        )?;
     }
     if findings.acls > 0 {
         writeln!(
