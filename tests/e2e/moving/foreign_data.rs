@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use loggos_harness::{Coordinator, Server, loggos_ok};
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{
+    Coordinator, Java, Process, Server, child_log, eventually, free_address, loggos, loggos_ok,
+};
 use zookeeper_client::Client;
 
 use crate::support::scratch::Scratch;
@@ -72,4 +75,39 @@ fn kafkas_tree_is_refused_and_a_tree_of_ours_that_kafka_has_joined_is_not() {
     first.restart();
     let second = Server::start(&ours);
     loggos_ok(&["topic", "create", "t", "--replication-factor", "2", "--bootstrap", &second.bootstrap()]);
+}
+
+#[test]
+#[ignore = "needs Kafka 3.9: make interop"]
+fn apache_kafka_3_9_keeps_its_tree_and_its_directory_while_it_runs_and_after() {
+    let Some(zookeeper) = ZooKeeper::start() else { return };
+    let (dir, address, tree) =
+        (Scratch::new(), free_address().to_string(), format!("{}/kafka", zookeeper.address));
+    let logs = dir.path("logs");
+    let settings = format!(
+        "broker.id=1\nlisteners=PLAINTEXT://{address}\nzookeeper.connect={tree}\nlog.dirs={}\nlog.cleaner.enable=false",
+        logs.display()
+    );
+    dir.write("server.properties", settings);
+    let mut java = Java::of("kafka-on-zookeeper").heap("400m").lean().log_level("warn").command();
+    java.arg("kafka.Kafka").arg(dir.path("server.properties")).stdout(child_log()).stderr(child_log());
+    let mut kafka = Process::start(&mut java);
+    eventually("Kafka serves", || loggos(&["topic", "list", "--bootstrap", &address]).status.success());
+    let is_refused = || {
+        let serve = format!("serve --listen 127.0.0.1:0 {PORTS}");
+        dir.run(&format!("{serve} --broker-id 1 --coordinator {tree}"), 2, &["loggos import kafka DIR"]);
+        dir.run(
+            &format!("{serve} --config server.properties"),
+            2,
+            &["line 4: log.dirs", "loggos import kafka"],
+        );
+    };
+    is_refused();
+    dir.produce(&format!("t --bootstrap {address}"), "x\n");
+    kafka.kill();
+    is_refused();
+    let runtime = runtime();
+    let client = runtime.block_on(connect(&tree));
+    assert!(runtime.block_on(client.check_stat("/brokers/lives")).expect("a response").is_none());
+    assert!(!logs.join("lock").exists());
 }
