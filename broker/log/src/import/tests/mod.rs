@@ -150,7 +150,7 @@ fn neither_a_clean_import_nor_its_start_reads_the_segments() {
 fn a_torn_or_preallocated_tail_is_left_out_only_where_kafka_would() {
     let torn = data(&mut SmallRng::seed_from_u64(0), BatchOptions::default()).to_bytes();
     for (tail, is_killed) in
-        [(&torn[..70], true), (&torn[..9], true), (&[0; 999][..], true), (&[0; 999][..], false)]
+        [(&torn[..70], true), (&torn[..15], true), (&[0; 999][..], true), (&[0; 999][..], false)]
     {
         let kafka = Kafka::new(2, false);
         let active = path(kafka.bases[2], ".log");
