@@ -1,5 +1,5 @@
-//! Reads Kafka's segments. After a crash, the last one may end in a torn batch. Anything else that is no intact
-//! batch is an error, except for the zeros of a preallocated file.
+//! Reads Kafka's segments. After a crash, the last one may end in a torn batch. Anything else that is no
+//! intact batch is an error, except for the zeros of a preallocated file.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -143,7 +143,7 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     });
     let transaction = (first_offset >= 0)
         .then_some(OpenTransaction { first_offset: Offset::new(first_offset), since: now });
-    // Kafka doesn't store the marker's offset. It lies before an open transaction, or else after the last batch.
+    // Kafka doesn't store the marker's offset. It precedes an open transaction, or follows the last batch.
     let offset = Offset::new(if first_offset >= 0 { first_offset - 1 } else { last_offset.max(-1) + 1 });
     let last_marker = (coordinator_epoch >= 0).then_some(LastMarker {
         offset,

@@ -18,8 +18,8 @@ use super::batches::Reader;
 use super::source::{self, SegmentFile};
 use crate::index::IndexEntry;
 
-/// The distance of the last entry from the segment's end. It doubles from each entry to the one before, because
-/// consumers continue near the end.
+/// The distance of the last entry from the segment's end. It doubles from each entry to the one before,
+/// because consumers continue near the end.
 const LAST_STEP: u64 = 16 << 10;
 
 /// What a log knows of a segment's content.
@@ -74,8 +74,8 @@ impl<const N: usize> Table<N> {
     }
 }
 
-/// Outlines a segment, and returns the headers that it has read. `None` if an index is missing or doesn't fit,
-/// if offsets are missing, or if a read fails: a scan then finds out why.
+/// Outlines a segment, and returns the headers that it has read. `None` if an index is missing or doesn't
+/// fit, if offsets are missing, or if a read fails: a scan then finds out why.
 pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline, Vec<BatchHeader>)> {
     let (base, len) = (segment.base, segment.len);
     let mut outline = Outline {

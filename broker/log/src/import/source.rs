@@ -30,8 +30,8 @@ pub struct KafkaPartition {
     pub recovery_point: Offset,
     /// Kafka's cleaner has compacted the offsets before it.
     pub first_dirty: Offset,
-    /// Whether offsets may be missing anywhere, so that all of it is read. [`list`] sets it if the cleaner has
-    /// run here; the caller adds the topics whose `cleanup.policy` has `compact`.
+    /// Whether offsets may be missing anywhere, so that all of it is read. [`list`] sets it if the cleaner
+    /// has run here; the caller adds the topics whose `cleanup.policy` has `compact`.
     pub is_compacted: bool,
 }
 

@@ -1,5 +1,5 @@
 //! Finds a partition's segments, epochs and producers. What Kafka has synced is taken from its indexes and
-//! snapshots, and the rest is read. If those are missing or don't fit, or offsets may be missing, all is read.
+//! snapshots, and the rest is read. All is read if those don't fit, or if offsets may be missing.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use crate::segment::{BatchPosition, Indexed, file_name};
 const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// The distance between the index entries of a segment that is read. Those of a partition are all in memory.
 const INDEX_INTERVAL: u64 = 64 << 10;
-/// A scan drops the producers whose last segment is this old, which is seven times as long as Kafka keeps them.
+/// A scan drops the producers whose last segment is this old. Kafka keeps them for a day.
 const PRODUCER_AGE_MAX_MS: i64 = 7 * 24 * 3_600_000;
 /// Segments that lie further apart have a corrupt name, and would need a flood of placeholders.
 const GAP_MAX: i64 = 1 << 44;

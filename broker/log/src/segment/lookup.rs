@@ -18,7 +18,7 @@ use crate::index::{Index, IndexEntry, is_before};
 
 /// How much is read at once while looking for a batch.
 const WALK_BYTES: usize = 32 << 10;
-/// A lookup that walks this far beyond the index interval has the index rebuilt. An import writes few entries.
+/// A walk this far beyond the index interval has the index rebuilt: an import writes few entries.
 const WALK_BYTES_MAX: u64 = 1 << 20;
 
 /// A segment's index and timestamps.

@@ -42,7 +42,7 @@ pub fn data(rng: &mut SmallRng, options: BatchOptions) -> Batch {
 }
 
 impl Kafka {
-    /// Three segments after a clean shutdown. With `has_gaps`, a cleaner has removed batches without a producer.
+    /// Three segments after a clean shutdown. With `has_gaps`, batches without a producer are removed.
     pub fn new(seed: u64, has_gaps: bool) -> Self {
         let (mut rng, disk) = (SmallRng::seed_from_u64(seed), SimDisk::new(seed, Faults::default()));
         disk.create_dir_all(&Path::new(KAFKA).join("t-0")).unwrap();
