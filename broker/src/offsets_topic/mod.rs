@@ -54,7 +54,7 @@ impl OffsetsTopic {
         }
     }
 
-    /// Turns the placeholder into a topic, if `name` is its name. After a failure the next request tries again.
+    /// Turns the placeholder into a topic, if `name` is its name. The next request retries a failure.
     pub(crate) async fn create_if_named(&self, name: &str) {
         if name != TOPIC {
             return;

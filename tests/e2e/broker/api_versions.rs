@@ -163,7 +163,7 @@ fn topics(client: &mut Client) {
         |version| MetadataRequest::default().with_topics(if version == 0 { Some(vec![]) } else { None }),
         |version, response| {
             assert_eq!(response.brokers.len(), 1, "Metadata {version}");
-            assert_eq!(response.topics.len(), 1, "Metadata {version}");
+            assert_eq!(response.topics.len(), 2, "Metadata {version}: one is __consumer_offsets");
         },
     );
     client.sweep::<CreateTopicsRequest>(

@@ -38,7 +38,8 @@ fn pages_of_any_size_have_every_partition_once() {
                     .with_partition_index(next.partition_index)
             });
         }
-        assert_eq!(pages, ["a0", "a1", "b0", "b1", "b2"].chunks(limit as usize).collect::<Vec<_>>());
+        let all = ["__consumer_offsets0", "a0", "a1", "b0", "b1", "b2"];
+        assert_eq!(pages, all.chunks(limit as usize).collect::<Vec<_>>());
     }
 }
 
