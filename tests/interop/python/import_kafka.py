@@ -102,12 +102,15 @@ def fill():
     done(admin.create_topics([
         NewTopic("orders", 2, copies, config={"retention.ms": "-1", "max.message.bytes": "2000000"}),
         NewTopic("payments", 2, copies), NewTopic("table", 1, copies, config=compact), NewTopic("secret", 1, 1),
-        NewTopic("empty", 1, copies), NewTopic("again", 1, copies), NewTopic("gone", 1, copies)]))
+        NewTopic("empty", 1, copies), NewTopic("again", 1, copies), NewTopic("gone", 1, copies),
+        NewTopic("rolled", 1, copies, config={"segment.bytes": "1300000"})]))
     retried(lambda: done(admin.create_partitions([NewPartitions("orders", 3)])))
     eventually(lambda: admin.list_topics("orders", TIMEOUT).topics["orders"].partitions.get(2))
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"]:
         producer = Producer({**ANONYMOUS, "compression.type": codec, "enable.idempotence": True})
         send(producer, "orders", [f"{codec} {at} " * 20 for at in range(60)], 3)
+    # Both segments are large enough to be linked.
+    send(Producer({**ANONYMOUS, "enable.idempotence": True, "batch.num.messages": 3}), "rolled", ["x" * 4000] * 610)
     for topic in ["secret", "again", "gone"]:
         send(producer, topic, ["first"])
     for turn in range(4):

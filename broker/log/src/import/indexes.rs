@@ -33,6 +33,19 @@ pub(super) struct Outline {
     pub max_timestamp: Timestamp,
 }
 
+impl Outline {
+    pub(super) const fn empty(base: Offset) -> Self {
+        Self {
+            base,
+            end: base,
+            len: 0,
+            entries: Vec::new(),
+            first_timestamp: None,
+            max_timestamp: Timestamp::NONE,
+        }
+    }
+}
+
 /// A file of entries with `N` bytes.
 struct Table<const N: usize> {
     file: Arc<dyn DiskFile>,
@@ -78,14 +91,7 @@ impl<const N: usize> Table<N> {
 /// fit, if offsets are missing, or if a read fails: a scan then finds out why.
 pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline, Vec<BatchHeader>)> {
     let (base, len) = (segment.base, segment.len);
-    let mut outline = Outline {
-        base,
-        end: base,
-        len,
-        entries: Vec::new(),
-        first_timestamp: None,
-        max_timestamp: Timestamp::NONE,
-    };
+    let mut outline = Outline { len, ..Outline::empty(base) };
     if len == 0 {
         return Some((outline, Vec::new()));
     }

@@ -1,5 +1,5 @@
 //! Writes one replica's directory. It links what Kafka will never change, and copies the rest, with a
-//! placeholder for each run of missing offsets. Appends go to a new segment.
+//! placeholder for each run of missing offsets. Appends never go to a link.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -15,7 +15,7 @@ use super::batches::Reader;
 use super::error::ImportError;
 use super::indexes::Outline;
 use super::source::{KafkaPartition, SegmentFile};
-use super::survey::{self, Surveyed};
+use super::survey::{self, Survey, Surveyed};
 use crate::checkpoint::LogRecord;
 use crate::compaction::Progress;
 use crate::epochs::Epochs;
@@ -66,16 +66,30 @@ pub(super) fn write(
     let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
     // A crash can lose records that were deleted already.
     let end = survey.end.max(start);
-    let mut writer = Writer { disk, dir, epochs: &survey.epochs, outlines: Vec::new(), linked: 0, copied: 0 };
+    let compaction =
+        if source.is_compacted { progress(&survey, source.first_dirty) } else { Progress::default() };
+    let mut writer = Writer {
+        disk,
+        dir,
+        epochs: &survey.epochs,
+        outlines: Vec::new(),
+        has_active: false,
+        linked: 0,
+        copied: 0,
+    };
     for (at, segment) in survey.segments.iter().enumerate() {
         if segment.outline.end > start.max(segment.outline.base) {
             let is_active = at + 1 == survey.segments.len();
-            let linked = linked_part(segment, is_active, source.high_watermark).filter(|_| !copies);
-            writer.add(segment, linked)?;
+            let linked = linked_part(segment, is_active, source).filter(|_| !copies);
+            writer.add(segment, linked, is_active)?;
         }
     }
-    let Writer { outlines, linked, copied, .. } = writer;
-    create(disk, &dir.join(file_name(end, LOG_SUFFIX))).map_err(&failed)?;
+    let Writer { mut outlines, has_active, linked, copied, .. } = writer;
+    if !has_active {
+        create(disk, &dir.join(file_name(end, LOG_SUFFIX))).map_err(&failed)?;
+        outlines.push(Outline::empty(end));
+    }
+    let active = &outlines[outlines.len() - 1];
 
     let (mut epochs, mut producers) = (survey.epochs, std::mem::take(&mut survey.producers));
     epochs.start_from(start);
@@ -100,9 +114,6 @@ pub(super) fn write(
     };
     let (producers, producer_snapshot) =
         producer_files::create(disk, dir, &mut producers).map_err(&failed)?;
-    // Everything counts as dirty, because Kafka's cleaner leaves its aborted transactions in the index.
-    let cleaned = source.first_dirty.max(survey.gaps_before).min(end);
-    let cleaned = if source.is_compacted { cleaned } else { Offset::ZERO };
     let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
     let record = LogRecord {
         topic: id.topic.as_str().to_owned(),
@@ -112,12 +123,12 @@ pub(super) fn write(
         start,
         end,
         since: Lsn::default(),
-        active: end,
-        active_len: 0,
-        compaction: Progress { cleaned_before: cleaned, removed_before: cleaned, ..Progress::default() },
-        times: times.chain([(end, None, Timestamp::NONE)]).collect(),
+        active: active.base,
+        active_len: active.len,
+        compaction,
+        times: times.collect(),
         untimed: Some(Vec::new()),
-        lengths: outlines.iter().map(|outline| outline.len).chain([0]).collect(),
+        lengths: outlines.iter().map(|outline| outline.len).collect(),
         epochs: epochs.pairs().to_vec(),
         exact_epochs_from: Some(epochs.exact_from()),
         integrity: Integrity::default(),
@@ -127,11 +138,26 @@ pub(super) fn write(
     Ok((record, imported))
 }
 
+/// Continues where Kafka's cleaner has stopped, or starts over if that is in the active segment.
+fn progress(survey: &Survey, first_dirty: Offset) -> Progress {
+    let is_valid = survey.segments.last().is_some_and(|active| first_dirty <= active.outline.base);
+    let first_dirty = if is_valid { first_dirty } else { Offset::ZERO };
+    let (cleaned, next_horizon) = (first_dirty.max(survey.gaps_before), survey.next_horizon);
+    Progress {
+        first_dirty,
+        next_horizon,
+        cleaned_before: cleaned,
+        removed_before: cleaned,
+        ..Progress::default()
+    }
+}
+
 /// The start of a segment that can be linked. If Kafka starts again, it appends to the active one, and may
 /// truncate down to the high watermark.
-fn linked_part(segment: &Surveyed, is_active: bool, high_watermark: Offset) -> Option<Outline> {
-    let mut outline = segment.outline.clone();
-    if segment.has_gaps || (is_active && outline.len <= ACTIVE_COPIED_MAX) {
+fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> Option<Outline> {
+    let (mut outline, high_watermark) = (segment.outline.clone(), source.high_watermark);
+    // A link is closed, so the cleaner would take an active segment before its time.
+    if segment.has_gaps || (is_active && (source.is_compacted || outline.len <= ACTIVE_COPIED_MAX)) {
         return None;
     }
     // A high watermark of 0 is one that Kafka has not stored yet.
@@ -161,13 +187,20 @@ struct Writer<'a> {
     epochs: &'a Epochs,
     /// Of the segments so far, without their index entries.
     outlines: Vec<Outline>,
+    /// Whether the last one takes appends.
+    has_active: bool,
     linked: u64,
     copied: u64,
 }
 
 impl Writer<'_> {
     /// Links a part of a segment if the file system can, and copies the rest.
-    fn add(&mut self, segment: &Surveyed, linked: Option<Outline>) -> Result<(), ImportError> {
+    fn add(
+        &mut self,
+        segment: &Surveyed,
+        linked: Option<Outline>,
+        is_active: bool,
+    ) -> Result<(), ImportError> {
         let Outline { base, end, len, .. } = segment.outline;
         let path = self.dir.join(file_name(base, LOG_SUFFIX));
         let (mut offset, mut position) = (base, 0);
@@ -181,6 +214,7 @@ impl Writer<'_> {
         if offset < end {
             let copy = self.copy(&SegmentFile { len, ..segment.file.clone() }, position, offset..end)?;
             self.copied += copy.len;
+            self.has_active = is_active;
             self.index(copy)?;
         }
         Ok(())
@@ -190,7 +224,9 @@ impl Writer<'_> {
         let path = self.dir.join(file_name(outline.base, INDEX_SUFFIX));
         let mut index = Index::new(path.clone());
         std::mem::take(&mut outline.entries).into_iter().for_each(|entry| index.push(entry));
-        index.seal(self.disk, outline.len).map_err(ImportError::io("write", &path))?;
+        let written =
+            if self.has_active { index.store(self.disk) } else { index.seal(self.disk, outline.len) };
+        written.map_err(ImportError::io("write", &path))?;
         self.outlines.push(outline);
         Ok(())
     }

@@ -41,6 +41,8 @@ pub(super) struct Survey {
     pub producers: Producers,
     /// The end of the last offsets that are missing.
     pub gaps_before: Offset,
+    /// The earliest time at which Kafka's cleaner would have removed a tombstone or marker.
+    pub next_horizon: Option<Timestamp>,
     pub torn_bytes: u64,
 }
 
@@ -153,6 +155,8 @@ impl Surveyor<'_> {
             let header = batch.header;
             self.skip_to(header.base_offset, Some(header.leader_epoch), survey);
             note(&mut indexed, file.base, (reader.position - batch.len() as u64, &batch), INDEX_INTERVAL);
+            let horizon = header.delete_horizon().filter(|_| header.record_count > 0);
+            survey.next_horizon = survey.next_horizon.into_iter().chain(horizon).min();
             survey.epochs.appended(&header);
             survey.producers.appended(&batch, seen);
             survey.end = header.next_offset();

@@ -78,6 +78,10 @@ fn check(kafka: &Kafka, start: Offset) -> Imported {
         stable
     );
     assert_eq!(imported.last_epoch, expected.last().map(|last| last.header.leader_epoch));
+    if log.is_compacted() {
+        let active = log.segments.read().last().map(|active| active.base);
+        assert!(log.compaction.progress().first_dirty == kafka.bases[2] && active >= Some(kafka.bases[2]));
+    }
     let mut greatest = Timestamp::NONE;
     for Batch { header, .. } in &expected {
         assert_eq!(log.epoch_of(header.last_offset()), Some(header.leader_epoch));
