@@ -317,3 +317,37 @@ fn a_cluster_is_imported_machine_by_machine() {
     assert_eq!(servers[1].stop(), Some(0));
     assert_eq!(values(&records(&servers[0].bootstrap(), TOPIC, 2))[..2], ["old", "prepared"]);
 }
+
+#[test]
+fn a_divergent_replica_truncates_its_links_and_not_the_originals() {
+    let (scratch, kafka) = (Scratch::new(), Kafka::new(&[1, 2, 3]));
+    let log = |runs: [(&str, i32, usize); 2]| {
+        let mut log = Log::default();
+        for (value, epoch) in runs.into_iter().flat_map(|(value, epoch, count)| vec![(value, epoch); count]) {
+            log.append(b"k", value.as_bytes(), None, clock::now());
+            log.segments.last_mut().expect("appended")[12..16].copy_from_slice(&epoch.to_be_bytes());
+        }
+        log
+    };
+    let originals = [1, 2, 3].map(|node| log_dir(&scratch, &format!("kafka{node}"), node));
+    for (dir, tail) in originals.iter().zip([("diverged", 2, 5), ("agreed", 3, 2), ("agreed", 3, 2)]) {
+        kafka.metadata.write(dir, METADATA, 0);
+        log([("common", 1, 2), tail]).write(dir, TOPIC, 0);
+    }
+    originals[1..].iter().for_each(|dir| Log::default().write(dir, OFFSETS, 0));
+    Log::default().write(&originals[2], TRANSACTIONS, 0);
+    let before = contents(&originals);
+    for node in 1..=3 {
+        scratch.ok(&format!("import kafka kafka1 kafka2 kafka3 --broker-id {node} --data-dir new{node}"));
+    }
+    let _servers = combined::form_with(&["new1", "new2", "new3"].map(|name| scratch.path(name)), &[]);
+    let stored = |node: i32| {
+        let dir = scratch.path(&format!("new{node}/broker/{TOPIC}-0"));
+        (0..7)
+            .flat_map(|base| fs::read(dir.join(format!("{base:020}.log"))).unwrap_or_default())
+            .collect::<Vec<_>>()
+    };
+    eventually("broker 1 has the leader's batches", || stored(1) == stored(2));
+    assert!(String::from_utf8_lossy(&stored(1)).contains("agreed"));
+    assert!(contents(&originals) == before);
+}
