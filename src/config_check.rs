@@ -6,7 +6,8 @@ use std::sync::Arc;
 use loggos_broker::BrokerError;
 use loggos_broker::authentication::{Reloadable, Settings};
 use loggos_broker::config::BrokerConfig;
-use loggos_broker::security::authorizer::Policy;
+use loggos_broker::listeners::{ListenerSpec, Protocol};
+use loggos_broker::security::authorizer::{Policy, SuperUsersError};
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
 use loggos_translate::Translation;
@@ -39,8 +40,15 @@ pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Fail
 fn check_broker(options: &ServeOptions) -> Result<(), StartError> {
     let broker = roles::broker_options(options)?;
     let configs = BrokerConfig::from_startup(broker.configs.clone()).map_err(BrokerError::from)?;
-    Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found).map_err(BrokerError::from)?;
+    let policy = Policy::new(&configs.super_users, false).map_err(BrokerError::from)?;
+    let listeners = broker.listeners()?;
+    let is_exposed = |listener: &ListenerSpec| {
+        !listener.listen.ip().is_loopback() || listener.protocol.is_some_and(|one| one != Protocol::Plaintext)
+    };
+    if policy.is_super_user("ANONYMOUS") && listeners.iter().any(is_exposed) {
+        return Err(BrokerError::from(SuperUsersError::Anonymous).into());
+    }
     let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &broker.config_files));
-    Settings::read_all(&reloadable, &broker.listeners()?, true).map_err(BrokerError::from)?;
+    Settings::read_all(&reloadable, &listeners, true).map_err(BrokerError::from)?;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Servers start on `server.properties`, `zoo.cfg` and the variables of Kafka's images, in the shapes in which
-//! people deploy them.
+//! Servers start on `server.properties`, `zoo.cfg` and the variables of Kafka's images, in the shapes in
+//! which people deploy them.
 
 use std::net::SocketAddr;
 
@@ -213,7 +213,9 @@ fn logins_stay_required_and_secrets_stay_hidden() {
     let settings = "listeners=SASL_PLAINTEXT://{a} sasl.enabled.mechanisms=PLAIN ssl.key.password=hunter2 \
                     KAFKA_OPTS=-Djava.security.auth.login.config=jaas.conf";
     let server = node.start_variables("KAFKA_", settings, "--peer-listen 127.0.0.1:0");
-    assert!(node.connect(&server).try_call(9, &MetadataRequest::default()).is_err());
+    let anonymous = node.connect(&server).try_call(9, &MetadataRequest::default());
+    assert!(anonymous.ok().is_none_or(|metadata| metadata.cluster_id.is_none()));
+    eventually("it is refused", || server.log().contains("it has not logged in"));
     for (password, code) in [("hunter2", 0), ("other", 1)] {
         let client = format!(
             "security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=PLAIN\nsasl.username=app\nsasl.password={password}"

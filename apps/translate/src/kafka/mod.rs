@@ -89,7 +89,6 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
     directories(translator);
     let listeners = listeners::translate(translator, file.is_some(), has_broker);
     quorum::translate(translator, roles, id, &listeners);
-    quorum::warn_of_open_registry(translator, &listeners);
     if has_broker {
         logins::translate(translator, &listeners);
     }

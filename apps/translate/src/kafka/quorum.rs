@@ -92,20 +92,6 @@ fn has_access_control(translator: &Translator<'_>, listeners: &Listeners) -> boo
     listeners.is_any_secured() || authorizer.is_some_and(|class| !class.value.is_empty())
 }
 
-/// Kafka's metadata was as open, but on other ports, which a firewall may treat differently.
-pub(super) fn warn_of_open_registry(translator: &mut Translator<'_>, listeners: &Listeners) {
-    let flag = "coordinator-listen";
-    let listen = translator.given(flag).or(translator.translation.option(flag).map(|(_, address)| address));
-    let is_exposed =
-        listen.and_then(|text| text.parse::<SocketAddr>().ok()).is_some_and(|at| !at.ip().is_loopback());
-    let is_protected = translator.given("secure").or(translator.given("coordinator")).is_some();
-    if is_exposed && !is_protected && has_access_control(translator, listeners) {
-        let text = "whoever reaches --coordinator-listen or --peer-listen can change ACLs and users; shield them \
-                    as Kafka's controller or ZooKeeper was, or give --secure";
-        translator.warn(&listeners.origin, text);
-    }
-}
-
 fn voters(setting: &Setting) -> Option<Vec<Voter>> {
     let voter = |item: &str| {
         let (id, address) = match item.split_once('@') {
