@@ -50,7 +50,7 @@ use sources::Sources;
   loggos import kafka /var/lib/kafka --data-dir /var/lib/loggos
 In ZooKeeper mode:
   loggos import kafka /var/lib/kafka /var/lib/zookeeper --data-dir /var/lib/loggos
-A cluster: summarize every machine, copy the files to all brokers, then import on each:
+A cluster: summarize every machine, copy the files to all, then import on each:
   loggos import kafka /var/lib/kafka --summarize $(hostname).summary
   loggos import kafka /var/lib/kafka *.summary --data-dir /var/lib/loggos")]
 pub struct Options {
@@ -87,7 +87,8 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let sources = Sources::read(&options.paths, options.zookeeper_log_dir.as_deref())?;
     if let Some(file) = &options.summarize {
         write_summary(&sources, file)?;
-        let advice = "Copy it to every broker's machine. It holds SCRAM credentials, so keep it private.";
+        let advice =
+            "Copy it to every broker and controller. It holds SCRAM credentials, so keep it private.";
         return Ok(writeln!(terminal::stdout(), "Wrote {}. {advice}", file.display())?);
     }
     let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
