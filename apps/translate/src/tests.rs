@@ -226,7 +226,9 @@ fn only_the_users_that_kafka_knows_log_in() {
     );
     let files = [("server.properties", text.as_str()), ("/j", &jaas)];
     let found = applied(&files, "KAFKA_OPTS=-Xmx1g -Djava.security.auth.login.config=/j");
-    let users = format!("listener.name.in.plain.sasl.jaas.config={PLAIN} \"user_a\"=\"p;}}//\";");
+    let users = format!(
+        "listener.name.in.plain.sasl.jaas.config={PLAIN} \"user_a\"=\"p;}}//\" \"fixed_users_only\"=\"true\";"
+    );
     assert_eq!((found.len(), &found[0], found[4].as_str()), (5, &users, "super.users=User:a"));
     assert!(translated(&files, "KAFKA_OPTS=-Djava.security.auth.login.config=/absent").has_errors());
 }

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use loggos_harness::wire::{Client, text};
+use loggos_harness::wire::{Client, set_password, text};
 use loggos_harness::{DEADLINE, Server, eventually, four_letter, free_address, free_port, loggos_ok};
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, MetadataRequest};
@@ -210,19 +210,22 @@ fn logins_stay_required_and_secrets_stay_hidden() {
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
     node.dir
         .write("jaas.conf", format!("KafkaServer {{\r\n  {module}\r\n  user_app=\"hunter2\";\r\n}};\r\n"));
-    let settings = "listeners=SASL_PLAINTEXT://{a} sasl.enabled.mechanisms=PLAIN ssl.key.password=hunter2 \
+    let settings = "listeners=SASL_PLAINTEXT://{a},PLAINTEXT://{b} sasl.enabled.mechanisms=PLAIN ssl.key.password=hunter2 \
                     KAFKA_OPTS=-Djava.security.auth.login.config=jaas.conf";
     let server = node.start_variables("KAFKA_", settings, "--peer-listen 127.0.0.1:0");
     let anonymous = node.connect(&server).try_call(9, &MetadataRequest::default());
     assert!(anonymous.ok().is_none_or(|metadata| metadata.cluster_id.is_none()));
     eventually("it is refused", || server.log().contains("it has not logged in"));
-    for (password, code) in [("hunter2", 0), ("other", 1)] {
-        let client = format!(
-            "security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=PLAIN\nsasl.username=app\nsasl.password={password}"
-        );
-        node.dir.write("client", client);
+    let log_in = |user: &str, password: &str, code| {
+        let login = format!("sasl.mechanisms=PLAIN\nsasl.username={user}\nsasl.password={password}");
+        node.dir.write("client", format!("security.protocol=SASL_PLAINTEXT\n{login}"));
         node.dir.run(&node.filled("topic list --client-config client --bootstrap {a}"), code, &[]);
-    }
+    };
+    log_in("app", "hunter2", 0);
+    log_in("app", "other", 1);
+    let mut open = Client::try_connect(node.addresses[1], DEADLINE).expect("it listens");
+    assert_eq!(open.call(0, &set_password("scram", "pw")).results[0].error_code, 0);
+    log_in("scram", "pw", 1);
     assert!(!server.log().contains("hunter2"));
 }
 

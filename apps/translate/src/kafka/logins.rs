@@ -34,6 +34,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners) 
     inline_modules(translator, listeners);
     jaas_file(translator, listeners);
     bitnami_users(translator, listeners);
+    exclude_scram_users(translator, listeners);
     if listeners.clients.iter().any(Listener::has_tls) && value(translator, CLIENT_AUTH).is_none() {
         // Here the default is to request a certificate, which would make its subject the user.
         let value = if is_bitnami { "required" } else { "none" }.to_owned();
@@ -218,11 +219,27 @@ fn add_users<'a>(
 ) {
     let key = format!("{}plain.{JAAS}", listener.prefix());
     if value(translator, &key).is_none() {
-        let options: Vec<_> = users
-            .map(|(name, password)| format!("{}={}", jaas::quote(&name), jaas::quote(password)))
-            .collect();
-        let value = format!("{PLAIN_MODULE} required {};", options.join(" "));
-        translator.add(&key, Setting { origin: origin.clone(), value });
+        translator.add(&key, Setting { origin: origin.clone(), value: plain_module(users) });
+    }
+}
+
+fn plain_module<'a>(options: impl Iterator<Item = (String, &'a str)>) -> String {
+    let options: Vec<_> =
+        options.map(|(name, value)| format!("{}={}", jaas::quote(&name), jaas::quote(value))).collect();
+    format!("{PLAIN_MODULE} required {};", options.join(" "))
+}
+
+/// Here PLAIN also admits the SCRAM users, whom Kafka keeps out of a listener without SCRAM.
+fn exclude_scram_users(translator: &mut Translator<'_>, listeners: &Listeners) {
+    for listener in listeners.clients.iter().filter(|listener| listener.has_sasl()) {
+        let enabled = listener_value(translator, listener, ENABLED);
+        if enabled.is_some_and(|names| !names.to_ascii_uppercase().contains("SCRAM"))
+            && let Some(setting) = translator.settings.get_mut(&format!("{}plain.{JAAS}", listener.prefix()))
+            && let Ok(module) = jaas::parse(&setting.value)
+        {
+            let options = module.options.iter().map(|(name, value)| (name.clone(), value.expose()));
+            setting.value = plain_module(options.chain([("fixed_users_only".to_owned(), "true")]));
+        }
     }
 }
 

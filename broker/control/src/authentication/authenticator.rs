@@ -164,6 +164,7 @@ impl Authenticator {
         match self.settings.fixed_users.get(user) {
             Some(fixed) if *fixed == password => Ok(Grant::new(Principal::user(user), Basis::Fixed)),
             Some(_) => Err(Failure::from(SaslError::WrongProof).of(user)),
+            None if self.settings.has_only_fixed_users => Err(Failure::from(SaslError::WrongProof).of(user)),
             None => self.shared.users.check_password(user, password).await,
         }
     }

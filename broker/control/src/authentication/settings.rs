@@ -75,6 +75,8 @@ pub struct Settings {
     pub(super) tls: Option<Tls>,
     pub(super) mapping: MappingRules,
     pub(super) fixed_users: BTreeMap<String, Password>,
+    /// Whether PLAIN refuses the SCRAM users, as in Kafka.
+    pub(super) has_only_fixed_users: bool,
     pub(super) issuer: Option<Issuer>,
 }
 
@@ -168,6 +170,9 @@ impl Settings {
             tls: tls.transpose()?,
             mapping: config.ssl_principal_mapping_rules.parse()?,
             fixed_users: fixed_users(scope.for_mechanism(Mechanism::Plain.name()))?,
+            has_only_fixed_users: jaas_options(scope.for_mechanism(Mechanism::Plain.name()))?
+                .get("fixed_users_only")
+                .is_some_and(|value| !value.expose().eq_ignore_ascii_case("false")),
             issuer: issuer.transpose()?,
         })
     }
