@@ -152,7 +152,7 @@ impl<'a> Migration<'a> {
         Ok(Snapshot { groups, ..snapshot })
     }
 
-    /// Runs the mirror with `once` to the end, or else until a signal or until `is_done`. Prints its progress.
+    /// Runs the mirror, and prints its progress.
     pub async fn mirror(
         &self,
         direction: Direction,

@@ -169,7 +169,7 @@ fn apache_kafka_topics_and_groups_move_and_return() {
 
 #[test]
 fn conflicts_members_and_late_writes_are_failures() {
-    let (here, there) = Server::pair(&[]);
+    let (here, there) = (Server::start(&[]), Server::start(&[]));
     let it = Move::new(here.bootstrap(), &there);
     let (old, new) = (&it.old, &it.new);
     for (cluster, topic, lines) in
