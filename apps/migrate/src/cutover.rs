@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::admin::{ConfigChange, ConfigOwner};
+use loggos_mirror::KEEPS_TIMES;
 use loggos_runtime::instant;
 use tokio::time::{Instant, sleep};
 
@@ -12,14 +13,12 @@ use crate::access::Access;
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
-use crate::model::{Names, OPEN, Phase, Snapshot, Stage};
+use crate::model::{APPEND_OFFSETS, Names, OPEN, Phase, Snapshot, Stage};
 use crate::output::{self, count};
 use crate::side::{IN_FLIGHT, Side};
 use crate::{checks, groups, plan, state};
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
-/// With these, Apache Kafka would replace or reject the times of copied records.
-const WITHHELD: [&str; 2] = ["message.timestamp.type", "message.timestamp.before.max.ms"];
 
 #[derive(Args, Debug)]
 pub struct CutoverOptions {
@@ -72,9 +71,9 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
         plan::left_behind(migration, &survey)
     )?;
     state::store(&migration.new, &migration.old_cluster_id, Stage::Promoted, &verified.target).await?;
-    migration.new.set_append_offsets(&topics, OPEN).await?;
+    migration.new.set_config(&topics, APPEND_OFFSETS, OPEN).await?;
     output::line(format_args!("opened {} in the new cluster", count(topics.len(), "topic")));
-    output::section("stays behind", left_behind);
+    left_behind.print();
     // Nothing fences the old cluster, so a producer may have returned meanwhile.
     let after = migration.survey(Direction::Forward).await?;
     let mut findings = checks::conflicts(&after);
@@ -163,7 +162,8 @@ async fn attempt(
     Ok(Verified { source: last, target })
 }
 
-/// Sets the configs that the mirror has withheld. Any other difference is somebody's choice.
+/// Sets the configs that would have changed the times of copied records.
+/// Any other difference is somebody's choice.
 async fn align_configs(
     to: &Side,
     findings: Vec<Finding>,
@@ -172,7 +172,7 @@ async fn align_configs(
     let (mut withheld, mut chosen) = (Vec::new(), Vec::new());
     for finding in findings {
         match finding {
-            Finding::Config { topic, name, value } if WITHHELD.contains(&name.as_str()) => {
+            Finding::Config { topic, name, value } if KEEPS_TIMES.iter().any(|(key, _)| *key == name) => {
                 withheld.push((ConfigOwner::Topic(topic), [ConfigChange::Set(name, value)]));
             }
             other => chosen.push(other),

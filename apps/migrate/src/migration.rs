@@ -176,7 +176,7 @@ impl<'a> Migration<'a> {
                 ticks.tick().await;
                 let report = latest.borrow().clone();
                 let text = progress(&report, &mut copied);
-                if text != shown && !report.topics.is_empty() {
+                if text != shown && report.topics.values().any(|topic| topic.state != TopicState::Opened) {
                     output::line(&text);
                     shown = text;
                 }

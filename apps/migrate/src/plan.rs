@@ -1,7 +1,9 @@
 //! `plan` and `status`, which write nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use loggos_client::ClientError;
 use loggos_mirror::plan_topic;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::CreateTopicsRequest;
@@ -15,6 +17,7 @@ use crate::model::{Phase, Survey};
 use crate::output::{self, count, joined};
 use crate::{checks, groups};
 
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const VALIDATION_TIMEOUT_MS: i32 = 10_000;
 
 pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
@@ -50,7 +53,7 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
         outcome => blockers.extend(outcome.err()),
     }
     output::section("comes along", comes);
-    output::section("stays behind", left_behind(migration, &survey).await?);
+    left_behind(migration, &survey).await?.print();
     output::section("must end before promote", checks::in_use(&source, false));
     require_none("the move is blocked", blockers)?;
     output::line("nothing blocks the move; next: loggos migrate start");
@@ -128,8 +131,20 @@ async fn validate_creation(migration: &Migration<'_>, survey: &Survey) -> Result
     Ok(refused.collect())
 }
 
-/// Everything that the new cluster will not have, each as a line.
-pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<Vec<String>, MigrateError> {
+/// How the new cluster will differ from the old one.
+pub struct LeftBehind {
+    lines: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl LeftBehind {
+    pub fn print(&self) {
+        output::section("stays behind", &self.lines);
+        output::section("check in the new cluster", &self.warnings);
+    }
+}
+
+pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<LeftBehind, MigrateError> {
     let (old, new) = (&migration.old, &migration.new);
     let mut lines = settings_left_behind(survey);
     let mut name = |what: &str, items: Vec<String>| {
@@ -148,9 +163,9 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<V
     name("groups that are not selected", others.iter().map(|group| group.id.to_string()).collect());
     name("share groups, which Loggos lacks", shared.iter().map(|group| group.id.to_string()).collect());
     let (users, existing, ids, configs) = tokio::join!(
-        old.admin.list_users(),
-        new.admin.list_users(),
-        old.admin.list_transactions(&[]),
+        briefly(old.admin.list_users()),
+        briefly(new.admin.list_users()),
+        briefly(old.admin.list_transactions(&[])),
         old.broker_configs()
     );
     match users {
@@ -168,18 +183,26 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<V
         "broker configs that were set at run time, which new topics don't inherit",
         dynamic.map(|(key, _)| key).collect(),
     );
-    if let Ok(source) = migration.access(old).await {
-        if let Ok(target) = migration.access(new).await {
-            let own = target.without(&source);
-            lines.extend(own.lines().map(|line| format!("only in the new cluster: {line}")));
+    let mut warnings = Vec::new();
+    if let (Ok(source), Ok(target)) = tokio::join!(migration.access(old), migration.access(new)) {
+        let own = target.without(&source);
+        let principals = own.acls.into_iter().map(|acl| acl.entry.principal);
+        let owners: BTreeSet<_> =
+            principals.chain(own.quotas.keys().map(|(entity, _)| entity.to_string())).collect();
+        if !owners.is_empty() {
+            warnings.push(format!("it has ACLs or quotas that the old one lacks, for: {}", joined(owners)));
         }
         if !source.acls.is_empty() && !migration.has_target_config() {
-            lines.push(
-                "the new cluster accepts clients without a login, so it may not enforce the ACLs".to_owned(),
-            );
+            warnings.push("it accepts clients without a login, so it may not enforce the ACLs".to_owned());
         }
     }
-    Ok(lines)
+    Ok(LeftBehind { lines, warnings })
+}
+
+/// Apache Kafka doesn't respond to a request for all users that it denies, which must not delay a cutover.
+async fn briefly<T>(request: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
+    let late = |_| ClientError::Timeout { what: "the response".to_owned(), after: LOOKUP_TIMEOUT };
+    tokio::time::timeout(LOOKUP_TIMEOUT, request).await.map_err(late)?
 }
 
 /// The topics' configs and replicas that the copies lack, with the topics that each concerns.

@@ -1,5 +1,6 @@
 //! `reverse`: the way back to the old cluster.
 
+use loggos_mirror::KEEPS_TIMES;
 use loggos_protocol::ids::TopicName;
 
 use crate::checks;
@@ -75,7 +76,12 @@ async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> 
     }
     require_none(NOT_RETURNED, findings)?;
     require_none(NOT_RETURNED, migration.compare(Direction::Back, &new, &survey.old).await.1)?;
-    state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await
+    state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await?;
+    // Apache Kafka would replace or reject the records' times. The cutover restores these configs.
+    for (name, value) in KEEPS_TIMES {
+        migration.old.set_config(&to_change(&survey.old, topics, name, value), name, value).await?;
+    }
+    Ok(())
 }
 
 async fn finish(
@@ -85,7 +91,7 @@ async fn finish(
 ) -> Result<(), MigrateError> {
     let (old, new) = (&migration.old, &migration.new);
     let mut verified = settle(migration, Direction::Back, topics, options, NOT_RETURNED).await?;
-    new.set_append_offsets(topics, CLOSED).await?;
+    new.set_config(topics, APPEND_OFFSETS, CLOSED).await?;
     output::line(format_args!("closed {} in the new cluster", count(topics.len(), "topic")));
     let closed = migration.snapshot(new, topics).await?;
     let late: Vec<Finding> =
@@ -95,7 +101,7 @@ async fn finish(
         verified = settle(migration, Direction::Back, topics, options, outcome).await?;
     }
     // The mirror has closed them if the old cluster is Loggos too.
-    old.set_append_offsets(&closable(&verified.target, topics), OPEN).await?;
+    old.set_config(&to_change(&verified.target, topics, APPEND_OFFSETS, OPEN), APPEND_OFFSETS, OPEN).await?;
     state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
     match (migration.access(new).await, migration.access(old).await) {
         (Ok(here), Ok(there)) => output::section("stays in the new cluster", here.without(&there).lines()),
@@ -105,10 +111,8 @@ async fn finish(
     Ok(())
 }
 
-/// Those of `topics` that are in Loggos.
-fn closable(snapshot: &Snapshot, topics: &Names) -> Names {
-    let has_config = |name: &&TopicName| {
-        snapshot.topics.get(*name).is_some_and(|topic| topic.config(APPEND_OFFSETS).is_some())
-    };
-    topics.iter().filter(has_config).cloned().collect()
+/// Those of `topics` that have the config, with another value.
+fn to_change(snapshot: &Snapshot, topics: &Names, name: &str, value: &str) -> Names {
+    let current = |topic: &TopicName| snapshot.topics.get(topic)?.config(name);
+    topics.iter().filter(|topic| current(topic).is_some_and(|now| now != value)).cloned().collect()
 }

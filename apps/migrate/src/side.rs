@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::access::{Access, Quotas};
 use crate::error::MigrateError;
-use crate::model::{APPEND_OFFSETS, Names, Offsets, Snapshot, Topic};
+use crate::model::{Names, Offsets, Snapshot, Topic};
 use crate::samples::{Sample, digest};
 
 /// The most requests that wait for their responses.
@@ -173,18 +173,16 @@ impl Side {
         Ok(sample)
     }
 
-    /// Opens or closes Loggos topics, and waits until every broker knows.
-    pub async fn set_append_offsets(&self, topics: &Names, value: &str) -> Result<(), MigrateError> {
-        let change = &[ConfigChange::Set(APPEND_OFFSETS.to_owned(), value.to_owned())];
+    /// Sets a config of topics, and waits until every broker knows.
+    pub async fn set_config(&self, topics: &Names, name: &str, value: &str) -> Result<(), MigrateError> {
+        let change = &[ConfigChange::Set(name.to_owned(), value.to_owned())];
         let alter = |topic: &TopicName| {
             let owner = ConfigOwner::Topic(topic.clone());
             async move { self.retrying(|| self.admin.alter_configs(&owner, change)).await }
         };
         stream::iter(topics).map(alter).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
         let has_value = |configs: Vec<ConfigValue>| {
-            configs
-                .iter()
-                .any(|config| config.name == APPEND_OFFSETS && config.value.as_deref() == Some(value))
+            configs.iter().any(|config| config.name == name && config.value.as_deref() == Some(value))
         };
         self.retrying(|| async {
             for described in
@@ -192,7 +190,7 @@ impl Side {
             {
                 for configs in described?.into_values() {
                     if !has_value(configs?) {
-                        let what = format!("every broker to apply {APPEND_OFFSETS}={value}");
+                        let what = format!("every broker to apply {name}={value}");
                         return Err(ClientError::Timeout { what, after: RETRY_TIMEOUT });
                     }
                 }

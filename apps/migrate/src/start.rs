@@ -25,7 +25,7 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
         output::line("all topics are promoted");
         return Ok(());
     }
-    output::section("stays behind", plan::left_behind(migration, &survey).await?);
+    plan::left_behind(migration, &survey).await?.print();
     output::section("needs attention; the other topics are copied", conflicts);
     let mut seen = Access::default();
     require_none("nothing was copied", Vec::from_iter(migration.copy_access(&mut seen).await.err()))?;

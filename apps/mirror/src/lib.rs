@@ -53,7 +53,9 @@ pub use self::origin::ORIGINS_GROUP;
 pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;
 pub use self::report::{PartitionReport, Report, TopicReport, TopicState};
-pub use self::settings::{APPEND_OFFSETS, ASSIGNED, GIVEN, TopicPlan, config_differences, plan_topic};
+pub use self::settings::{
+    APPEND_OFFSETS, ASSIGNED, GIVEN, KEEPS_TIMES, TopicPlan, config_differences, plan_topic,
+};
 pub use self::shape::GAP_HEADER;
 use self::spec::Source;
 pub use self::spec::Spec;

@@ -18,7 +18,7 @@ const TIME_AFTER: &str = "message.timestamp.after.max.ms";
 /// What Kafka before 3.6 has instead of the two above.
 const TIME_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 /// The values with which any target keeps the times of old records.
-const KEEPS_TIMES: [(&str, &str); 2] =
+pub const KEEPS_TIMES: [(&str, &str); 2] =
     [("message.timestamp.type", "CreateTime"), (TIME_BEFORE, "9223372036854775807")];
 
 /// A topic's copy, as it should be.
