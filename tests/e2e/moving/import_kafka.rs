@@ -321,10 +321,11 @@ fn a_cluster_is_imported_machine_by_machine() {
 #[test]
 fn a_divergent_replica_truncates_its_links_and_not_the_originals() {
     let (scratch, kafka) = (Scratch::new(), Kafka::new(&[1, 2, 3]));
+    let now = clock::now();
     let log = |runs: [(&str, i32, usize); 2]| {
         let mut log = Log::default();
         for (value, epoch) in runs.into_iter().flat_map(|(value, epoch, count)| vec![(value, epoch); count]) {
-            log.append(b"k", value.as_bytes(), None, clock::now());
+            log.append(b"k", value.as_bytes(), None, now);
             log.segments.last_mut().expect("appended")[12..16].copy_from_slice(&epoch.to_be_bytes());
         }
         log

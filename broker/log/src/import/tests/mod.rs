@@ -133,7 +133,8 @@ fn a_log_reads_the_same_from_indexes_and_from_a_scan() {
         }
         let imported = check(&kafka, start);
         assert!(
-            imported.linked_bytes > 0 && (imported.copied_bytes > 0) == matches!(seed % 6, 2 | 5),
+            (imported.linked_bytes > 0) == (seed % 6 < 5)
+                && (imported.copied_bytes > 0) == matches!(seed % 6, 2 | 5),
             "{seed}"
         );
     }
