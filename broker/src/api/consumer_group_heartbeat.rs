@@ -14,10 +14,12 @@ use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGr
 use super::guard::{Check, Denial, Verdict};
 use super::{RequestContext, names};
 use crate::group::assignor::PartitionSet;
+use crate::group::consumer::state::whole_name_regex;
 use crate::group::event::{
     ConsumerHeartbeat, Event, HeartbeatReply, JOINING, LEAVING_STATIC, Rejection, Reply, TopicFilter,
 };
 use crate::group::ownership::table::Groups;
+use crate::offsets_topic;
 use crate::security::Enforcement;
 
 /// The first version whose members generate their own ids.
@@ -44,9 +46,9 @@ pub(super) async fn handle(
     if let Err(message) = check(&request, context.version()) {
         return failure((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
-    // The broker assigns only topics that exist.
-    for topic in request.subscribed_topic_names.iter().flatten() {
-        context.offsets_topic.create_if_named(topic.as_str()).await;
+    if subscribes_to_offsets_topic(context, &request) {
+        // The broker assigns only topics that exist.
+        context.offsets_topic.create_if_named(offsets_topic::TOPIC).await;
     }
     let heartbeat = heartbeat(request, context);
     match context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await {
@@ -144,6 +146,14 @@ fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -
         client_host,
         at: Groups::now(),
     }
+}
+
+fn subscribes_to_offsets_topic(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> bool {
+    use offsets_topic::TOPIC;
+    let matches = |pattern: &str| whole_name_regex(pattern).is_ok_and(|regex| regex.is_match(TOPIC));
+    request.subscribed_topic_names.iter().flatten().any(|topic| topic.as_str() == TOPIC)
+        || (request.subscribed_topic_regex.as_deref().is_some_and(matches)
+            && context.access.allows(Describe, Resource::topic(TOPIC)))
 }
 
 fn failure((code, message): Rejection) -> ConsumerGroupHeartbeatResponse {

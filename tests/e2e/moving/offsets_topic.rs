@@ -173,6 +173,22 @@ fn the_members_of_both_group_protocols_are_shown_with_their_partitions() {
     }
 }
 
+#[test]
+fn a_pattern_that_the_broker_resolves_finds_it() {
+    let server = Server::start(&[]);
+    let consumer: BaseConsumer = ClientConfig::new()
+        .set("bootstrap.servers", server.bootstrap())
+        .set("group.protocol", "consumer")
+        .set("group.id", "monitor")
+        .create()
+        .expect("a consumer");
+    consumer.subscribe(&["^__consumer.*"]).expect("subscribed");
+    eventually("it is assigned", || {
+        let _ = consumer.poll(std::time::Duration::from_millis(20));
+        consumer.assignment().expect("an assignment").find_partition(TOPIC, 0).is_some()
+    });
+}
+
 /// Commits through all coordinators, before and after the topic's leader is lost.
 fn survives_its_leader(mut servers: Vec<Server>) {
     eventually("three brokers are registered", || {
