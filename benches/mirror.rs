@@ -3,7 +3,7 @@
 //! with their ranges.
 //!
 //! `cargo bench -p loggos-benches --bench mirror -- --runs 3`, or ten gigabytes: `-- loggos --runs 1
-//! --records 10000000`
+//! --records 10000000`, or a compressed topic: `-- loggos --codec zstd`
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,6 +38,9 @@ struct Options {
     /// Partitions of the topic
     #[arg(long, default_value_t = 6)]
     partitions: i32,
+    /// Fill the topic with text in this codec, instead of random bytes
+    #[arg(long, value_parser = ["gzip", "snappy", "lz4", "zstd"])]
+    codec: Option<String>,
     /// Where MirrorMaker's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
@@ -122,7 +125,10 @@ fn measure(who: Who, options: &Options, figures: &mut Figures) -> Result<(), Str
         linger_ms: 5,
     };
     load::create_topic(&from.bootstrap, &shape)?;
-    let produced = load::produce(&from.bootstrap, &shape, options.records)?;
+    let produced = match &options.codec {
+        Some(codec) => load::produce_compressed(&from.bootstrap, &shape, options.records, codec)?,
+        None => load::produce(&from.bootstrap, &shape, options.records)?,
+    };
     let dir = tempfile::TempDir::with_prefix("loggos-mirror-").map_err(failed)?;
     let served = [&from, &to].map(|broker| kernel::cpu_time(broker.pid()));
     let began = Instant::now();

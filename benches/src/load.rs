@@ -104,6 +104,10 @@ impl ProducerContext for Acknowledge {
 }
 
 fn producer(bootstrap: &str, shape: &Shape, timed: bool) -> KafkaResult<BaseProducer<Acknowledge>> {
+    producer_config(bootstrap, shape).create_with_context(Acknowledge::new(timed))
+}
+
+fn producer_config(bootstrap: &str, shape: &Shape) -> ClientConfig {
     ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
         .set("acks", "all")
@@ -112,7 +116,16 @@ fn producer(bootstrap: &str, shape: &Shape, timed: bool) -> KafkaResult<BaseProd
         .set("queue.buffering.max.messages", "200000")
         .set("queue.buffering.max.kbytes", "262144")
         .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
-        .create_with_context(Acknowledge::new(timed))
+        .clone()
+}
+
+/// Lines of JSON that compress about fourfold. There are more than a batch holds, so none repeats in one.
+fn texts(bytes: usize) -> Vec<Vec<u8>> {
+    let event = || {
+        let (user, item, cents): (u16, u16, u16) = rand::random();
+        format!(r#"{{"user":{user},"item":"sku-{item}","cents":{cents},"state":"paid"}}"#).into_bytes()
+    };
+    (0..16_381).map(|_| std::iter::repeat_with(event).flatten().take(bytes).collect()).collect()
 }
 
 fn payloads(bytes: usize) -> Vec<Vec<u8>> {
@@ -144,10 +157,30 @@ fn flush(producer: &BaseProducer<Acknowledge>) {
 /// Sends `count` records as fast as possible, and returns the time until the last is acknowledged.
 pub fn produce(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, String> {
     let producer = producer(bootstrap, shape, false).map_err(|error| error.to_string())?;
-    let payloads = payloads(shape.record_bytes);
+    send_all(producer, shape, &payloads(shape.record_bytes), count)
+}
+
+/// As [`produce`], with text that the producer compresses with `codec`.
+pub fn produce_compressed(
+    bootstrap: &str,
+    shape: &Shape,
+    count: u64,
+    codec: &str,
+) -> Result<Duration, String> {
+    let mut config = producer_config(bootstrap, shape);
+    let producer = config.set("compression.type", codec).create_with_context(Acknowledge::new(false));
+    send_all(producer.map_err(|error| error.to_string())?, shape, &texts(shape.record_bytes), count)
+}
+
+fn send_all(
+    producer: BaseProducer<Acknowledge>,
+    shape: &Shape,
+    payloads: &[Vec<u8>],
+    count: u64,
+) -> Result<Duration, String> {
     let began = Instant::now();
     for number in 0..count {
-        let payload = &payloads[(number % 64) as usize];
+        let payload = &payloads[number as usize % payloads.len()];
         let mut record = BaseRecord::<(), _, _>::with_opaque_to(&shape.topic, Box::new(began))
             .partition((number % shape.partitions as u64) as i32)
             .payload(payload);

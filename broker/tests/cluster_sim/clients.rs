@@ -1,4 +1,4 @@
-//! Plain, idempotent and transactional producers, and consumers that read from any replica.
+//! Plain, idempotent and transactional producers, mirrors, and consumers that read from any replica.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,12 +27,15 @@ enum Kind {
     Plain,
     Idempotent,
     Transactional,
+    /// Gives its offsets, and leaves some without a record.
+    Mirror,
 }
 
 /// A producer of one partition.
 pub struct Producer {
     partition: PartitionId,
     kind: Kind,
+    /// For a mirror, its next offset.
     sequence: i32,
     /// Whether its open transaction has records.
     has_records: bool,
@@ -61,9 +64,10 @@ pub struct Attempt {
 impl Producer {
     /// In a compacted topic a record that was never acknowledged could hide one that was, so there all
     /// producers retry.
-    pub fn all(is_compacted: bool) -> Vec<Self> {
-        let kinds = [Kind::Idempotent, Kind::Transactional, Kind::Plain];
+    pub fn all(is_compacted: bool, is_copy: bool) -> Vec<Self> {
+        let kinds = [Kind::Idempotent, Kind::Transactional, Kind::Plain, Kind::Mirror];
         let kinds = kinds.into_iter().filter(|kind| !is_compacted || *kind != Kind::Plain);
+        let kinds = kinds.filter(|kind| is_copy == (*kind == Kind::Mirror));
         let of = |kind, partition| Self {
             partition,
             kind,
@@ -180,7 +184,7 @@ impl World {
             base_sequence: Sequence::new(producer.sequence),
         };
         let mut builder = BatchBuilder::new(BatchOptions {
-            producer: (producer.kind != Kind::Plain).then_some(numbered),
+            producer: (!matches!(producer.kind, Kind::Plain | Kind::Mirror)).then_some(numbered),
             transactional: transaction.is_some(),
             ..BatchOptions::default()
         });
@@ -196,7 +200,23 @@ impl World {
             Acks::All
         };
         producer.has_records = transaction.is_some();
-        producer.queue.push_back(request(builder.build(), acks));
+        let mut batch = builder.build();
+        if producer.kind == Kind::Mirror {
+            let (offset, gap) =
+                (Offset::new(numbered.base_sequence.raw().into()), self.rng.random_range(0..3));
+            batch.header.last_offset_delta += gap;
+            batch.seal();
+            if self.rng.random_bool(0.3) {
+                batch = Batch::placeholder(offset, gap, LeaderEpoch::NONE);
+            }
+            batch.header.give_offset(offset);
+            producer.sequence = batch.header.next_offset().raw() as i32;
+        }
+        let is_padding = batch.header.record_count == 0;
+        producer.queue.push_back(request(batch, acks));
+        if is_padding {
+            self.count("padded");
+        }
     }
 
     fn send_queued(&mut self, at: usize, leader: Address) {
@@ -210,6 +230,16 @@ impl World {
         let partition = self.running[&leader.broker].partition(producer.partition).unwrap();
         for (position, request) in producer.queue.iter_mut().enumerate() {
             if request.attempt.is_some() || request.is_done {
+                continue;
+            }
+            // A mirror resumes at the target's end, and trusts what is below the high watermark.
+            let header = request.batch.header;
+            if producer.kind == Kind::Mirror && header.base_offset < partition.log().log_end() {
+                if partition.high_watermark() < header.next_offset() {
+                    return;
+                }
+                request.is_done = true;
+                self.histories.get_mut(&producer.partition).unwrap().found(&request.batch, self.now);
                 continue;
             }
             let appended = match Marker::of(&request.batch) {

@@ -40,6 +40,8 @@ use world::{Counts, World};
 const SEEDS: u64 = 80;
 /// Seeds that have found bugs. `make test` runs them too.
 const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316, 32499, 39139];
+/// From this seed on, the topic is a mirror's copy. `make test` runs a few of them.
+const COPY_SEEDS: Range<u64> = 1 << 32..(1 << 32) + 12;
 /// A deliberate bug that so many seeds of its scenario don't find counts as missed.
 const BUG_SEEDS: usize = 400;
 
@@ -101,7 +103,7 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    for seed in seeds().chain(FOUND.iter().copied()).filter(is_chosen) {
+    for seed in seeds().chain(FOUND.iter().copied()).chain(COPY_SEEDS).filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {
             Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
             Err(_) => {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use loggos_broker::partition::{Acks, Partition};
-use loggos_protocol::batch::{Record, records};
+use loggos_protocol::batch::{Batch, Record, records};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
 
 use crate::clients::{Attempt, Consumed, Producer, Request, consume};
@@ -62,6 +62,15 @@ impl History {
             "two records at offset {offset}"
         );
         known
+    }
+
+    /// A mirror has found its batch committed, which counts like an acknowledgement.
+    pub fn found(&mut self, batch: &Batch, now: i64) {
+        for record in records(batch).unwrap() {
+            self.note(&record.unwrap()).is_acknowledged = true;
+        }
+        (self.acknowledged_end, self.acknowledged_at) =
+            (self.acknowledged_end.max(batch.header.next_offset()), now);
     }
 
     fn is_visible(&self, record: &Committed) -> bool {

@@ -32,6 +32,7 @@ pub const EXPECTED: &[&str] = &[
     "acknowledged without a quorum",
     "aborted",
     "compacted",
+    "padded",
     "directory replaced",
     "directory returned",
     "elected from the ELR",
@@ -121,7 +122,9 @@ impl World {
         let brokers: Vec<BrokerId> = (1..=count).map(BrokerId::new).collect();
         let assignment = |first| brokers.iter().copied().cycle().skip(first).take(factor).collect();
         let is_compacted = rng.random_bool(0.5);
-        let configs = topic_configs(min_in_sync, is_compacted, bug);
+        let mut configs = topic_configs(min_in_sync, is_compacted, bug);
+        let is_copy = seed >= crate::COPY_SEEDS.start;
+        configs.extend(is_copy.then(|| ("loggos.append.offsets".to_owned(), "given".to_owned())));
         let mut world = Self {
             registry: Registry::new((0..PARTITIONS.len()).map(assignment).collect(), configs, bug),
             directories: brokers
@@ -134,7 +137,7 @@ impl World {
                 brokers[rng.random_range(0..brokers.len())],
                 scenario == Scenario::Storm && rng.random(),
             ),
-            producers: Producer::all(is_compacted),
+            producers: Producer::all(is_compacted, is_copy),
             histories: PARTITIONS.map(|id| (id, History::default())).into(),
             rng,
             now: 0,

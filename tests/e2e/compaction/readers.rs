@@ -70,7 +70,7 @@ fn a_mirror_crosses_gaps_of_billions_of_offsets() {
     use loggos_client::{Message, Producer, ProducerConfig};
     let (server, target) = (Server::start(&EAGER), Server::start(&EAGER));
     let (from, to) = (server.bootstrap(), target.bootstrap());
-    // The small limit makes the producer split its batches.
+    // A copy takes batches beyond its limit.
     let configs = [COMPACT[0], COMPACT[1], ("loggos.append.offsets", "given"), ("max.message.bytes", "150")];
     create(&server, &configs);
     let last = tokio::runtime::Runtime::new().expect("a runtime").block_on(async {

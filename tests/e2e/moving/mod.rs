@@ -5,6 +5,7 @@ mod foreign_data;
 mod import_kafka;
 mod import_real_kafka;
 mod migrate;
+mod mirror;
 mod zookeeper;
 
 mod compat;

@@ -1,6 +1,6 @@
 //! Our own commands on a topic with markers, aborted records and an open transaction.
 
-use loggos_harness::{STEADY, Server};
+use loggos_harness::{STEADY, Server, eventually};
 
 use super::producer::*;
 use crate::support::load::visible;
@@ -32,17 +32,23 @@ fn consume_obeys_the_isolation_level_and_dump_log_names_markers() {
 #[test]
 fn mirror_and_load_copy_committed_records_and_resume_after_a_marker() {
     let (source, target, dir) = (server_with_history(), Server::start(&STEADY), Scratch::new());
-    let copy = |expected: &[&str]| {
-        dir.ok(&format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap()));
-        let mut mirrored = consume(&target, TOPIC);
-        mirrored.retain(|line| !line.is_empty());
-        assert_eq!(mirrored, expected);
+    let once = format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap());
+    let load = |expected: &[&str]| {
         dir.ok(&format!("load in --to lake --format jsonl --bootstrap {}", source.bootstrap()));
         let files = visible(&dir.path("lake"), "jsonl");
         let loaded: String = files.iter().map(|file| std::fs::read_to_string(file).expect("text")).collect();
         assert!(loaded.lines().count() == expected.len() && !loaded.contains("aborted"), "{loaded}");
     };
-    copy(&COMMITTED);
+    let copy = |expected: &[&str]| {
+        dir.ok(&once);
+        assert_eq!(consume(&target, TOPIC), expected);
+        load(expected);
+    };
+    let held = dir.start(&once);
+    eventually("the mirror waits", || held.log().contains("open transaction"));
+    held.signal(rustix::process::Signal::TERM);
+    held.ends(1, &["stopped before the end"]);
+    load(&COMMITTED);
     let mut producer = Producer::new(&source, "p");
     await_stable_offset(&source, 16);
     copy(&COMMITTED);

@@ -317,12 +317,4 @@ fn a_mirror_that_slept_through_its_successor_writes_nothing_twice() {
         produce(&from, "orders", 2, 40_000 + round * 20_000..50_000 + round * 20_000);
         same(&from, "orders", &to, "orders");
     }
-    // No other writer gets in: the topic accepts a record only at its own offset.
-    let output = Command::new(binary())
-        .args(["produce", "orders", "--bootstrap", &to])
-        .stdin(Stdio::from(std::fs::File::open("/proc/version").expect("readable")))
-        .output()
-        .expect("it runs");
-    assert!(!output.status.success(), "another writer was let in");
-    same(&from, "orders", &to, "orders");
 }

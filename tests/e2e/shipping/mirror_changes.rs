@@ -60,7 +60,7 @@ fn a_topic_that_was_recreated_between_runs_is_replaced_only_on_request() {
 }
 
 #[tokio::test]
-async fn retention_on_either_side_stops_nothing_and_a_loss_is_logged() {
+async fn retention_on_either_side_stops_nothing_and_a_loss_is_reported() {
     let (source, target, dir) = (Server::start(&STEADY), Server::start(&STEADY), Scratch::new());
     let (from, to) = (source.bootstrap(), target.bootstrap());
     let (orders, once) =
@@ -76,7 +76,7 @@ async fn retention_on_either_side_stops_nothing_and_a_loss_is_logged() {
     dir.ok(&once);
     dir.produce(&orders, "lost\nb");
     delete_before(&from, 2).await;
-    dir.run(&once, 0, &["before they were mirrored"]);
+    dir.run(&once, 1, &["before they were mirrored"]);
     let copy = &records(&to, "orders", 1)[0];
     assert_eq!((copy["offset"].as_i64(), copy["value"].as_str()), (Some(2), Some("b")));
 }

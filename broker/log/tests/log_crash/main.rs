@@ -9,6 +9,7 @@
 
 mod bypass;
 mod compaction;
+mod copies;
 mod corruption;
 
 use std::path::Path;
