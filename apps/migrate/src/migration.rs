@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
 use futures::{StreamExt, stream};
+use loggos_client::ClientError;
 use loggos_mirror::{Report, Selection, Spec, TopicState, whole};
 use loggos_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
@@ -237,6 +238,12 @@ impl<'a> Migration<'a> {
                             let at =
                                 samples::first_difference((&here, &there), copy.start, is_last, tolerance);
                             (here.len(), at.map(|at| Finding::Differs(partition.clone(), at)))
+                        }
+                        // The sample was deleted since the snapshot.
+                        Err(ClientError::OffsetOutOfRange { offset, log_start, .. })
+                            if offset < log_start =>
+                        {
+                            (0, None)
                         }
                         Err(error) => (0, Some(Finding::Unreadable(name.clone(), error.to_string()))),
                     }
