@@ -252,11 +252,10 @@ impl Drain<'_> {
             let records = self.manifest.pending_records();
             held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         }
-        // Without an earlier file, no deleted key can have been loaded.
         let next = self.manifest.next();
-        let is_first = spans.iter().all(|span| span.first >= next);
-        let since = if is_first { Some(self.job.started) } else { self.manifest.unloaded_since };
-        self.tombstones = self.job.tombstone_ms.map(|ms| Tombstones::new(ms, next, since));
+        let since = self.manifest.unloaded_since;
+        let is_empty = spans.iter().all(|span| span.first >= next);
+        self.tombstones = self.job.tombstone_ms.map(|ms| Tombstones::new(ms, next, since, is_empty));
         match recovery.repeat {
             Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice)).await,
             None => Ok(Ok(())),
@@ -315,6 +314,7 @@ impl Drain<'_> {
             self.loaded.missed_deletions = true;
             tracing::error!(partition = %self.tp, offset = %position, "{MISSED_DELETIONS}");
         }
+        tombstones.read(position, sent, !fetched.batches.is_empty());
         tombstones.advance(fetched.next, (fetched.high_watermark, sent));
     }
 

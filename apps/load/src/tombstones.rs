@@ -9,6 +9,8 @@ use loggos_protocol::ids::{Offset, Timestamp};
 #[derive(Clone, Copy, Debug)]
 pub struct Tombstones {
     retention_ms: i64,
+    /// No record is loaded yet, so none can outlast its tombstone.
+    is_empty: bool,
     /// A time at which the partition ended at an offset that has been fetched since.
     fetched: Option<(Offset, Timestamp)>,
     /// A later such pair, whose offset has not.
@@ -17,15 +19,23 @@ pub struct Tombstones {
 
 impl Tombstones {
     /// All records from `position` on were written after `since`, if that is known.
-    pub fn new(retention_ms: i64, position: Offset, since: Option<Timestamp>) -> Self {
-        Self { retention_ms, fetched: since.map(|since| (position, since)), ahead: None }
+    pub fn new(retention_ms: i64, position: Offset, since: Option<Timestamp>, is_empty: bool) -> Self {
+        Self { retention_ms, is_empty, fetched: since.map(|since| (position, since)), ahead: None }
     }
 
     /// Whether a gap that is found `now` can have held a tombstone. `first` is a record's time there, which
     /// stands in for what manifests of version 0.1.0 don't say.
     pub fn may_have_expired(&self, first: Timestamp, now: Timestamp) -> bool {
         let since = self.fetched.map_or(first, |(_, since)| since);
-        now.raw().saturating_sub(since.raw()) >= self.retention_ms
+        !self.is_empty && now.raw().saturating_sub(since.raw()) >= self.retention_ms
+    }
+
+    /// Notes a fetch at `position`. The tombstones of the first records can't expire sooner than a retention
+    /// after it.
+    pub fn read(&mut self, position: Offset, sent: Timestamp, has_records: bool) {
+        if self.is_empty {
+            (self.fetched, self.is_empty) = (Some((position, sent)), !has_records);
+        }
     }
 
     /// Notes that all before `position` is fetched, and that the partition ended at `end` at some time.
@@ -59,7 +69,9 @@ mod tests {
     #[test]
     fn time_counts_from_the_last_end_that_was_reached() {
         let (offset, time) = (Offset::new, Timestamp::new);
-        let mut watch = Tombstones::new(100, offset(0), Some(time(0)));
+        let mut watch = Tombstones::new(100, offset(0), None, true);
+        assert!(!watch.may_have_expired(time(0), time(500)));
+        watch.read(offset(0), time(0), true);
         watch.advance(offset(5), (offset(10), time(50)));
         assert!(watch.may_have_expired(time(99), time(100)) && !watch.may_have_expired(time(0), time(99)));
         watch.advance(offset(12), (offset(20), time(90)));
