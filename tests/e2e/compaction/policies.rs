@@ -55,12 +55,12 @@ fn a_pass_that_fills_the_disk_is_reported_and_retried() {
         write(&server, &format!("{key}={}", "x".repeat(500_000)));
     }
     // Space for a checkpoint and for a part of the cleaned segment.
-    let ballast = image.path().join("ballast");
-    std::fs::write(&ballast, vec![1; 600_000]).expect("space");
+    let reserve = image.path().join("reserve");
+    std::fs::write(&reserve, vec![1; 600_000]).expect("space");
     alter(&server, TOPIC, &[("segment.bytes", "1000")]);
     write(&server, "last=1");
     image.fill();
-    std::fs::remove_file(ballast).expect("removable");
+    std::fs::remove_file(reserve).expect("removable");
     alter(&server, TOPIC, &COMPACT);
     wait_until("describe shows it", || {
         cli(&server, "topic describe table").contains("failed: no space left")
