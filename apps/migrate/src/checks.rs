@@ -1,7 +1,7 @@
 //! The conditions for opening a topic, on snapshots of both clusters. Pure.
 
 use loggos_client::group_admin::CommittedOffsets;
-use loggos_mirror::{config_differences, plan_topic};
+use loggos_mirror::{config_differences, is_safer, plan_topic};
 use loggos_protocol::ids::{GroupId, Offset, TopicName};
 
 use crate::finding::Finding;
@@ -129,8 +129,10 @@ pub fn differences(source: &Snapshot, target: &Snapshot) -> Vec<Finding> {
         let Some(copy) = target.topics.get(name) else { continue };
         findings.extend(shape(name, original, copy));
         let plan = plan_topic(&original.configs, original.replicas, copy.replicas);
-        let configs = config_differences(&plan, &copy.configs).into_iter();
-        findings.extend(configs.map(|(key, value)| Finding::Config {
+        let mut configs = config_differences(&plan, &copy.configs);
+        // A return from a smaller cluster must not weaken the original.
+        configs.retain(|key, planned| !copy.config(key).is_some_and(|value| is_safer(key, value, planned)));
+        findings.extend(configs.into_iter().map(|(key, value)| Finding::Config {
             topic: name.clone(),
             name: key,
             value,

@@ -36,6 +36,10 @@ impl Topic {
         self.config(APPEND_OFFSETS) == Some(CLOSED)
     }
 
+    pub fn is_compacted(&self) -> bool {
+        self.config("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+    }
+
     pub fn ends(&self) -> BTreeMap<TopicPartition, Offset> {
         self.partitions.iter().map(|(partition, offsets)| (partition.clone(), offsets.end)).collect()
     }

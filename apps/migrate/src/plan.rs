@@ -27,7 +27,11 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
     }
     let rows = survey.old.topics.iter().map(|(name, topic)| {
         let copy = survey.new.topics.get(name);
-        let replicas = copy.map_or(topic.replicas.min(survey.new.brokers), |copy| copy.replicas);
+        let replicas = match copy {
+            Some(copy) => copy.replicas.to_string(),
+            None if topic.replicas == 1 && survey.new.brokers > 1 => "default".to_owned(),
+            None => topic.replicas.min(survey.new.brokers).to_string(),
+        };
         let phase = survey.phase(name);
         let lag = if phase.awaits_promotion() { topic.lag(copy).to_string() } else { "-".to_owned() };
         let replicas = format!("{} -> {replicas}", topic.replicas);

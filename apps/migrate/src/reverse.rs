@@ -1,6 +1,6 @@
 //! `reverse`: the way back to the old cluster.
 
-use loggos_mirror::KEEPS_TIMES;
+use loggos_mirror::{GAP_HEADER, KEEPS_TIMES};
 use loggos_protocol::ids::TopicName;
 
 use crate::checks;
@@ -8,7 +8,7 @@ use crate::cutover::{CutoverOptions, settle};
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
-use crate::model::{APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, Snapshot, Stage, Survey};
+use crate::model::{APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, Snapshot, Stage, Survey, Topic};
 use crate::output::{self, count};
 use crate::state::{self, Lease};
 
@@ -103,6 +103,11 @@ async fn finish(
     // The mirror has closed them if the old cluster is Loggos too.
     old.set_config(&to_change(&verified.target, topics, APPEND_OFFSETS, OPEN), APPEND_OFFSETS, OPEN).await?;
     state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
+    let has_fillers = |topic: &Topic| topic.config(APPEND_OFFSETS).is_none() && topic.is_compacted();
+    output::section(
+        &format!("where compaction came before the copy, these have tombstones with the key {GAP_HEADER}"),
+        verified.target.topics.iter().filter(|(_, topic)| has_fillers(topic)).map(|(name, _)| name),
+    );
     match (migration.access(new).await, migration.access(old).await) {
         (Ok(here), Ok(there)) => output::section("stays in the new cluster", here.without(&there).lines()),
         (Err(finding), _) | (_, Err(finding)) => output::line(finding),

@@ -69,7 +69,7 @@ impl Tolerance {
         let limit = |name| copy.config(name)?.parse::<i64>().ok().filter(|limit| *limit >= 0);
         let by_time = limit("retention.ms").map(|ms| now_ms.saturating_sub(ms));
         Self {
-            is_compacted: copy.config("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
+            is_compacted: copy.is_compacted(),
             has_own_times: copy.config("message.timestamp.type") == Some("LogAppendTime"),
             expired: limit("retention.bytes").map(|_| i64::MAX).or(by_time),
         }

@@ -54,7 +54,7 @@ pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;
 pub use self::report::{PartitionReport, Report, TopicReport, TopicState};
 pub use self::settings::{
-    APPEND_OFFSETS, ASSIGNED, GIVEN, KEEPS_TIMES, TopicPlan, config_differences, plan_topic,
+    APPEND_OFFSETS, ASSIGNED, GIVEN, KEEPS_TIMES, TopicPlan, config_differences, is_safer, plan_topic,
 };
 pub use self::shape::GAP_HEADER;
 use self::spec::Source;

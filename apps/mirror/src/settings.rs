@@ -86,6 +86,11 @@ fn default_of(name: &str) -> Option<&'static str> {
     loggos_config::topic_key(name)?.default
 }
 
+/// Whether `value` of the config `name` waits for more replicas than `other`.
+pub fn is_safer(name: &str, value: &str, other: &str) -> bool {
+    name == MIN_ISR && value.parse::<u32>().ok() > other.parse().ok()
+}
+
 /// Whether `value` of the config `name` removes records that `other` keeps.
 fn keeps_less(name: &str, value: &str, other: &str) -> bool {
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
@@ -131,7 +136,9 @@ impl TopicPlan {
         for ConfigValue { name, value, is_own, .. } in target {
             let (Some(planned), Some(value)) = (changes.get(name), value.as_deref()) else { continue };
             let earlier = before.and_then(|before| before.get(name).map(String::as_str).or(default_of(name)));
-            if earlier != Some(value) && (*is_own || keeps_less(name, planned, value)) {
+            if earlier != Some(value)
+                && (*is_own || keeps_less(name, planned, value) || is_safer(name, value, planned))
+            {
                 changes.remove(name);
             }
         }
