@@ -20,6 +20,9 @@ use crate::{Log, LogError, Writer};
 pub(super) const SNAPSHOT_SUFFIX: &str = ".producers";
 pub(super) const ABORTED_SUFFIX: &str = ".aborted";
 
+/// What a checkpoint records of a log's producers: their inline form, or a snapshot.
+type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
+
 /// A log's files as of the running checkpoint, or else the last one.
 #[derive(Default)]
 pub(super) struct ProducerFiles {
@@ -44,11 +47,7 @@ impl ProducerFiles {
         FileId { number: self.last_number, crc: crc32fast::hash(content) }
     }
 
-    /// What a checkpoint records of `producers`: their inline form, or a snapshot.
-    pub(super) fn record(
-        &mut self,
-        producers: &mut Producers,
-    ) -> (Vec<(ProducerId, InlineProducer)>, Option<FileId>) {
+    pub(super) fn record(&mut self, producers: &mut Producers) -> Stored {
         let index = producers.aborted_index();
         (self.aborted, self.aborted_start) = (index.files.iter().map(|file| file.id).collect(), index.start);
         let inline = producers.to_inline();
@@ -158,12 +157,8 @@ impl Log {
     }
 }
 
-/// Writes the files of a new log, without a sync. Returns what its checkpoint records of `producers`.
-pub(super) fn create(
-    disk: &dyn Disk,
-    dir: &Path,
-    producers: &mut Producers,
-) -> io::Result<(Vec<(ProducerId, InlineProducer)>, Option<FileId>)> {
+/// Writes the files of a new log, without a sync.
+pub(super) fn create(disk: &dyn Disk, dir: &Path, producers: &mut Producers) -> io::Result<Stored> {
     let write = |name: String, content: &[u8]| {
         let file = disk.open(&dir.join(name), OpenMode { create: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(content)], 0)

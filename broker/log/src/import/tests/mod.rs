@@ -303,12 +303,12 @@ fn no_change_and_no_recovery_touches_the_originals() {
         if kind == 7 {
             kafka.disk.rot(&path(Offset::ZERO, ".log"), 3000);
         }
-        let (originals, mut step) = (contents(&kafka.disk, KAFKA), 0);
+        let (originals, mut step) = (contents(&kafka.disk, KAFKA), 0u64);
         loop {
             step += 1;
             let disk = kafka.disk.copy();
             let opened = open(&disk);
-            let full = (step % 3 == 0).then_some(5);
+            let full = step.is_multiple_of(3).then_some(5);
             let crash_at = Some(disk.steps() + step);
             disk.set_faults(Faults {
                 crash_at,
@@ -320,8 +320,11 @@ fn no_change_and_no_recovery_touches_the_originals() {
             // It rewrites what a full disk has lost.
             let _ = opened.0.checkpoint();
             let (has_crashed, end) = (disk.has_crashed(), opened.1.log_end());
-            let disk =
-                if step % 2 == 0 { disk.after_kill() } else { disk.after_crash(step, Faults::default()) };
+            let disk = if step.is_multiple_of(2) {
+                disk.after_kill()
+            } else {
+                disk.after_crash(step, Faults::default())
+            };
             let is_last = !has_crashed && full.is_none();
             if kind == 8 {
                 let options =
