@@ -185,6 +185,13 @@ pub struct Log {
     surveying: Mutex<()>,
 }
 
+/// Who has sent a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Producer,
+    Leader,
+}
+
 impl Log {
     /// An empty log; recovery sets what it found.
     fn assemble(
@@ -365,7 +372,7 @@ impl Log {
         batch.header.base_offset = self.log_end();
         batch.header.leader_epoch = epoch;
         self.plan_append(&mut writer.unflushed, batch.len(), config);
-        self.write(writer, &batch, config, now)?;
+        self.write(writer, &batch, Origin::Producer, config, now)?;
         self.flush_if_due(writer, config, now);
         Ok(Appended {
             base_offset: batch.header.base_offset,
@@ -406,18 +413,19 @@ impl Log {
             && (batch.header.record_count == 0 || expected == self.log_start())
             && let Some(rest) = batch.starting_at(expected)
         {
-            return self.write(writer, &rest, config, now);
+            return self.write(writer, &rest, Origin::Leader, config, now);
         }
         if found != expected {
             return Err(LogError::Gap { expected, found });
         }
-        self.write(writer, batch, config, now)
+        self.write(writer, batch, Origin::Leader, config, now)
     }
 
     fn write(
         &self,
         writer: &mut Writer,
         batch: &Batch,
+        origin: Origin,
         config: &TopicConfig,
         now: Timestamp,
     ) -> Result<(), LogError> {
@@ -436,7 +444,9 @@ impl Log {
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
         writer.epochs.appended(header);
         self.producers.lock().appended(batch, now);
-        if header.is_sparse() {
+        // A mirror's gaps are the same in every replica. Counting them would make a follower that is joining
+        // the ISR empty its log.
+        if header.is_sparse() && origin == Origin::Leader {
             self.compaction.copied_sparse(header.next_offset());
         }
         writer.changes += 1;

@@ -132,7 +132,13 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
                     None => append(context, &topic, data, options),
                 };
                 if let Err(code) = appended.result {
-                    context.log_error(code, fmt::from_fn(|f| appended.describe(f)));
+                    let what = fmt::from_fn(|f| appended.describe(f));
+                    match appended.message.as_deref() {
+                        Some(FENCED) => {
+                            context.log_error_with(code, what, "the producer waits for the cut-over")
+                        }
+                        _ => context.log_error(code, what),
+                    }
                 }
                 appended.record_errors.truncate(nameable);
                 appended.record_errors.shrink_to_fit();

@@ -39,7 +39,7 @@ use world::{Counts, World};
 /// The seeds of `make test`.
 const SEEDS: u64 = 80;
 /// Seeds that have found bugs. `make test` runs them too.
-const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316, 32499, 39139];
+const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316, 32499, 39139, 4_294_967_325];
 /// From this seed on, the topic is a mirror's copy. `make test` runs a few of them.
 const COPY_SEEDS: Range<u64> = 1 << 32..(1 << 32) + 12;
 /// A deliberate bug that so many seeds of its scenario don't find counts as missed.

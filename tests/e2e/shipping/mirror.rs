@@ -238,8 +238,10 @@ fn apache_kafka_is_mirrored_to_loggos_and_back() {
     let theirs = kafka.address.to_string();
     let here = Server::start(&[]);
     let ours = here.bootstrap();
-    loggos_ok(&["topic", "create", "orders", "--partitions", "3", "--bootstrap", &theirs]);
-    loggos_ok(&["topic", "create", "bills", "--partitions", "2", "--bootstrap", &ours]);
+    // The records are years old.
+    let kept = "--config=retention.ms=-1";
+    loggos_ok(&["topic", "create", "orders", "--partitions", "3", kept, "--bootstrap", &theirs]);
+    loggos_ok(&["topic", "create", "bills", "--partitions", "2", kept, "--bootstrap", &ours]);
     produce(&theirs, "orders", 3, 0..60_000);
     produce(&ours, "bills", 2, 0..60_000);
     commit(&theirs, "readers", "orders", 2, 1_234);
