@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::join_all;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::future::{join_all, try_join_all};
 use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, EARLIEST, LATEST, Results};
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
@@ -23,6 +22,8 @@ use crate::samples::{Sample, digest};
 
 /// The most requests that wait for their responses.
 pub const IN_FLIGHT: usize = 32;
+/// Loggos stores one connection's config changes one by one, so several connections share the flushes.
+const ALTER_CONNECTIONS: usize = 10;
 /// How long a retriable error, such as a failover, is waited out.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
@@ -176,11 +177,16 @@ impl Side {
     /// Sets a config of topics, and waits until every broker knows.
     pub async fn set_config(&self, topics: &Names, name: &str, value: &str) -> Result<(), MigrateError> {
         let change = &[ConfigChange::Set(name.to_owned(), value.to_owned())];
-        let alter = |topic: &TopicName| {
-            let owner = ConfigOwner::Topic(topic.clone());
-            async move { self.retrying(|| self.admin.alter_configs(&owner, change)).await }
-        };
-        stream::iter(topics).map(alter).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+        let owners: Vec<_> = topics.iter().cloned().map(ConfigOwner::Topic).collect();
+        let shares = owners.chunks(owners.len().div_ceil(ALTER_CONNECTIONS).max(ALTER_CONNECTIONS));
+        try_join_all(shares.map(|share| async move {
+            let admin = Self::new(self.name, self.target.clone()).admin;
+            for owner in share {
+                self.retrying(|| admin.alter_configs(owner, change)).await?;
+            }
+            Ok::<_, MigrateError>(())
+        }))
+        .await?;
         let has_value = |configs: Vec<ConfigValue>| {
             configs.iter().any(|config| config.name == name && config.value.as_deref() == Some(value))
         };
