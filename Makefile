@@ -129,6 +129,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench tls_stream
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
+	$(CARGO) bench -p loggos-benches --bench moving
 
 # The client's public API against the released one, by a pinned cargo-semver-checks.
 .PHONY: semver
