@@ -10,19 +10,47 @@ import os
 import sys
 import time
 
-from confluent_kafka import (Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Producer,
-                             TopicCollection, TopicPartition)
-from confluent_kafka.admin import (AclBinding, AclBindingFilter, AclOperation, AclPermissionType, AdminClient,
-                                   AlterConfigOpType, ConfigEntry, ConfigResource, ConfigSource, NewPartitions,
-                                   NewTopic, ResourcePatternType, ResourceType, ScramCredentialInfo, ScramMechanism,
-                                   UserScramCredentialDeletion, UserScramCredentialUpsertion)
+from confluent_kafka import (
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicCollection,
+    TopicPartition,
+)
+from confluent_kafka.admin import (
+    AclBinding,
+    AclBindingFilter,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ConfigSource,
+    NewPartitions,
+    NewTopic,
+    ResourcePatternType,
+    ResourceType,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialDeletion,
+    UserScramCredentialUpsertion,
+)
 
 STEP, PLAIN, SASL = sys.argv[1:]
 TIMEOUT = 120
 PROTOCOL = os.environ.get("GROUP_PROTOCOL", "classic")
 ANONYMOUS = {"bootstrap.servers": PLAIN, "log_level": 0, "reconnect.backoff.max.ms": 500}
-ALICE = {**ANONYMOUS, "bootstrap.servers": SASL, "security.protocol": "SASL_PLAINTEXT",
-         "sasl.mechanism": "SCRAM-SHA-512", "sasl.username": "alice", "sasl.password": "old password"}
+ALICE = {
+    **ANONYMOUS,
+    "bootstrap.servers": SASL,
+    "security.protocol": "SASL_PLAINTEXT",
+    "sasl.mechanism": "SCRAM-SHA-512",
+    "sasl.username": "alice",
+    "sasl.password": "old password",
+}
 admin = AdminClient(ANONYMOUS)
 
 
@@ -51,8 +79,14 @@ def eventually(condition):
 def send(producer, topic, values, partitions=1):
     errors = []
     for at, value in enumerate(values):
-        producer.produce(topic, value, f"key {at % 7}", partition=at % partitions, headers={"at": str(at)},
-                         on_delivery=lambda error, _: error and errors.append(error))
+        producer.produce(
+            topic,
+            value,
+            f"key {at % 7}",
+            partition=at % partitions,
+            headers={"at": str(at)},
+            on_delivery=lambda error, _: error and errors.append(error),
+        )
     assert producer.flush(TIMEOUT) == 0 and not errors, errors
 
 
@@ -71,16 +105,32 @@ def begin(producer, word, offset):
 
 
 def read(topic, partitions, isolation="read_committed"):
-    consumer = Consumer({**ALICE, "group.id": "reader", "enable.auto.commit": False, "check.crcs": True,
-                         "enable.partition.eof": True, "isolation.level": isolation, "fetch.wait.max.ms": 50})
+    consumer = Consumer(
+        {
+            **ALICE,
+            "group.id": "reader",
+            "enable.auto.commit": False,
+            "check.crcs": True,
+            "enable.partition.eof": True,
+            "isolation.level": isolation,
+            "fetch.wait.max.ms": 50,
+        }
+    )
     consumer.assign([TopicPartition(topic, partition, -2) for partition in range(partitions)])
     records, ends = [], {}
     while len(ends) < partitions:
         one = consumer.poll(TIMEOUT)
         assert one is not None, f"{topic} has no end"
         if not one.error():
-            records.append([one.partition(), one.offset(), one.timestamp(), repr((one.key(), one.headers())),
-                            one.value() and one.value().decode()])
+            records.append(
+                [
+                    one.partition(),
+                    one.offset(),
+                    one.timestamp(),
+                    repr((one.key(), one.headers())),
+                    one.value() and one.value().decode(),
+                ]
+            )
         elif one.error().code() == KafkaError._PARTITION_EOF:
             ends[one.partition()] = one.offset()
     consumer.close()
@@ -99,11 +149,20 @@ def acl(name, pattern, user, operation, permission=AclPermissionType.ALLOW, kind
 def fill():
     copies = len(admin.list_topics(timeout=TIMEOUT).brokers)
     compact = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
-    done(admin.create_topics([
-        NewTopic("orders", 2, copies, config={"retention.ms": "-1", "max.message.bytes": "2000000"}),
-        NewTopic("payments", 2, copies), NewTopic("table", 1, copies, config=compact), NewTopic("secret", 1, 1),
-        NewTopic("empty", 1, copies), NewTopic("again", 1, copies), NewTopic("gone", 1, copies),
-        NewTopic("rolled", 1, copies, config={"segment.bytes": "1300000"})]))
+    done(
+        admin.create_topics(
+            [
+                NewTopic("orders", 2, copies, config={"retention.ms": "-1", "max.message.bytes": "2000000"}),
+                NewTopic("payments", 2, copies),
+                NewTopic("table", 1, copies, config=compact),
+                NewTopic("secret", 1, 1),
+                NewTopic("empty", 1, copies),
+                NewTopic("again", 1, copies),
+                NewTopic("gone", 1, copies),
+                NewTopic("rolled", 1, copies, config={"segment.bytes": "1300000"}),
+            ]
+        )
+    )
     retried(lambda: done(admin.create_partitions([NewPartitions("orders", 3)])))
     eventually(lambda: admin.list_topics("orders", TIMEOUT).topics["orders"].partitions.get(2))
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"]:
@@ -118,8 +177,15 @@ def fill():
         time.sleep(0.3)
     done(admin.delete_records([TopicPartition("orders", 1, 30)]))
     for group, protocol in [("billing", "classic"), ("a group/with ü", PROTOCOL), ("deleted", "classic")]:
-        consumer = Consumer({**ANONYMOUS, "group.id": group, "group.protocol": protocol, "enable.auto.commit": False,
-                             "auto.offset.reset": "earliest"})
+        consumer = Consumer(
+            {
+                **ANONYMOUS,
+                "group.id": group,
+                "group.protocol": protocol,
+                "enable.auto.commit": False,
+                "auto.offset.reset": "earliest",
+            }
+        )
         consumer.subscribe(["orders"])
         assert consumer.poll(TIMEOUT) is not None
         commits = [TopicPartition("orders", at, 40 + at, metadata="note") for at in range(3)]
@@ -130,14 +196,24 @@ def fill():
     retried(lambda: done(admin.create_topics([NewTopic("again", 2, copies)])))
     setting = ConfigEntry("log.cleaner.delete.retention.ms", "90000000", incremental_operation=AlterConfigOpType.SET)
     done(admin.incremental_alter_configs([ConfigResource(ResourceType.BROKER, "1", incremental_configs=[setting])]))
-    for user, mechanism in [("alice", ScramMechanism.SCRAM_SHA_512), ("alice", ScramMechanism.SCRAM_SHA_256),
-                            ("bob", ScramMechanism.SCRAM_SHA_256)]:
+    for user, mechanism in [
+        ("alice", ScramMechanism.SCRAM_SHA_512),
+        ("alice", ScramMechanism.SCRAM_SHA_256),
+        ("bob", ScramMechanism.SCRAM_SHA_256),
+    ]:
         change = UserScramCredentialUpsertion(user, ScramCredentialInfo(mechanism, 4096), b"old password")
         done(admin.alter_user_scram_credentials([change]))
     done(admin.alter_user_scram_credentials([UserScramCredentialDeletion("bob", ScramMechanism.SCRAM_SHA_256)]))
     literal, prefixed = ResourcePatternType.LITERAL, ResourcePatternType.PREFIXED
-    done(admin.create_acls([acl("secret", literal, "alice", AclOperation.ALL), acl("secret", literal, "bob", AclOperation.READ),
-                            acl("sec", prefixed, "eve", AclOperation.READ, AclPermissionType.DENY)]))
+    done(
+        admin.create_acls(
+            [
+                acl("secret", literal, "alice", AclOperation.ALL),
+                acl("secret", literal, "bob", AclOperation.READ),
+                acl("sec", prefixed, "eve", AclOperation.READ, AclPermissionType.DENY),
+            ]
+        )
+    )
     done(admin.delete_acls([acl("secret", literal, "bob", AclOperation.READ, kind=AclBindingFilter)]))
     old = transactional("old")
     begin(old, "committed", 5)
@@ -173,19 +249,27 @@ def dump():
             "id": str(topic.topic_id),
             "replicas": {one.id: one.replicas for one in cluster.topics[name].partitions.values()},
             "configs": configs(ResourceType.TOPIC, name, ConfigSource.DYNAMIC_TOPIC_CONFIG),
-            "committed": read(name, count), "uncommitted": read(name, count, "read_uncommitted")}
+            "committed": read(name, count),
+            "uncommitted": read(name, count, "read_uncommitted"),
+        }
     groups = sorted(group.group_id for group in admin.list_consumer_groups().result(TIMEOUT).valid)
-    everything = AclBindingFilter(ResourceType.ANY, None, ResourcePatternType.ANY, None, None, AclOperation.ANY,
-                                  AclPermissionType.ANY)
+    everything = AclBindingFilter(
+        ResourceType.ANY, None, ResourcePatternType.ANY, None, None, AclOperation.ANY, AclPermissionType.ANY
+    )
     users = admin.describe_user_scram_credentials().result(TIMEOUT)
     assert {"billing", "etl"} <= set(groups), groups
     return {
-        "cluster": cluster.cluster_id, "brokers": {one.id: one.port for one in cluster.brokers.values()},
-        "topics": topics, "groups": {group: offsets(group) for group in groups},
+        "cluster": cluster.cluster_id,
+        "brokers": {one.id: one.port for one in cluster.brokers.values()},
+        "topics": topics,
+        "groups": {group: offsets(group) for group in groups},
         "broker configs": configs(ResourceType.BROKER, "1", ConfigSource.DYNAMIC_BROKER_CONFIG),
         "acls": sorted(map(repr, admin.describe_acls(everything).result(TIMEOUT))),
-        "users": {name: sorted([str(info.mechanism), info.iterations] for info in user.scram_credential_infos)
-                  for name, user in users.items()}}
+        "users": {
+            name: sorted([str(info.mechanism), info.iterations] for info in user.scram_credential_infos)
+            for name, user in users.items()
+        },
+    }
 
 
 def resume():
