@@ -145,7 +145,7 @@ fn import(options: &Options) -> io::Result<()> {
 }
 
 fn promote(topics: u64, partitions: i32) -> io::Result<()> {
-    let (old, new) = Server::pair(&[]);
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
     let (from, to) = (old.bootstrap(), new.bootstrap());
     let shape = |id| Shape { topic: format!("topic-{id}"), partitions, record_bytes: 100, linger_ms: 0 };
     for shape in (0..topics).map(shape) {
