@@ -14,7 +14,8 @@ const TOPIC: &str = "eligible";
 /// The leader, the ISR and the eligible replicas.
 fn state(server: &Server) -> (i32, Vec<i32>, Vec<i32>) {
     let response = Client::connect(server).call(0, &DescribeTopicPartitionsRequest::default());
-    let Some(partition) = response.topics.first().and_then(|topic| topic.partitions.first()) else {
+    let topic = response.topics.iter().find(|topic| !topic.is_internal);
+    let Some(partition) = topic.and_then(|topic| topic.partitions.first()) else {
         return Default::default();
     };
     let eligible = partition.eligible_leader_replicas.iter().flatten().map(|broker| broker.0).collect();
