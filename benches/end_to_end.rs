@@ -1,7 +1,7 @@
 //! Loggos beside Apache Kafka, end to end: the same machine, the same run, the same client, one broker at a
 //! time, in turn. Prints a Markdown table of medians with their ranges.
 //!
-//! `cargo bench -p loggos-benches --bench end_to_end -- --runs 5 loggos kafka kafka-flushed`
+//! `cargo bench -p loggos-benches --bench end_to_end -- --runs 5 loggos loggos-slow kafka kafka-flushed`
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ struct Options {
     /// Where Kafka's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
-    /// Records of the unpaced loads
+    /// Records of the unpaced loads; twice as many go to a hundred partitions
     #[arg(long, default_value_t = 1_500_000)]
     records: u64,
     /// Seconds of each paced load
@@ -57,7 +57,7 @@ fn is_selected(name: &str, options: &Options) -> bool {
 
 type Measure = fn(&mut Broker, &Options, &mut Figures) -> Result<(), String>;
 
-const MEASURES: [(&str, Measure); 17] = [
+const MEASURES: [(&str, Measure); 18] = [
     ("cold-start", cold_start),
     ("throughput-1k", throughput_1k),
     ("with-consumer", with_consumer),
@@ -67,6 +67,7 @@ const MEASURES: [(&str, Measure); 17] = [
     ("echo", echo),
     ("throughput-200b", throughput_200b),
     ("throughput-100b", throughput_100b),
+    ("hundred-partitions", hundred_partitions),
     ("twelve-partitions", twelve_partitions),
     ("million", million),
     ("paced", paced),
@@ -107,21 +108,32 @@ fn note_rate(
     Ok(())
 }
 
-fn throughput(broker: &Broker, count: u64, bytes: usize, figures: &mut Figures) -> Result<(), String> {
-    let shape = shape("throughput", 6, bytes, 5);
+/// A bulk load, and then a consumer that reads it for the first time.
+fn throughput(
+    broker: &Broker,
+    count: u64,
+    bytes: usize,
+    partitions: i32,
+    figures: &mut Figures,
+) -> Result<(), String> {
+    // The same loads run once before, for a JVM to compile its hot code.
+    let warm_up = shape("warm-up", partitions, bytes, 5);
+    load::create_topic(&broker.bootstrap, &warm_up)?;
+    load::produce(&broker.bootstrap, &warm_up, count)?;
+    load::consume(&broker.bootstrap, &warm_up, count)?;
+    let (shape, name) =
+        (shape("throughput", partitions, bytes, 5), format!("{bytes} B, {partitions} partitions"));
     load::create_topic(&broker.bootstrap, &shape)?;
-    // The same load runs once before, for a JVM to compile its hot code.
-    load::produce(&broker.bootstrap, &shape, count)?;
     let before = kernel::written_bytes(broker.pid());
-    note_rate(broker, &format!("produce {bytes} B"), count, figures, || {
+    note_rate(broker, &format!("produce {name}"), count, figures, || {
         load::produce(&broker.bootstrap, &shape, count)
     })?;
     let written = (kernel::written_bytes(broker.pid()) - before) as f64 / (count as f64 * bytes as f64);
-    figures.note(format!("produce {bytes} B, bytes written per byte"), written);
-    note_rate(broker, &format!("consume {bytes} B"), count, figures, || {
+    figures.note(format!("produce {name}, bytes written per byte"), written);
+    note_rate(broker, &format!("consume {name}"), count, figures, || {
         load::consume(&broker.bootstrap, &shape, count)
     })?;
-    figures.note(format!("peak resident MiB with {bytes} B"), kernel::memory_mib(broker.pid()).1);
+    figures.note(format!("{name}, peak resident MiB"), kernel::memory_mib(broker.pid()).1);
     figures.note("start to first connection, ms", broker.started_in.as_secs_f64() * 1e3);
     Ok(())
 }
@@ -205,15 +217,19 @@ fn failed(error: std::io::Error) -> String {
 }
 
 fn throughput_1k(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
-    throughput(broker, options.records, 1024, figures)
+    throughput(broker, options.records, 1024, 6, figures)
 }
 
 fn throughput_200b(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
-    throughput(broker, options.records, 200, figures)
+    throughput(broker, options.records, 200, 6, figures)
 }
 
 fn throughput_100b(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
-    throughput(broker, options.records, 100, figures)
+    throughput(broker, options.records, 100, 6, figures)
+}
+
+fn hundred_partitions(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
+    throughput(broker, 2 * options.records, 100, 100, figures)
 }
 
 fn at_rate(
@@ -226,6 +242,9 @@ fn at_rate(
 ) -> Result<(), String> {
     load::create_topic(&broker.bootstrap, shape)?;
     load::produce(&broker.bootstrap, shape, (shape.partitions as u64).max(1_000))?;
+    if broker.kind.is_kafka() {
+        load::pace(&broker.bootstrap, shape, rate, Duration::from_secs(seconds))?;
+    }
     let before = kernel::cpu_time(broker.pid());
     let paced = load::pace(&broker.bootstrap, shape, rate, Duration::from_secs(seconds))?;
     let cpu = kernel::cpu_time(broker.pid()) - before;
@@ -233,7 +252,7 @@ fn at_rate(
     note_latencies(figures, &format!("{name}: produce→consume"), &paced.consumed);
     let count = paced.acknowledged.len().max(1);
     figures.note(format!("{name}: broker CPU µs per record"), cpu.as_secs_f64() * 1e6 / count as f64);
-    figures.note(format!("{name}: resident MiB"), kernel::memory_mib(broker.pid()).0);
+    figures.note(format!("{name}: peak resident MiB"), kernel::memory_mib(broker.pid()).1);
     Ok(())
 }
 
@@ -353,8 +372,14 @@ fn thousand_partitions(broker: &mut Broker, options: &Options, figures: &mut Fig
 fn one_in_flight(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("one", 1, 200, 0);
     load::create_topic(&broker.bootstrap, &shape)?;
-    load::one_in_flight(&broker.bootstrap, &shape, 64, Duration::from_secs(2))?;
-    let rate = load::one_in_flight(&broker.bootstrap, &shape, 64, Duration::from_secs(options.seconds))?;
-    figures.note("64 producers, one 200 B record in flight each: records/s", rate);
+    let run = |seconds| load::one_in_flight(&broker.bootstrap, &shape, 64, Duration::from_secs(seconds));
+    run(if broker.kind.is_kafka() { options.seconds.max(8) } else { 1 })?;
+    let before = kernel::cpu_time(broker.pid());
+    let rate = run(options.seconds)?;
+    let cpu = (kernel::cpu_time(broker.pid()) - before).as_secs_f64();
+    let name = "64 producers, one 200 B record in flight each";
+    figures.note(format!("{name}: records/s"), rate);
+    figures.note(format!("{name}: broker CPU µs per record"), cpu * 1e6 / (rate * options.seconds as f64));
+    figures.note(format!("{name}: peak resident MiB"), kernel::memory_mib(broker.pid()).1);
     Ok(())
 }

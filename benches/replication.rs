@@ -36,8 +36,11 @@ struct Options {
     /// Records a second of that load
     #[arg(long, default_value_t = 20_000)]
     rate: u64,
+    /// Records a second of the load without a linger
+    #[arg(long, default_value_t = 5_000)]
+    linger0_rate: u64,
     /// Only this measure
-    #[arg(long, value_parser = ["200", "1024", "million", "paced"])]
+    #[arg(long, value_parser = ["200", "1024", "million", "paced", "linger0"])]
     only: Option<String>,
     /// Where Kafka's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
@@ -92,14 +95,20 @@ fn million(cluster: &Cluster, count: u64, figures: &mut Figures) -> Result<(), S
 }
 
 /// At a rate that every system sustains.
-fn paced(cluster: &Cluster, options: &Options, figures: &mut Figures) -> Result<(), String> {
-    let shape = shape("paced", 1024, 5);
+fn paced(
+    cluster: &Cluster,
+    rate: u64,
+    linger_ms: u32,
+    seconds: u64,
+    figures: &mut Figures,
+) -> Result<(), String> {
+    let shape = shape(&format!("paced-{linger_ms}"), 1024, linger_ms);
     create(cluster, &shape)?;
     load::produce(&cluster.bootstrap(), &shape, 1_000)?;
     let before = cluster.cpu_time();
-    let paced = load::pace(&cluster.bootstrap(), &shape, options.rate, Duration::from_secs(options.seconds))?;
+    let paced = load::pace(&cluster.bootstrap(), &shape, rate, Duration::from_secs(seconds))?;
     let cpu = cluster.cpu_time() - before;
-    let name = format!("{}/s 1 KiB", options.rate);
+    let name = format!("{rate}/s 1 KiB linger {linger_ms}");
     for (what, latencies) in [("ack", &paced.acknowledged), ("produce→consume", &paced.consumed)] {
         for (label, quantile) in [("p50", 0.5), ("p99", 0.99)] {
             let value = latencies.value_at_quantile(quantile) as f64 / 1e3;
@@ -108,6 +117,7 @@ fn paced(cluster: &Cluster, options: &Options, figures: &mut Figures) -> Result<
     }
     let count = paced.acknowledged.len().max(1) as f64;
     figures.note(format!("{name}: CPU µs per record, all three"), cpu.as_secs_f64() * 1e6 / count);
+    figures.note(format!("{name}: peak resident MiB of one"), cluster.peak_memory_mib());
     Ok(())
 }
 
@@ -124,7 +134,10 @@ fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Result<(), 
         million(&cluster, options.records, figures)?;
     }
     if is_selected("paced") {
-        paced(&cluster, options, figures)?;
+        paced(&cluster, options.rate, 5, options.seconds, figures)?;
+    }
+    if is_selected("linger0") {
+        paced(&cluster, options.linger0_rate, 0, options.seconds, figures)?;
     }
     Ok(())
 }

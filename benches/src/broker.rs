@@ -10,8 +10,10 @@ use clap::ValueEnum;
 use loggos_harness::{ANY_PORT, Daemon, binary, free_address, free_port, kafka};
 use tempfile::TempDir;
 
-use crate::peer_java;
+use crate::{peer_java, slow_disk};
 
+/// The variable that names a second binary of Loggos, to compare two builds in one run.
+const BASELINE: &str = "LOGGOS_BASELINE_BINARY";
 /// The settings with which Loggos, like Kafka, treats the page cache as flushed.
 const UNFLUSHED: [(&str, &str); 3] = [
     ("loggos.expose", "appended"),
@@ -26,6 +28,12 @@ pub enum Kind {
     Loggos,
     /// Loggos with Kafka's durability: the page cache counts as flushed.
     LoggosUnflushed,
+    /// Loggos on its defaults, on a disk that takes 1 ms longer for each durable write.
+    LoggosSlow,
+    /// The build of Loggos that `LOGGOS_BASELINE_BINARY` names.
+    Baseline,
+    /// That build on the slow disk.
+    BaselineSlow,
     /// Apache Kafka 4.3.1 on its defaults: the page cache counts as flushed.
     Kafka,
     /// Apache Kafka 4.3.1 with `log.flush.interval.messages=1`.
@@ -38,6 +46,9 @@ impl Kind {
         match self {
             Self::Loggos => "loggos",
             Self::LoggosUnflushed => "loggos-unflushed",
+            Self::LoggosSlow => "loggos-slow",
+            Self::Baseline => "baseline",
+            Self::BaselineSlow => "baseline-slow",
             Self::Kafka => "kafka",
             Self::KafkaFlushed => "kafka-flushed",
         }
@@ -48,10 +59,19 @@ impl Kind {
         matches!(self, Self::Kafka | Self::KafkaFlushed)
     }
 
+    const fn has_slow_disk(&self) -> bool {
+        matches!(self, Self::LoggosSlow | Self::BaselineSlow)
+    }
+
+    /// Fails if a started server lacks the disk of its kind.
+    pub(crate) fn check_disk(&self, server: &Daemon) -> io::Result<()> {
+        server.pid().filter(|_| self.has_slow_disk()).map_or(Ok(()), slow_disk::check_loaded)
+    }
+
     /// Its own settings and then `more`, each as `name=value`.
     pub(crate) fn settings(&self, more: &[(&str, &str)]) -> Vec<String> {
         let own: &[_] = match self {
-            Self::Loggos | Self::Kafka => &[],
+            Self::Loggos | Self::LoggosSlow | Self::Baseline | Self::BaselineSlow | Self::Kafka => &[],
             Self::LoggosUnflushed => &UNFLUSHED,
             Self::KafkaFlushed => &[("log.flush.interval.messages", "1")],
         };
@@ -73,6 +93,8 @@ pub struct Extra<'a> {
 /// A running broker.
 pub struct Broker {
     daemon: Daemon,
+    /// Which system it is.
+    pub kind: Kind,
     /// `host:port` for clients.
     pub bootstrap: String,
     /// From exec to the first accepted connection.
@@ -103,7 +125,7 @@ impl Broker {
             };
             kafka_command(&node, peers)?
         } else {
-            let mut command = serve_command(dir.path(), "warn", &settings);
+            let mut command = serve_command(kind, dir.path(), "warn", &settings)?;
             match extra.listeners {
                 "" => command.args(["--listen", &address.to_string()]),
                 _ => command.args(["--set", &format!("listeners={listeners}")]),
@@ -116,7 +138,8 @@ impl Broker {
         };
         let mut daemon = Daemon::new(command, address, dir.path());
         let started_in = daemon.start()?;
-        Ok(Self { daemon, bootstrap: address.to_string(), started_in, dir })
+        kind.check_disk(&daemon)?;
+        Ok(Self { daemon, kind: kind.clone(), bootstrap: address.to_string(), started_in, dir })
     }
 
     /// Kills it, starts it again on the same directory and port, and updates `started_in`.
@@ -151,13 +174,26 @@ impl Broker {
 }
 
 /// `loggos serve` with its data in `dir`, without its listening addresses.
-pub(crate) fn serve_command(dir: &Path, log_filter: &str, settings: &[String]) -> Command {
-    let mut command = Command::new(binary());
+pub(crate) fn serve_command(
+    kind: &Kind,
+    dir: &Path,
+    log_filter: &str,
+    settings: &[String],
+) -> io::Result<Command> {
+    let mut command = match kind {
+        Kind::Baseline | Kind::BaselineSlow => Command::new(
+            std::env::var_os(BASELINE).ok_or_else(|| io::Error::other(format!("{BASELINE} is not set")))?,
+        ),
+        _ => Command::new(binary()),
+    };
+    if kind.has_slow_disk() {
+        slow_disk::preload(&mut command)?;
+    }
     command
         .args(["serve", "--http-listen", ANY_PORT, "--log", log_filter, "--data-dir"])
         .arg(dir.join("data"));
     command.args(settings.iter().flat_map(|setting| ["--set", setting]));
-    command
+    Ok(command)
 }
 
 /// Formats a Kafka node with the JVM and the settings of all benchmarks, and returns the command that starts

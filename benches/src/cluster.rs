@@ -80,7 +80,7 @@ impl Cluster {
                 kafka_command(&node, peers)?
             } else {
                 let log_filter = std::env::var(LOG_FILTER).unwrap_or_else(|_| "warn".to_owned());
-                let mut command = serve_command(&own, &log_filter, &settings);
+                let mut command = serve_command(kind, &own, &log_filter, &settings)?;
                 command.args(["--listen", &address.to_string(), "--broker-id", &(index + 1).to_string()]);
                 command.args([
                     "--coordinator-listen",
@@ -95,6 +95,7 @@ impl Cluster {
         }
         cluster.servers.iter_mut().try_for_each(Daemon::spawn)?;
         cluster.servers.iter_mut().try_for_each(Daemon::wait_until_listening)?;
+        cluster.servers.iter().try_for_each(|server| kind.check_disk(server))?;
         let deadline = Instant::now() + Daemon::START_DEADLINE;
         while !cluster.knows_all() {
             if Instant::now() > deadline {
