@@ -85,10 +85,9 @@ const STRING_ERRORS: &[(&str, &[&str])] = &[
     ("trust/src/client/login.rs", &["begin", "http_authorization", "step"]),
     ("trust/src/client/settings.rs", &["wrap"]),
     // Value parsers, whose errors clap only prints.
-    ("apps/runtime/src/instant.rs", &["duration", "position"]),
     ("apps/runtime/src/options.rs", &["address", "compression", "pair", "topic_name"]),
     ("apps/runtime/src/share.rs", &["parse"]),
-    ("apps/tools/src/group.rs", &["group_name", "time"]),
+    ("apps/tools/src/group.rs", &["group_name"]),
     ("apps/tools/src/registry.rs", &["path"]),
     ("apps/tools/src/user/grants.rs", &["application_id", "topic_pattern"]),
     ("src/access_tools/acl.rs", &["principal"]),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use loggos_client::{Admin, ClientError, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_client::{Admin, ClientError, ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_inspect::Inspector;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -206,23 +206,8 @@ impl Request {
     /// A time: a date with an optional time of day, in UTC unless it has a zone, or a duration that counts
     /// back.
     pub fn time(&self, name: &str) -> Result<Option<Timestamp>> {
-        let Some(text) = self.given(name).map(str::trim) else { return Ok(None) };
-        if let Ok(ago) = instant::duration(text) {
-            let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
-            return Ok(Some(Timestamp::new((clock::now().raw() - ago).max(0))));
-        }
-        let completed = ["", "Z", ":00Z", "T00:00:00Z"].iter().find_map(|rest| {
-            match instant::position(&format!("{text}{rest}")) {
-                Ok(OffsetSpec::At(at)) => Some(Some(at)),
-                _ => None,
-            }
-        });
-        completed.ok_or_else(|| {
-            Error::invalid(
-                name,
-                format_args!("'{text}' is no time such as 2024-01-31 12:00, 15m or @1700000000000"),
-            )
-        })
+        let parsed = self.given(name).map(|text| instant::time(text, clock::now()));
+        parsed.transpose().map_err(|why| Error::invalid(name, why))
     }
 
     /// The hours that charts cover.

@@ -45,7 +45,6 @@ use loggos_client::admin::ConfigOwner;
 use loggos_client::{Admin, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::client_config::{self, Target};
-use loggos_runtime::instant;
 use loggos_runtime::share::Share;
 use loggos_runtime::{exit, signals, telemetry};
 use tokio::sync::{Semaphore, watch};
@@ -104,11 +103,11 @@ pub struct Options {
 
     /// Where a partition without files begins: beginning, end, an offset, @milliseconds or a time such as
     /// 2026-01-31T12:00:00Z
-    #[arg(long, value_name = "POSITION", default_value = "beginning", value_parser = instant::position)]
+    #[arg(long, value_name = "POSITION", default_value = "beginning", value_parser = loggos_runtime::options::position)]
     since: OffsetSpec,
 
     /// First remove the files that hold records from this position on, and load them again
-    #[arg(long, value_name = "POSITION", value_parser = instant::position)]
+    #[arg(long, value_name = "POSITION", value_parser = loggos_runtime::options::position)]
     rewind: Option<OffsetSpec>,
 
     /// Divide the partitions with other runs, as a member of this consumer group

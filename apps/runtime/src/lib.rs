@@ -10,6 +10,7 @@ pub mod http;
 pub mod instant;
 pub mod options;
 pub mod progress;
+pub mod record_json;
 pub mod share;
 pub mod signals;
 pub mod systemd;

@@ -1,15 +1,16 @@
 //! Options that several commands share, and their translation into client configs.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
-use loggos_client::{Acks, ClientError, Cluster, ProducerConfig};
+use loggos_client::{Acks, ClientError, Cluster, OffsetSpec, ProducerConfig};
 use loggos_protocol::batch::Compression;
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{Timestamp, TopicName};
 
 use crate::client_config::Target;
 use crate::credentials::{Access, Credentials};
 use crate::exit::Failure;
+use crate::instant::{self, ParseError};
 
 /// How long `send` waits for metadata or buffer space; short, so that a tool reports problems soon.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
@@ -150,6 +151,21 @@ pub fn topic_name(text: &str) -> Result<TopicName, String> {
     } else {
         Err("a topic's name is 1 to 249 of a-z A-Z 0-9 . _ -".to_owned())
     }
+}
+
+pub fn now() -> Timestamp {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Timestamp::new(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// [`instant::position`] by this machine's clock.
+pub fn position(text: &str) -> Result<OffsetSpec, ParseError> {
+    instant::position(text, now())
+}
+
+/// [`instant::time`] by this machine's clock.
+pub fn time(text: &str) -> Result<Timestamp, ParseError> {
+    instant::time(text, now())
 }
 
 /// `KEY=VALUE`.

@@ -8,8 +8,7 @@ use clap::Args;
 use loggos_client::{ClientError, ConsumerConfig, Isolation, OffsetSpec, Reader, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
-use loggos_runtime::instant::position;
-use loggos_runtime::options::{Bootstrap, topic_name};
+use loggos_runtime::options::{Bootstrap, position, topic_name};
 
 use crate::Failure;
 use crate::consume_group::{self, Member, Selection};

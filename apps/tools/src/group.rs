@@ -11,8 +11,8 @@ use loggos_inspect::model::group::{Group, Member};
 use loggos_inspect::{Inspector, Scope};
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_runtime::instant::{duration, position};
-use loggos_runtime::options::{Bootstrap, topic_name};
+use loggos_runtime::instant::duration;
+use loggos_runtime::options::{Bootstrap, time, topic_name};
 use loggos_runtime::terminal;
 use serde_json::json;
 
@@ -95,13 +95,6 @@ pub struct ResetTarget {
 
 fn group_name(text: &str) -> Result<GroupId, String> {
     if text.is_empty() { Err("a group has a name".to_owned()) } else { Ok(GroupId::new(text)) }
-}
-
-fn time(text: &str) -> Result<Timestamp, String> {
-    match position(text) {
-        Ok(OffsetSpec::At(at)) => Ok(at),
-        _ => Err("it must be 2024-01-31T12:00:00Z or @1700000000000 (milliseconds since 1970)".to_owned()),
-    }
 }
 
 pub async fn run(command: Command) -> Result<(), Failure> {
@@ -283,18 +276,4 @@ fn print<const N: usize>(rows: &[[String; N]]) -> Result<(), Failure> {
     let mut out = terminal::stdout();
     super::table::print(&mut out, rows)?;
     Ok(out.flush()?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_read_as_typed() {
-        assert_eq!(duration("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("2d"), Ok(Duration::from_secs(172_800)));
-        for bad in ["", "5", "m", "-1h", "1w", "99999999999999999999s", "18446744073709551615d", "5é"] {
-            assert!(duration(bad).is_err(), "{bad}");
-        }
-    }
 }
