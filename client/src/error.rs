@@ -9,6 +9,8 @@ use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use thiserror::Error;
 
+pub use crate::error_text::explain;
+
 /// The result of a boxed call. It is compiled once, whereas an `async fn` is compiled in each calling crate.
 pub(crate) type Boxed<'a, T> = futures::future::BoxFuture<'a, Result<T, ClientError>>;
 
@@ -52,7 +54,7 @@ pub enum ClientError {
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// The broker returned an error code.
-    #[error("{what}: {}", describe(*code, message.as_deref()))]
+    #[error("{what}: {}", explain(*code, message.as_deref()))]
     Refused {
         /// The operation that was rejected.
         what: String,
@@ -132,13 +134,6 @@ pub enum ClientError {
     /// The client was closed first.
     #[error("the client is closed")]
     Closed,
-}
-
-fn describe(code: ErrorCode, message: Option<&str>) -> String {
-    match message {
-        Some(message) if !message.is_empty() => format!("{message} ({code})"),
-        _ => code.to_string(),
-    }
 }
 
 fn because(last: Option<&str>) -> String {

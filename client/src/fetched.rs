@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, Marker, Record, Records, records, split_any_format};
-use loggos_protocol::ids::{LeaderEpoch, Offset};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId};
 use loggos_protocol::kafka::messages::fetch_response::{AbortedTransaction, PartitionData};
 
 use crate::config::{ConsumerConfig, Isolation};
@@ -77,6 +77,8 @@ pub struct FetchedBatches {
     pub log_start: Offset,
     /// The size of the batches on the wire.
     pub bytes: usize,
+    /// The last stable offset, if the batches include uncommitted ones.
+    pub(crate) unfiltered_stable_end: Option<Offset>,
     uncommitted_end: Offset,
     from: Offset,
     batches: std::vec::IntoIter<Batch>,
@@ -114,6 +116,8 @@ impl FetchedBatches {
             high_watermark: Offset::new(end),
             log_start: Offset::new(data.log_start_offset),
             bytes: batches.iter().map(Batch::len).sum(),
+            unfiltered_stable_end: (config.isolation == Isolation::ReadUncommitted)
+                .then_some(Offset::new(data.last_stable_offset)),
             uncommitted_end: Offset::new(data.high_watermark),
             from: offset,
             batches: batches.into_iter(),
@@ -127,6 +131,16 @@ impl FetchedBatches {
     /// The leader epoch of the batch that the last record was in.
     pub const fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
+    }
+
+    /// The batches that have not been read yet, with markers and aborted ones.
+    pub(crate) fn batches(&self) -> &[Batch] {
+        self.batches.as_slice()
+    }
+
+    /// Whether the response lists an aborted transaction of `producer` that began at or before `offset`.
+    pub(crate) fn lists_aborted(&self, producer: ProducerId, offset: Offset) -> bool {
+        self.aborted.upcoming.iter().any(|&(first, id)| id == producer.raw() && first <= offset.raw())
     }
 
     /// Advances to the next visible batch; false if there is none.

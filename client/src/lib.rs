@@ -11,11 +11,11 @@
 //! | [`producer`], [`message`] | batches records and sends them, with retries that keep their order |
 //! | [`consumer`] | consumers in groups |
 //! | [`transaction`] | transactions, and exactly-once pipelines |
-//! | [`reader`], [`simple`], `fetched` | reading without a group; decoding of fetched batches |
+//! | [`reader`], [`simple`], `fetched`, `uncommitted` | reading without a group; decoding of fetched batches; which records are aborted or open |
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections and sequencers on the coordinator |
 //! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire` | partition leaders, and the connections to them |
-//! | [`config`], [`error`] | settings with their defaults; errors |
+//! | [`config`], [`error`], `error_text` | settings with their defaults; errors, and what their codes mean |
 
 pub mod admin;
 pub mod cluster;
@@ -24,6 +24,7 @@ pub mod connection;
 pub mod consumer;
 mod coordinator_link;
 pub mod error;
+mod error_text;
 mod failover;
 mod fetched;
 pub mod group_admin;
@@ -34,6 +35,7 @@ pub mod producer;
 pub mod reader;
 pub mod simple;
 pub mod transaction;
+mod uncommitted;
 mod wire;
 
 pub use admin::Admin;
@@ -52,6 +54,7 @@ pub use producer::{Delivery, MessageSet, Partitioner, Producer, RecordMeta, SetD
 pub use reader::Reader;
 pub use simple::{Fetched, OffsetSpec, SimpleConsumer};
 pub use transaction::{Output, Pipeline, TransactionError, TransactionalConfig, TransactionalProducer};
+pub use uncommitted::{Marks, Uncommitted};
 
 pub use bytes::Bytes;
 /// The wire types, for requests sent over a [`Connection`].

@@ -10,11 +10,16 @@ use tokio::time::{Instant, timeout_at};
 use crate::consumer::fetcher::{FetchTarget, Fetcher, Outcomes};
 use crate::error::ClientError;
 use crate::simple::{FetchFrom, Fetched, OffsetSpec, SimpleConsumer};
+use crate::uncommitted::{Marks, Transactions};
+
+/// A partition's records, with their transactions and the offset from which they were fetched.
+type Polled = (FetchFrom, Fetched, Transactions);
 
 /// Reads many partitions. Dropping it cancels the requests in flight.
 #[derive(Debug)]
 pub struct Reader {
-    fetcher: Fetcher<(), Fetched>,
+    consumer: SimpleConsumer,
+    fetcher: Fetcher<(), (Transactions, Fetched)>,
     max_bytes: usize,
     positions: BTreeMap<TopicPartition, Position>,
 }
@@ -34,7 +39,10 @@ impl Reader {
         let position = |(partition, offset)| (partition, Position { offset, end: None });
         Self {
             max_bytes: consumer.config().partition_max_bytes,
-            fetcher: Fetcher::new(consumer, Fetched::decode),
+            consumer: consumer.clone(),
+            fetcher: Fetcher::new(consumer, |batches| {
+                Ok((Transactions::of(&batches), Fetched::decode(batches)?))
+            }),
             positions: positions.into_iter().map(position).collect(),
         }
     }
@@ -87,6 +95,35 @@ impl Reader {
     /// A permanent error such as `OffsetOutOfRange`: [`seek`](Self::seek) or [`remove`](Self::remove) the
     /// partition to continue.
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
+        let polled = self.receive(max_wait).await?;
+        Ok(polled.into_iter().map(|(from, fetched, _)| (from.partition, fetched)).collect())
+    }
+
+    /// As [`poll`](Self::poll), and tells which records are aborted or open. The lookup for that may take
+    /// longer than `max_wait`.
+    ///
+    /// # Errors
+    /// As [`poll`](Self::poll).
+    pub async fn poll_marked(
+        &mut self,
+        max_wait: Duration,
+    ) -> Result<Vec<(TopicPartition, Fetched, Marks)>, ClientError> {
+        let polled = self.receive(max_wait).await?;
+        // Records are fetched again if their lookup fails or is cancelled.
+        polled.iter().for_each(|(from, ..)| self.seek(from.partition.clone(), from.offset));
+        let (mut found, mut fatal) = (Vec::new(), None);
+        for (FetchFrom { partition, .. }, fetched, transactions) in polled {
+            match transactions.resolve(&self.consumer, &partition).await {
+                Ok(marks) => found.push((partition, fetched, marks)),
+                Err(error) if error.retriable_read() => {}
+                Err(error) => fatal = Some(error),
+            }
+        }
+        found.iter().for_each(|(partition, fetched, _)| self.seek(partition.clone(), fetched.next));
+        fatal.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    }
+
+    async fn receive(&mut self, max_wait: Duration) -> Result<Vec<Polled>, ClientError> {
         let deadline = Instant::now() + max_wait;
         self.fetch();
         while let Ok(outcomes) = timeout_at(deadline, self.fetcher.receive()).await {
@@ -111,17 +148,17 @@ impl Reader {
     /// Moves the positions, and returns the partitions that advanced.
     fn advance(
         &mut self,
-        outcomes: Outcomes<(), Fetched>,
-    ) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
+        outcomes: Outcomes<(), (Transactions, Fetched)>,
+    ) -> Result<Vec<Polled>, ClientError> {
         let (mut found, mut fatal) = (Vec::new(), None);
         for (FetchTarget { from, .. }, outcome) in outcomes {
             match (self.positions.get_mut(&from.partition).filter(|at| at.offset == from.offset), outcome) {
                 // A seek or a removal has made the response stale.
                 (None, _) => {}
-                (Some(position), Ok(fetched)) => {
+                (Some(position), Ok((transactions, fetched))) => {
                     *position = Position { offset: fetched.next, end: Some(fetched.high_watermark) };
                     if fetched.next > from.offset {
-                        found.push((from.partition, fetched));
+                        found.push((from, fetched, transactions));
                     }
                 }
                 (Some(_), Err(error)) => fatal = Some(error),

@@ -127,7 +127,7 @@ impl SimpleConsumer {
         FetchedRaw::of(self.fetch_batches(partition, offset, max_bytes, max_wait).await?)
     }
 
-    async fn fetch_batches(
+    pub(crate) async fn fetch_batches(
         &self,
         partition: &TopicPartition,
         offset: Offset,
@@ -350,12 +350,12 @@ impl SimpleConsumer {
         Ok((offset.raw() >= 0).then_some(offset))
     }
 
-    fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.cluster.config().request_timeout
     }
 
     /// Retries `attempt` until `deadline`, refreshing stale metadata in between.
-    async fn retrying<R, F: Future<Output = Result<R, ClientError>>>(
+    pub(crate) async fn retrying<R, F: Future<Output = Result<R, ClientError>>>(
         &self,
         topic: &TopicName,
         deadline: Instant,

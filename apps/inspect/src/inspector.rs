@@ -131,7 +131,10 @@ impl Inspector {
     /// Whether `code` is a success. A failure is noted, unless the user just may not see the thing.
     pub(super) fn is_ok(&self, code: ErrorCode, what: &str) -> bool {
         if !code.is_none() && !code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
-            self.note_missing(format!("some {what} are unknown: {code}"));
+            self.note_missing(format!(
+                "some {what} are unknown: {}",
+                loggos_client::error::explain(code, None)
+            ));
         }
         code.is_none()
     }

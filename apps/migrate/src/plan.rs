@@ -128,7 +128,7 @@ async fn validate_creation(migration: &Migration<'_>, survey: &Survey) -> Result
     let new = &migration.new;
     let response = new.retrying(|| async { new.controller().await?.call(&request).await }).await?;
     let refused = response.topics.iter().filter(|topic| topic.error_code != 0).map(|topic| {
-        let code = || ErrorCode::new(topic.error_code).to_string();
+        let code = || loggos_client::error::explain(ErrorCode::new(topic.error_code), None);
         let reason = topic.error_message.as_ref().map_or_else(code, ToString::to_string);
         Finding::NotCreatable(TopicName::from(topic.name.as_str()), reason)
     });

@@ -74,6 +74,7 @@ struct State {
     broken: Option<ClientError>,
     /// The time of the last request or response.
     used: Instant,
+    has_response: bool,
 }
 
 /// A request in flight. It holds the permit, so that a cancelled call doesn't free its slot early.
@@ -110,6 +111,7 @@ impl Connection {
                 waiting: BTreeMap::new(),
                 broken: None,
                 used: Instant::now(),
+                has_response: false,
             }),
             ended: Notify::new(),
         });
@@ -360,6 +362,11 @@ impl Shared {
 
 impl State {
     fn close_reason(&self) -> &'static str {
+        if !self.has_response {
+            return "it closed the connection without a response, as the coordinator's port (ZooKeeper's \
+                    protocol) does, or a broker that accepts no more clients; check that this is a broker's \
+                    Kafka port, 9092 by default";
+        }
         // Request 0 is ApiVersions, the only one that brokers serve before a login.
         match self.waiting.contains_key(&1) {
             true => {
@@ -391,6 +398,12 @@ async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: D
     let reason = tokio::select! {
         read = read_until_broken(&shared, &mut socket) => match read {
             Ok(()) => shared.state.lock().close_reason().to_owned(),
+            // A server that closes before it has read the first request resets the connection.
+            Err(ReadError::Io(error))
+                if error.kind() == std::io::ErrorKind::ConnectionReset && !shared.state.lock().has_response =>
+            {
+                shared.state.lock().close_reason().to_owned()
+            }
             Err(error) => error.to_string(),
         },
         () = idle => "it was idle".to_owned(),
@@ -410,8 +423,12 @@ enum ReadError {
     NoCorrelationId,
     #[error("a response to request {0}, which is not in flight")]
     NotInFlight(i32),
-    #[error("the broker speaks TLS: set security.protocol to SASL_SSL or SSL")]
+    #[error(
+        "this port speaks TLS: if it is a broker's, use a client config with security.protocol=SASL_SSL or SSL"
+    )]
     Tls,
+    #[error("this is an HTTP port, such as the console's; use a broker's Kafka port, 9092 by default")]
+    Http,
 }
 
 async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), ReadError> {
@@ -422,7 +439,7 @@ async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(),
             let correlation = kafka::correlation_id(&frame).ok_or(ReadError::NoCorrelationId)?;
             let waiting = {
                 let mut state = shared.state.lock();
-                state.used = Instant::now();
+                (state.used, state.has_response) = (Instant::now(), true);
                 state.waiting.remove(&correlation)
             };
             match waiting {
@@ -438,6 +455,9 @@ async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(),
         }
         if buffer.starts_with(&TLS_ALERT) {
             return Err(ReadError::Tls);
+        }
+        if buffer.starts_with(b"HTTP") {
+            return Err(ReadError::Http);
         }
     }
 }
@@ -473,6 +493,27 @@ async fn write_requests(shared: Arc<Shared>, mut socket: WriteHalf, mut queue: m
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_port_of_another_protocol_is_named() {
+        let cases: [(&[u8], &str); 3] = [
+            (b"HTTP/1.1 400 Bad Request", "an HTTP port"),
+            (&[0x15, 3, 3, 0, 2], "TLS"),
+            (b"", "coordinator"),
+        ];
+        for (response, expected) in cases {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let address = listener.local_addr().expect("an address").to_string();
+            let server = async {
+                let (mut socket, _) = listener.accept().await.expect("a client");
+                socket.read_buf(&mut Vec::with_capacity(1024)).await.expect("a request");
+                socket.write_all(response).await.expect("a response");
+            };
+            let client = Connection::open(&address, "test", Instant::now() + Duration::from_secs(60));
+            let error = tokio::join!(server, client).1.expect_err("no broker").to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 
     #[tokio::test]
     async fn an_idle_connection_is_closed() {
