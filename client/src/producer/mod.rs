@@ -368,6 +368,11 @@ impl Producer {
             .map_err(|_| ClientError::Timeout { what: "a flush".to_owned(), after: max_wait })
     }
 
+    /// Why a batch was last retried, if any was since the previous call. Its records are still on their way.
+    pub fn take_retry_reason(&self) -> Option<ClientError> {
+        self.shared.retry_reason.lock().take()
+    }
+
     /// Accepts no more records, and flushes the queued ones; errors as [`flush`](Self::flush).
     pub async fn close(&self) -> Result<(), ClientError> {
         self.closed.store(true, Ordering::Release);

@@ -63,6 +63,8 @@ pub(super) struct Shared {
     stale: Mutex<BTreeSet<TopicName>>,
     /// The last error that belongs to no batch, such as a failed metadata refresh.
     pub(super) last_failure: Mutex<Option<String>>,
+    /// Why a batch was last queued again.
+    pub(super) retry_reason: Mutex<Option<ClientError>>,
 }
 
 impl Shared {
@@ -83,6 +85,7 @@ impl Shared {
             started: Instant::now(),
             stale: Mutex::default(),
             last_failure: Mutex::default(),
+            retry_reason: Mutex::default(),
         }
     }
 
@@ -145,6 +148,9 @@ impl Shared {
         }
         tracing::debug!(partition = %outgoing.partition, %error, "a batch was not written");
         let failure = classify(error, self.accumulator.lock().is_idempotent());
+        if let Failure::Retry(error) = &failure {
+            *self.retry_reason.lock() = Some(error.clone());
+        }
         self.requeue(outgoing, failure);
     }
 
