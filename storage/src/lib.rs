@@ -7,12 +7,14 @@
 //! | `disk_sim` | a simulated disk for tests (feature `sim`): torn, lost and reordered writes, failing syncs, a full disk |
 //! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
 //! | [`staging`] | aligned memory for those writes |
+//! | [`buffer`] | reused memory for large requests and journal writes |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
 //! | `writeback` | starts the page cache's writeback early; the one `unsafe` call of this crate |
 //! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |
 //!
 //! Synchronous, without sockets or wire formats.
 
+pub mod buffer;
 pub mod disk;
 #[cfg(feature = "sim")]
 pub mod disk_sim;

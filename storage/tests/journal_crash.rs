@@ -2,13 +2,15 @@
 //! once, and nothing that was never appended, also where the disk is full now and then. A failing seed is run
 //! again with `LOGGOS_JOURNAL_SEED=n`; `LOGGOS_SIM_SEEDS=n` runs more of them.
 
+use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_storage::disk::Disk;
+use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::disk_sim::{Faults, SimDisk};
-use loggos_storage::journal::{Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
+use loggos_storage::journal::{Done, Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -65,19 +67,41 @@ fn entry(number: u64, len: usize) -> Entry {
     Entry { head: number.to_be_bytes().to_vec(), body: Bytes::from(vec![number as u8; len]) }
 }
 
-fn open(disk: &SimDisk, direct: bool, from: Option<Lsn>) -> (Result<Journal, JournalError>, Vec<u64>, usize) {
+/// A journal, the numbers of its entries, and how often it was found corrupt.
+type Opened = (Result<Journal, JournalError>, Vec<u64>, usize);
+
+fn open(disk: &SimDisk, direct: bool, from: Option<Lsn>) -> Opened {
+    open_with(disk, options(direct), from)
+}
+
+fn open_with(disk: &SimDisk, options: JournalOptions, from: Option<Lsn>) -> Opened {
     let (mut found, mut corruptions) = (Vec::new(), 0);
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let journal =
-        Journal::open(disk, Path::new(DIR), options(direct), from, &mut |replayed| match replayed {
-            Replayed::Group { entries, .. } => found.extend(entries.iter().map(|entry| {
-                let number = u64::from_be_bytes(entry[..8].try_into().expect("eight bytes"));
-                assert!(entry[8..].iter().all(|byte| *byte == number as u8), "an entry came back changed");
-                number
-            })),
-            Replayed::Corruption { .. } => corruptions += 1,
-        });
+    let journal = Journal::open(disk, Path::new(DIR), options, from, &mut |replayed| match replayed {
+        Replayed::Group { entries, .. } => found.extend(entries.iter().map(|entry| {
+            let number = u64::from_be_bytes(entry[..8].try_into().expect("eight bytes"));
+            assert!(entry[8..].iter().all(|byte| *byte == number as u8), "an entry came back changed");
+            number
+        })),
+        Replayed::Corruption { .. } => corruptions += 1,
+    });
     (journal, found, corruptions)
+}
+
+/// The results of appends by their numbers, in the order of the callbacks.
+type Results = Arc<Mutex<Vec<(u64, Option<Lsn>)>>>;
+
+fn note(results: &Results, number: u64) -> Done {
+    let results = Arc::clone(results);
+    Box::new(move |result| results.lock().push((number, result.ok())))
+}
+
+/// The ends of the acknowledged appends, which must be those from `first` on, in order and without a gap.
+fn acknowledged(results: &Results, first: u64) -> Vec<Lsn> {
+    let (numbers, ends): (Vec<u64>, Vec<Lsn>) =
+        results.lock().iter().filter_map(|(number, end)| Some((*number, (*end)?))).unzip();
+    assert!(numbers.iter().copied().eq(first..first + ends.len() as u64) && ends.is_sorted(), "{numbers:?}");
+    ends
 }
 
 /// Appends and releases until the crash or the end.
@@ -97,17 +121,24 @@ fn run(disk: &SimDisk, direct: bool, model: &mut Model, rng: &mut SmallRng) -> R
     for (_, end) in &mut model.appended {
         end.get_or_insert(known);
     }
-    for _ in 0..rng.random_range(0..APPENDS) {
-        let number = model.next;
-        model.next += 1;
-        let len = rng.random_range(0..3000);
-        let end = Arc::new(Mutex::new(None));
-        let acknowledged = Arc::clone(&end);
-        let done = Box::new(move |result: Result<Lsn, JournalError>| *acknowledged.lock() = result.ok());
-        journal.append(vec![entry(number, len)], done)?;
-        let end = *end.lock();
-        model.appended.push((number, end));
-        let Some(end) = end else { return Ok(()) };
+    // Appends that wait together become several groups in flight.
+    let together = if rng.random_bool(0.7) { 5 } else { 1 };
+    if together > 1 {
+        journal.defer_writes();
+    }
+    for _ in 0..rng.random_range(0..APPENDS / together) {
+        let results = Results::default();
+        let numbers = model.next..model.next + rng.random_range(1..=together);
+        model.next = numbers.end;
+        for number in numbers.clone() {
+            journal.append(vec![entry(number, rng.random_range(0..5000))], note(&results, number))?;
+        }
+        // Each try may find the disk full.
+        (0..20).for_each(|_| journal.write_queued(true));
+        let acknowledged = acknowledged(&results, numbers.start);
+        let ends = acknowledged.into_iter().map(Some).chain(std::iter::repeat(None));
+        model.appended.extend(numbers.zip(ends));
+        let Some(&(_, Some(end))) = model.appended.last() else { return Ok(()) };
         // The caller keeps up: the ring of five files holds at most two released ones behind.
         if rng.random_bool(0.2) || end.position() - journal.released().position() > 30_000 {
             journal.release_before(end);
@@ -171,6 +202,72 @@ fn corruption_before_the_end_is_reported_and_what_follows_is_replayed() {
     disk.rot(&Path::new(DIR).join("000000000001.journal"), 100);
     let (_journal, found, corruptions) = open(&disk, true, None);
     assert_eq!((found, corruptions), (vec![0], 1));
+}
+
+/// Entries 0 to 3 were written one at a time, 4 to 6 in flight together, then `later` more. The group of entry 4
+/// is lost.
+fn disk_without_an_overtaken_group(later: u64) -> SimDisk {
+    let disk = SimDisk::new(1, Faults::default());
+    let journal = open(&disk, true, None).0.expect("opens");
+    journal.defer_writes();
+    let results = Results::default();
+    for number in 0..7 + later {
+        journal.append(vec![entry(number, 100)], note(&results, number)).expect("fits");
+        if !(4..6).contains(&number) {
+            journal.write_queued(true);
+        }
+    }
+    let start = acknowledged(&results, 0)[4].position() - 4096;
+    let path = Path::new(DIR).join(format!("{:012}.journal", start / 16384));
+    let file = disk.open(&path, OpenMode::default()).expect("a file");
+    file.write_all_at(&[IoSlice::new(&[0; 4096])], start % 16384).expect("written");
+    disk
+}
+
+#[test]
+fn groups_that_overtook_a_torn_one_are_dropped_for_good() {
+    let disk = disk_without_an_overtaken_group(0);
+    let (journal, found, corruptions) = open(&disk, true, None);
+    assert_eq!((found, corruptions), (vec![0, 1, 2, 3], 0));
+    let journal = journal.expect("opens");
+    journal.append(vec![entry(9, 100)], Box::new(|end| assert!(end.is_ok()))).expect("fits");
+    let (_journal, found, corruptions) = open(&disk, true, None);
+    assert_eq!((found, corruptions), (vec![0, 1, 2, 3, 9], 0));
+}
+
+#[test]
+fn a_lost_group_is_corruption_if_a_later_one_began_after_its_acknowledgement() {
+    let (_journal, found, corruptions) = open(&disk_without_an_overtaken_group(1), true, None);
+    assert_eq!((found, corruptions), (vec![0, 1, 2, 3, 5, 6, 7], 1));
+}
+
+#[test]
+fn threads_whose_writes_overtake_each_other_lose_nothing_acknowledged() {
+    let options =
+        JournalOptions { space: Space::Chain, file_bytes: 256 << 10, inline: false, ..options(true) };
+    for seed in 0..SEEDS {
+        let faults = Faults {
+            write_delay: Some(Duration::from_millis(3)),
+            crash_at: Some(250 + seed * 37),
+            full_write_in: (seed % 4 == 0).then_some(200),
+            ..Faults::default()
+        };
+        let (disk, results) = (SimDisk::new(seed, faults), Results::default());
+        let journal = open_with(&disk, options, None).0.expect("opens");
+        for number in 0..1500 {
+            journal.append(vec![entry(number, 3000)], note(&results, number)).expect("fits");
+        }
+        // A close would fail the groups that wait for space.
+        while results.lock().len() < 1500 {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(journal.failure().is_some() && journal.waits_at().is_none(), "seed {seed}");
+        journal.close();
+        let (_journal, found, corruptions) =
+            open_with(&disk.after_crash(seed, Faults::default()), options, None);
+        assert!(found.iter().copied().eq(0..found.len() as u64), "seed {seed}: {found:?}");
+        assert!(found.len() >= acknowledged(&results, 0).len() && corruptions == 0, "seed {seed}");
+    }
 }
 
 #[test]

@@ -9,14 +9,13 @@
 //! | `pipeline` | requests begun in order, responses sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
-//! | `receive`, `frame_pool` | frames off the socket; reused memory for the large ones |
+//! | `receive` | frames off the socket |
 //! | `open_connections` | closing all of them from another thread |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
 
 mod connection;
 mod descriptors;
 mod diagnosis;
-mod frame_pool;
 mod gate;
 mod limits;
 mod listener;

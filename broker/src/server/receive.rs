@@ -5,10 +5,9 @@ use std::io::{self, Read};
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::frame::{FrameDecoder, FrameError, PREFIX_LEN};
+use loggos_storage::buffer::Buffer;
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
-
-use super::frame_pool::PooledFrame;
 
 /// The size of a frame's first read.
 const FIRST_READ_BYTES: usize = 32 << 10;
@@ -18,6 +17,35 @@ const LARGE_BYTES: usize = 64 << 10;
 thread_local! {
     /// For first reads, so that a waiting request holds only the memory that it has received.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; FIRST_READ_BYTES]);
+}
+
+/// A large frame being received. Only the filled part is readable, because the rest holds earlier data.
+struct PooledFrame {
+    buffer: Buffer,
+    filled: usize,
+}
+
+impl PooledFrame {
+    fn new(len: usize) -> io::Result<Self> {
+        Ok(Self { buffer: Buffer::new(len)?, filled: 0 })
+    }
+
+    /// Lets `read` fill more of the buffer, and returns its count of bytes.
+    fn fill(&mut self, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<usize> {
+        let count = read(&mut self.buffer[self.filled..])?;
+        self.filled += count;
+        Ok(count)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.filled == self.buffer.len()
+    }
+}
+
+impl AsRef<[u8]> for PooledFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer[..self.filled]
+    }
 }
 
 /// What has been received of a connection's next frames.

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 
+use parking_lot::MutexGuard;
 use rand::RngExt;
 
 use super::SimDisk;
@@ -88,6 +89,10 @@ impl DiskFile for SimFile {
         let whole = parts.iter().map(|part| &**part).collect::<Vec<_>>().concat();
         let position = position as usize;
         let mut state = self.disk.state.lock();
+        if let Some(longest) = state.faults.write_delay {
+            let delay = longest.mul_f64(state.rng.random());
+            MutexGuard::unlocked(&mut state, || std::thread::sleep(delay));
+        }
         let state = &mut *state;
         let crashes = state.step()?;
         let used = state.used();

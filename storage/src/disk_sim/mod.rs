@@ -17,6 +17,7 @@ use std::fmt::Debug;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
@@ -42,6 +43,8 @@ pub struct Faults {
     pub full_write_in: Option<u32>,
     /// One in this many syncs finds no space for the earlier writes, which are lost.
     pub full_sync_in: Option<u32>,
+    /// Each write first sleeps for a random part of this, so that the writes of threads overtake each other.
+    pub write_delay: Option<Duration>,
 }
 
 /// The simulated disk; clones are the same disk.

@@ -75,8 +75,8 @@ pub(super) fn encode<'a>(
     text.put(&header.position.to_be_bytes());
     let mut crc = crc32fast::Hasher::new();
     for entry in entries {
-        let lengths = [len_bytes(entry.head.len()), len_bytes(entry.body.len())].concat();
-        for part in [&lengths[..], &entry.head, &entry.body] {
+        let lengths = [len_bytes(entry.head.len()), len_bytes(entry.body.len())];
+        for part in [lengths.as_flattened(), &entry.head, &entry.body] {
             crc.update(part);
             text.put(part);
         }

@@ -29,7 +29,7 @@ const PLAIN_EXCESS: u64 = 512;
 const RING_FILES_MIN: u64 = 3;
 
 /// A file that is being written.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct JournalFile {
     pub number: u64,
     pub file: Arc<dyn DiskFile>,

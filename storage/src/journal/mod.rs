@@ -6,42 +6,49 @@
 //! | `block` | the layout of a group of entries in sectors; torn or corrupt |
 //! | `files` | the journal's files: names, numbers, preparing them ahead |
 //! | `newest` | which file of a ring is the last, so that its loss shows |
-//! | `writer` | one thread, one write in flight, the next group forms meanwhile |
+//! | `number` | group numbers, which say what was in flight |
+//! | `queue` | waiting appends and groups in flight; acknowledgements in order |
+//! | `pacing` | how many writes the disk takes at once |
+//! | `writer` | the position of each group, and its write |
+//! | `threads`, `inline` | who writes: a thread for each group in flight, or the caller in a simulation |
 //! | `replay` | from a position to the end |
 //! | `scrub` | rereading while the journal is in use |
 //!
-//! Entries are opaque. Everything that arrives while a write is in flight becomes the next group, so that a
+//! Entries are opaque. Everything that arrives until the next write may begin becomes its group, so that a
 //! thousand appends cost as much as one. The broker's journal is a ring, released by each checkpoint; the
 //! coordinator's is a chain, released by each snapshot.
 
 mod block;
 mod files;
+mod inline;
 mod newest;
+mod number;
+mod pacing;
+mod queue;
 mod replay;
 mod scrub;
+mod threads;
 mod writer;
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use thiserror::Error;
 
 use crate::disk::{self, Disk};
 use files::Files;
+use inline::Inline;
+use queue::Shared;
 pub use replay::Replayed;
 use scrub::Reader;
 pub use scrub::Scrubbed;
 use writer::Writer;
-
-/// How often an inline journal tries again where the disk is full: its caller can't wait for space.
-const INLINE_TRIES: usize = 20;
 
 /// An entry to append. Its head and body are stored side by side, and replayed as one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -180,8 +187,8 @@ impl JournalError {
     }
 }
 
-/// Called when an append is durable or has failed. It runs on the journal's thread, in the order of appends,
-/// and must not block.
+/// Called when an append is durable or has failed. It runs on one of the journal's threads, in the order
+/// of appends, and must not block.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
 /// Receives the number of entries and the duration of each write.
@@ -192,36 +199,12 @@ pub struct Journal {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
     /// The writer, where it runs in the caller's thread.
-    inline: Option<Mutex<Writer>>,
+    inline: Option<Mutex<Inline>>,
     /// Whether an inline journal's appends wait for [`Journal::write_queued`].
     is_deferred: AtomicBool,
     reader: Reader,
     direct: bool,
     limit: usize,
-}
-
-/// The state shared by the handle and the writer's thread.
-struct Shared {
-    queue: Mutex<Queue>,
-    /// Wakes the writer after an append, a release or the close.
-    wake: Condvar,
-    pending_bytes_max: usize,
-    over_capacity: AtomicBool,
-    observer: OnceLock<Observer>,
-}
-
-#[derive(Default)]
-struct Queue {
-    appends: VecDeque<Append>,
-    bytes: usize,
-    /// Everything before it may be overwritten.
-    released: Lsn,
-    durable_end: Lsn,
-    /// Whether the writer waits for something to be released.
-    waits_for_space: bool,
-    closed: bool,
-    failed: Option<JournalError>,
-    capacity_waiters: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 struct Append {
@@ -250,26 +233,20 @@ impl Journal {
         let (direct, limit) = (files.direct(), block::entries_capacity(files.file_bytes()));
         let reader = Reader::of(&files);
         let writer = Writer::new(files, options, end)?;
-        let shared = Arc::new(Shared {
-            queue: Mutex::new(Queue {
-                durable_end: end.last,
-                released: from.unwrap_or_default(),
-                ..Queue::default()
-            }),
-            wake: Condvar::new(),
-            pending_bytes_max: options.pending_bytes_max,
-            over_capacity: AtomicBool::new(false),
-            observer: OnceLock::new(),
-        });
+        let shared = Arc::new(Shared { pending_bytes_max: options.pending_bytes_max, ..Shared::default() });
+        {
+            let mut queue = shared.queue.lock();
+            (queue.durable_end, queue.released) = (end.last, from.unwrap_or_default());
+        }
         let is_deferred = AtomicBool::new(false);
         if options.inline {
-            let inline = Some(Mutex::new(writer));
+            let inline = Some(Mutex::new(Inline::new(writer)));
             return Ok(Self { shared, thread: Mutex::new(None), inline, is_deferred, reader, direct, limit });
         }
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
-            .name("journal".to_owned())
-            .spawn(move || writer.run(&theirs))
+            .name(threads::NAME.to_owned())
+            .spawn(move || threads::run(&theirs, writer))
             .map_err(|source| JournalError::io("start the writer of", dir, source))?;
         Ok(Self {
             shared,
@@ -282,7 +259,7 @@ impl Journal {
         })
     }
 
-    /// Has the writer's thread call `observer` after each write. Only the first observer counts.
+    /// Has `observer` called after each write; it must not block. Only the first observer counts.
     pub fn observe(&self, observer: Observer) {
         self.shared.observer.get_or_init(|| observer);
     }
@@ -313,19 +290,7 @@ impl Journal {
     fn enqueue(&self, append: Append) {
         if let Some(writer) = self.inline.as_ref().filter(|_| !self.is_deferred.load(Ordering::Relaxed)) {
             let released = self.shared.queue.lock().released;
-            let mut writer = writer.lock();
-            let mut result = writer.write(std::slice::from_ref(&append), released);
-            for _ in 0..INLINE_TRIES {
-                if matches!(result, Ok(None)) {
-                    result = writer.write(std::slice::from_ref(&append), released);
-                }
-            }
-            // An inline journal's caller releases by itself: a full ring is its own fault.
-            if matches!(result, Ok(None)) {
-                writer.give_up();
-            }
-            let result = result.and_then(|end| end.ok_or(JournalError::Closed));
-            drop(writer);
+            let (append, result) = writer.lock().write_now(append, released);
             match &result {
                 Ok(end) => self.shared.queue.lock().durable_end = *end,
                 Err(JournalError::Closed) => {}
@@ -342,10 +307,10 @@ impl Journal {
         queue.bytes += append.bytes;
         self.shared.over_capacity.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
         queue.appends.push_back(append);
-        let first = queue.appends.len() == 1;
+        let needs_thread = queue.appends.len() == 1 && queue.needs_thread();
         drop(queue);
-        if first {
-            self.shared.wake.notify_one();
+        if needs_thread {
+            self.shared.work.notify_one();
         }
     }
 
@@ -404,7 +369,7 @@ impl Journal {
 
     /// Whether appends wait for space: a release helps at once.
     pub fn waits_for_space(&self) -> bool {
-        self.shared.queue.lock().waits_for_space
+        self.shared.queue.lock().space_waiters > 0
     }
 
     /// Whether writes go around the page cache, or are followed by fdatasync instead.
@@ -417,14 +382,15 @@ impl Journal {
         let mut queue = self.shared.queue.lock();
         queue.released = queue.released.max(lsn);
         drop(queue);
-        self.shared.wake.notify_one();
+        self.shared.space.notify_all();
     }
 
     /// Writes what was appended, and stops the writer. Later appends fail.
     pub fn close(&self) {
         self.write_queued(false);
         self.shared.queue.lock().closed = true;
-        self.shared.wake.notify_one();
+        self.shared.work.notify_all();
+        self.shared.space.notify_all();
         if let Some(thread) = self.thread.lock().take() {
             // A writer that panicked has acknowledged nothing that isn't durable.
             let _ = thread.join();

@@ -1,6 +1,7 @@
 //! Replays the journal from a position: intact groups in order, corruption where it is found, and the end at
-//! which writing resumes. Only the last group can be torn, as one write is in flight at a time; any other
-//! broken group with newer ones after it is reported as corruption.
+//! which writing resumes. A crash may leave any of the groups in flight torn, and later ones intact; none of
+//! those was acknowledged, so the journal ends before them. A group is missing by corruption if a later one
+//! began after its acknowledgement.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 
 use super::block::{self, Found, SECTOR};
 use super::files::{Content, Files};
-use super::{JournalError, Lsn};
+use super::{JournalError, Lsn, number};
 use crate::disk::DIRECT_ALIGNMENT;
 
 /// An item of a replay; they come in order.
@@ -99,6 +100,13 @@ struct Suspect {
     certain: bool,
 }
 
+/// An intact group.
+struct Intact {
+    previous: u64,
+    end: Lsn,
+    entries: Vec<Bytes>,
+}
+
 pub(super) struct Scan<'a> {
     journal_id: u32,
     last: Lsn,
@@ -109,13 +117,16 @@ pub(super) struct Scan<'a> {
     /// read.
     pub is_strict: bool,
     suspect: Option<Suspect>,
+    /// The groups after the suspect that may have overtaken it. They count only if it proves to be corruption.
+    overtaking: Vec<Intact>,
     visit: &'a mut dyn FnMut(Replayed),
 }
 
 impl<'a> Scan<'a> {
     /// Starts after `last`; `known` is whether its group is really the previous one.
     pub(super) fn new(journal_id: u32, last: Lsn, known: bool, visit: &'a mut dyn FnMut(Replayed)) -> Self {
-        Self { journal_id, last, highest: last.group, known, is_strict: false, suspect: None, visit }
+        let (highest, overtaking) = (last.group, Vec::new());
+        Self { journal_id, last, highest, known, is_strict: false, suspect: None, overtaking, visit }
     }
 
     /// The end of the last intact group.
@@ -131,17 +142,9 @@ impl<'a> Scan<'a> {
             let (rest, position) = (&bytes[at..], start + at as u64);
             match self.group_at(rest, position) {
                 Some((previous, Found::Group { number, disk_len, entries })) => {
-                    if self.known && previous != self.last.group {
-                        let here = Suspect { path: path.to_owned(), position: at as u64, certain: true };
-                        let Suspect { path, position, .. } = self.suspect.take().unwrap_or(here);
-                        (self.visit)(Replayed::Corruption { path, position });
-                    }
+                    let end = Lsn { group: number, position: position + disk_len as u64 };
+                    self.take(Intact { previous, end, entries }, path, at as u64);
                     at += disk_len;
-                    self.suspect = None;
-                    self.known = true;
-                    self.last = Lsn { group: number, position: start + at as u64 };
-                    self.highest = self.highest.max(number);
-                    (self.visit)(Replayed::Group { end: self.last, entries });
                 }
                 _ => {
                     // The next group follows the last one, or else starts a later file.
@@ -162,6 +165,32 @@ impl<'a> Scan<'a> {
                     at += DIRECT_ALIGNMENT;
                 }
             }
+        }
+    }
+
+    /// Replays the group at `position` of a file, unless it may have overtaken a torn one.
+    fn take(&mut self, group: Intact, path: &Path, position: u64) {
+        self.highest = self.highest.max(group.end.group);
+        let suspect = self.suspect.take();
+        if self.known && group.previous != self.last.group {
+            let suspect = suspect.unwrap_or(Suspect { path: path.to_owned(), position, certain: false });
+            if !suspect.certain && number::may_overtake(group.end.group, self.last.group) {
+                self.suspect = Some(suspect);
+                return self.overtaking.push(group);
+            }
+            (self.visit)(Replayed::Corruption { path: suspect.path, position: suspect.position });
+        }
+        // Only its own predecessors count: other groups may have been dropped by an earlier replay.
+        let (mut previous, mut groups) = (group.previous, vec![group]);
+        for earlier in self.overtaking.drain(..).rev() {
+            if earlier.end.group == previous {
+                previous = earlier.previous;
+                groups.push(earlier);
+            }
+        }
+        for Intact { end, entries, .. } in groups.into_iter().rev() {
+            (self.last, self.known) = (end, true);
+            (self.visit)(Replayed::Group { end, entries });
         }
     }
 

@@ -1,0 +1,161 @@
+//! The appends that wait, and the groups in flight. Groups finish in any order, and are acknowledged in the
+//! order in which they began.
+
+use std::collections::VecDeque;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::pacing::Pacing;
+use super::{Append, JournalError, Lsn, Observer};
+
+/// The state shared by the handle and the writers.
+#[derive(Default)]
+pub(super) struct Shared {
+    pub queue: Mutex<Queue>,
+    /// Wakes a thread when a group may begin, and all of them at the close.
+    pub work: Condvar,
+    /// Wakes the threads that wait for space.
+    pub space: Condvar,
+    pub pending_bytes_max: usize,
+    pub over_capacity: AtomicBool,
+    pub observer: OnceLock<Observer>,
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    pub appends: VecDeque<Append>,
+    /// Of all appends that are not acknowledged.
+    pub bytes: usize,
+    /// Oldest first.
+    in_flight: VecDeque<InFlight>,
+    /// The ticket of the oldest.
+    first_ticket: u64,
+    /// The group that holds back later ones: until it has its position, and if it must be written alone,
+    /// until it is acknowledged.
+    pub barrier: Option<u64>,
+    is_acknowledging: bool,
+    pub pacing: Pacing,
+    pub last_begun: Option<Instant>,
+    /// Whether a thread waits for the next interval, and needs no wake-up.
+    pub has_timer: bool,
+    /// Everything before it may be overwritten.
+    pub released: Lsn,
+    pub durable_end: Lsn,
+    /// The groups that wait for something to be released.
+    pub space_waiters: usize,
+    pub closed: bool,
+    pub failed: Option<JournalError>,
+    pub capacity_waiters: Vec<Box<dyn FnOnce() + Send>>,
+}
+
+#[derive(Default)]
+struct InFlight {
+    /// `None` until its write has returned.
+    finished: Option<(Vec<Append>, Result<Lsn, JournalError>)>,
+    /// The failure of an earlier group, after which a replay doesn't reach this one.
+    earlier_failure: Option<JournalError>,
+}
+
+/// Appends that share a write.
+pub(super) struct Group {
+    pub ticket: u64,
+    /// How many earlier groups were unacknowledged when it began.
+    pub in_flight: usize,
+    pub appends: Vec<Append>,
+}
+
+impl Queue {
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// Whether a group can begin, if `depth` may be in flight.
+    pub(super) fn can_begin(&self, depth: usize) -> bool {
+        !self.appends.is_empty() && self.barrier.is_none() && self.in_flight.len() < depth
+    }
+
+    /// Whether a group can begin, and no thread would notice that by itself.
+    pub(super) fn needs_thread(&self) -> bool {
+        self.can_begin(self.pacing.depth()) && (!self.has_timer || self.in_flight.is_empty())
+    }
+
+    /// Begins a group with the appends that fit into `capacity` bytes, and at least one.
+    pub(super) fn begin(&mut self, capacity: usize) -> Group {
+        let (mut appends, mut bytes) = (Vec::new(), 0);
+        while let Some(append) =
+            self.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= capacity)
+        {
+            bytes += append.bytes;
+            appends.push(append);
+        }
+        let in_flight = self.in_flight.len();
+        let ticket = self.first_ticket + in_flight as u64;
+        self.in_flight.push_back(InFlight::default());
+        self.barrier = Some(ticket);
+        Group { ticket, in_flight, appends }
+    }
+
+    /// Undoes the last [`Queue::begin`].
+    pub(super) fn put_back(&mut self, group: Group) {
+        assert_eq!(self.barrier.take(), Some(group.ticket), "no later group has begun");
+        self.in_flight.pop_back();
+        group.appends.into_iter().rev().for_each(|append| self.appends.push_front(append));
+    }
+
+    fn finish(&mut self, group: Group, result: Result<Lsn, JournalError>) {
+        let index = (group.ticket - self.first_ticket) as usize;
+        if let Err(error) = &result {
+            // The file's state after a failed write is unknown, so the journal never writes again.
+            self.failed.get_or_insert_with(|| error.clone());
+            for later in self.in_flight.range_mut(index + 1..) {
+                later.earlier_failure = Some(error.clone());
+            }
+            let finished = Some((self.appends.drain(..).collect(), result.clone()));
+            self.in_flight.push_back(InFlight { finished, earlier_failure: None });
+        }
+        self.in_flight[index].finished = Some((group.appends, result));
+    }
+
+    /// Takes the oldest group, if it has finished.
+    fn take_finished(&mut self) -> Option<(Vec<Append>, Result<Lsn, JournalError>)> {
+        let oldest = self.in_flight.pop_front_if(|oldest| oldest.finished.is_some())?;
+        let (appends, result) = oldest.finished?;
+        let result = oldest.earlier_failure.map_or(result, Err);
+        self.barrier.take_if(|barrier| *barrier == self.first_ticket);
+        self.first_ticket += 1;
+        self.bytes -= appends.iter().map(|append| append.bytes).sum::<usize>();
+        if let Ok(end) = result {
+            self.durable_end = end;
+        }
+        Some((appends, result))
+    }
+}
+
+impl Shared {
+    /// Notes a group's result, and runs the callbacks that are due unless another thread is doing that.
+    pub(super) fn finish(
+        &self,
+        queue: &mut MutexGuard<'_, Queue>,
+        group: Group,
+        result: Result<Lsn, JournalError>,
+    ) {
+        queue.finish(group, result);
+        if std::mem::replace(&mut queue.is_acknowledging, true) {
+            return;
+        }
+        while let Some((appends, result)) = queue.take_finished() {
+            let over_capacity = queue.bytes > self.pending_bytes_max && queue.failed.is_none();
+            self.over_capacity.store(over_capacity, Ordering::Relaxed);
+            let waiters =
+                if over_capacity { Vec::new() } else { std::mem::take(&mut queue.capacity_waiters) };
+            MutexGuard::unlocked(queue, || {
+                appends.into_iter().for_each(|append| (append.done)(result.clone()));
+                waiters.into_iter().for_each(|wake| wake());
+            });
+        }
+        queue.is_acknowledging = false;
+    }
+}

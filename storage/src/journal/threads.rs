@@ -1,0 +1,142 @@
+//! The journal's threads, one for each write in flight. A disk that is fast gets only one.
+
+use std::thread::Scope;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::queue::{Group, Queue, Shared};
+use super::writer::Writer;
+use super::{JournalError, Lsn};
+
+pub(super) const NAME: &str = "journal";
+/// Callbacks only wake other threads, and a limited address space has to hold all stacks.
+const STACK_BYTES: usize = 512 << 10;
+/// How often a thread without space logs that.
+const WARN_INTERVAL: Duration = Duration::from_secs(5);
+/// How often it checks for space.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+struct Threads<'a> {
+    shared: &'a Shared,
+    writer: Mutex<Writer>,
+    group_capacity: usize,
+    count: Mutex<usize>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+/// Writes groups until the journal is closed and all of them are acknowledged.
+pub(super) fn run(shared: &Shared, writer: Writer) {
+    let threads = Threads {
+        shared,
+        group_capacity: writer.group_capacity(),
+        writer: Mutex::new(writer),
+        count: Mutex::new(1),
+        warned_at: Mutex::new(None),
+    };
+    std::thread::scope(|scope| threads.work(scope));
+}
+
+impl Threads<'_> {
+    fn work<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
+        let mut queue = self.shared.queue.lock();
+        while let Some(group) = self.next_group(&mut queue) {
+            let (began, released, depth) = (Instant::now(), queue.released, queue.pacing.depth());
+            queue.last_begun = Some(began);
+            let result = MutexGuard::unlocked(&mut queue, || {
+                self.grow_to(depth, scope);
+                self.write(&group, released)
+            });
+            if let Ok((_, Some(took))) = result {
+                queue.pacing.record(took);
+            }
+            if let Some(observer) = self.shared.observer.get() {
+                observer(group.appends.iter().map(|append| append.entries.len()).sum(), began.elapsed());
+            }
+            self.shared.finish(&mut queue, group, result.map(|(end, _)| end));
+        }
+        self.shared.work.notify_all();
+    }
+
+    /// Waits until a group may begin; `None` once the journal is closed and no append is left.
+    fn next_group(&self, queue: &mut MutexGuard<'_, Queue>) -> Option<Group> {
+        while !(queue.closed && queue.appends.is_empty()) {
+            if !queue.can_begin(queue.pacing.depth()) {
+                self.shared.work.wait(queue);
+                continue;
+            }
+            let due = queue.last_begun.filter(|_| queue.in_flight() > 0);
+            match due.map(|last| last + queue.pacing.interval()).filter(|due| *due > Instant::now()) {
+                None => return Some(queue.begin(self.group_capacity)),
+                Some(_) if queue.has_timer => self.shared.work.wait(queue),
+                Some(due) => {
+                    queue.has_timer = true;
+                    self.shared.work.wait_until(queue, due);
+                    queue.has_timer = false;
+                }
+            }
+        }
+        None
+    }
+
+    fn grow_to<'scope>(&'scope self, depth: usize, scope: &'scope Scope<'scope, '_>) {
+        let mut count = self.count.lock();
+        while *count < depth {
+            *count += 1;
+            let builder = std::thread::Builder::new().name(NAME.to_owned()).stack_size(STACK_BYTES);
+            if let Err(error) = builder.spawn_scoped(scope, move || self.work(scope)) {
+                tracing::warn!(%error, "can't start a journal thread; fewer writes are in flight");
+            }
+        }
+    }
+
+    /// Returns the group's end once it is durable, and how long the disk took if writes can overlap there.
+    fn write(&self, group: &Group, released: Lsn) -> Result<(Lsn, Option<Duration>), JournalError> {
+        let placed = self.with_space(released, |released| self.writer.lock().place(group, released))?;
+        if !placed.is_alone {
+            let mut queue = self.shared.queue.lock();
+            queue.barrier = None;
+            if queue.needs_thread() {
+                self.shared.work.notify_one();
+            }
+        }
+        let bytes = placed.encode(&group.appends)?;
+        let began = Instant::now();
+        let end = self.with_space(released, |_| placed.write(&bytes))?;
+        Ok((end, (!placed.is_alone).then(|| began.elapsed())))
+    }
+
+    /// Repeats `attempt` when something is released, and now and then, as the disk may have space again.
+    fn with_space<T>(
+        &self,
+        mut released: Lsn,
+        attempt: impl Fn(Lsn) -> Result<Option<T>, JournalError>,
+    ) -> Result<T, JournalError> {
+        loop {
+            if let Some(done) = attempt(released)? {
+                return Ok(done);
+            }
+            self.warn();
+            let mut queue = self.shared.queue.lock();
+            if let Some(error) = queue.failed.clone().or(queue.closed.then_some(JournalError::Closed)) {
+                return Err(error);
+            }
+            if queue.released == released {
+                queue.space_waiters += 1;
+                self.shared.space.wait_for(&mut queue, RETRY_INTERVAL);
+                queue.space_waiters -= 1;
+            }
+            released = queue.released;
+        }
+    }
+
+    fn warn(&self) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|last| last.elapsed() > WARN_INTERVAL) {
+            tracing::warn!(
+                "no space or no file descriptor left for the journal; appends wait until there is"
+            );
+            *warned_at = Some(Instant::now());
+        }
+    }
+}
