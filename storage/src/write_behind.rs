@@ -84,6 +84,11 @@ impl WriteBehind {
         }
     }
 
+    /// Whether appends wait for a drain.
+    pub fn has_queued(&self) -> bool {
+        self.queue.lock().range().is_some()
+    }
+
     /// Whether a drain is in progress, so that any other change of the file would wait for the disk.
     pub fn is_writing(&self) -> bool {
         self.writing.is_locked()

@@ -13,13 +13,17 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, OFlags};
 use rustix::io::ReadWriteFlags;
 
-use super::{DirEntry, Disk, DiskFile, OpenMode};
+use super::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
 use crate::writeback;
 
 /// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).
 const PARTS_LIMIT: usize = 1024;
 
 const BTRFS: i64 = 0x9123_683e;
+const EXT4: i64 = 0xef53;
+const XFS: i64 = 0x5846_5342;
+/// The first Linux whose `syncfs` reports failed writes of both data and metadata.
+const SYNCFS_REPORTS_SINCE: (u32, u32) = (5, 17);
 
 static DIRECT_WRITE_FALLBACKS: AtomicU64 = AtomicU64::new(0);
 
@@ -124,6 +128,15 @@ impl Disk for FsDisk {
         ignore_unsupported(File::open(path)?.sync_all(), path)
     }
 
+    fn file_system(&self, dir: &Path) -> Option<Box<dyn FileSystem>> {
+        let dir = File::open(dir).ok()?;
+        // Network, overlay and FUSE file systems may ignore the call, or its errors.
+        let is_local = [EXT4, XFS, BTRFS].contains(&(rustix::fs::fstatfs(&dir).ok()?.f_type as i64));
+        let version = kernel_version(rustix::system::uname().release().to_str().ok()?)?;
+        let device = dir.metadata().ok()?.dev();
+        (is_local && version >= SYNCFS_REPORTS_SINCE).then(|| Box::new(Mounted { dir, device }) as _)
+    }
+
     fn exists(&self, path: &Path) -> io::Result<bool> {
         path.try_exists()
     }
@@ -136,6 +149,30 @@ impl Disk for FsDisk {
 
     fn real_path(&self, path: &Path) -> Option<PathBuf> {
         Some(path.to_owned())
+    }
+}
+
+fn kernel_version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().ok());
+    numbers.next()?.zip(numbers.next()?)
+}
+
+/// The kernel reports to a descriptor the errors since it was opened, so the directory stays open.
+#[derive(Debug)]
+struct Mounted {
+    dir: File,
+    device: u64,
+}
+
+impl FileSystem for Mounted {
+    fn contains(&self, path: &Path) -> bool {
+        fs::metadata(path).is_ok_and(|found| found.dev() == self.device)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        rustix::fs::syncfs(&self.dir)?;
+        // ext4 without a journal writes metadata after it has flushed the disk's cache.
+        self.dir.sync_all()
     }
 }
 
@@ -301,6 +338,12 @@ mod tests {
             |code| ignore_unsupported(Err(io::Error::from_raw_os_error(code)), Path::new("/shared"));
         outcome(libc::EINVAL).expect("vboxsf has none");
         outcome(libc::EIO).expect_err("a disk that failed");
+    }
+
+    #[test]
+    fn kernel_releases_compare_by_number() {
+        let versions = ["5.4.0-216-generic", "5.17-rc1", "6.12.1+", "6", ""].map(kernel_version);
+        assert_eq!(versions, [Some((5, 4)), Some((5, 17)), Some((6, 12)), None, None]);
     }
 
     #[test]

@@ -109,6 +109,10 @@ pub trait Disk: Debug + Send + Sync {
     fn prefer_in_place(&self, _path: &Path) {}
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
+    /// The file system of a directory, if it can be synced as a whole and reports failed writes then.
+    fn file_system(&self, _dir: &Path) -> Option<Box<dyn FileSystem>> {
+        None
+    }
     /// Whether something of that name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Takes the lock file at `path` for this process; `WouldBlock` if another process holds it. Held until
@@ -116,6 +120,15 @@ pub trait Disk: Debug + Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Debug + Send + Sync>>;
     /// The path as the operating system knows it, for messages and for mapping; `None` on a simulated disk.
     fn real_path(&self, path: &Path) -> Option<PathBuf>;
+}
+
+/// A mounted file system.
+pub trait FileSystem: Debug + Send + Sync {
+    /// Whether `path` exists and is on it.
+    fn contains(&self, path: &Path) -> bool;
+    /// Makes all bytes and names on it durable, also those of closed files and of other programs (syncfs).
+    /// Fails once if any write has failed since the last call, without telling of which file.
+    fn sync(&self) -> io::Result<()>;
 }
 
 /// An open file; all positions and lengths in bytes. Methods may be called from several threads.

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::MutexGuard;
 use rand::RngExt;
@@ -17,6 +18,8 @@ pub(super) struct SimFile {
     pub number: u64,
     pub mode: OpenMode,
     pub path: PathBuf,
+    /// The step up to which the file's failures are reported, or came before it was opened.
+    pub reported: AtomicU64,
 }
 
 impl SimFile {
@@ -37,6 +40,11 @@ impl SimFile {
             inode.platter = inode.survivors(&mut state.rng);
             inode.dirty.clear();
             return state.unless_crashed(());
+        }
+        if let Some((step, kind)) = inode.failure
+            && self.reported.fetch_max(step, Ordering::Relaxed) < step
+        {
+            return Err(kind.into());
         }
         if fails {
             inode.lose(false);

@@ -19,6 +19,8 @@ pub(super) struct Inode {
     pub bad: BTreeSet<usize>,
     /// The bytes reserved for it, whatever its length.
     pub reserved: usize,
+    /// The step at which a sync of the file system last lost its pages, and the error.
+    pub failure: Option<(u64, std::io::ErrorKind)>,
 }
 
 impl Inode {

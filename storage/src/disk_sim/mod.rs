@@ -7,9 +7,12 @@
 //! - A direct write is durable when it returns, and torn at sector boundaries by an earlier crash.
 //! - A failed sync leaves the pages clean and lost, as Linux does: no later sync writes them, even a
 //!   successful one, and they may be evicted at once.
+//! - A failed sync of the file system loses the pages of some files. A file reports that too, but only through
+//!   a descriptor that was open then.
 //! - An unreadable sector is an error until it is written again.
 
 mod file;
+mod file_system;
 mod inode;
 
 use std::collections::BTreeMap;
@@ -23,7 +26,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::disk::{DirEntry, Disk, DiskFile, OpenMode};
+use crate::disk::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
 use file::SimFile;
 use inode::{Inode, SECTOR};
 
@@ -59,6 +62,7 @@ struct State {
     faults: Faults,
     steps: u64,
     crashed: bool,
+    has_syncfs: bool,
     next_inode: u64,
     inodes: BTreeMap<u64, Inode>,
     /// The inode of each hard link. A link has a number of its own, so that no number has two names.
@@ -78,6 +82,7 @@ impl SimDisk {
             faults,
             steps: 0,
             crashed: false,
+            has_syncfs: false,
             next_inode: 0,
             inodes: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -87,6 +92,13 @@ impl SimDisk {
             locks: std::collections::BTreeSet::new(),
         };
         Self { state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Offers [`Disk::file_system`], also after crashes.
+    #[must_use]
+    pub fn with_syncfs(self) -> Self {
+        self.state.lock().has_syncfs = true;
+        self
     }
 
     /// How many steps were taken: a crash may be set at any of them.
@@ -152,6 +164,7 @@ impl SimDisk {
         {
             let mut fresh = next.state.lock();
             fresh.next_inode = state.next_inode;
+            fresh.has_syncfs = state.has_syncfs;
             fresh.inodes = inodes;
             fresh.links = state.links.clone();
             fresh.names = names.clone();
@@ -300,7 +313,8 @@ impl Disk for SimDisk {
             inode.dirty.clear();
         }
         state.unless_crashed(())?;
-        Ok(Arc::new(SimFile { disk: self.clone(), number, mode, path: path.to_owned() }))
+        let reported = state.steps.into();
+        Ok(Arc::new(SimFile { disk: self.clone(), number, mode, path: path.to_owned(), reported }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -406,6 +420,10 @@ impl Disk for SimDisk {
             .retain(|file, number| !here(file) && !now.iter().any(|(_, other)| other == number));
         state.durable_names.extend(now);
         Ok(())
+    }
+
+    fn file_system(&self, _dir: &Path) -> Option<Box<dyn FileSystem>> {
+        self.state.lock().has_syncfs.then(|| Box::new(file_system::SimFileSystem(self.clone())) as _)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
