@@ -4,10 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use loggos_broker::BrokerError;
-use loggos_broker::listeners::ListenerError;
-use loggos_broker::listeners::address::InvalidAddress;
-use loggos_coordinator::CoordinatorError;
+use loggos_broker::error::{BrokerError, IdentityError};
+use loggos_broker::listeners::{ListenerError, Problem, address};
+use loggos_broker::log::LogError;
+use loggos_coordinator::{CoordinatorError, LedgerError};
+use loggos_runtime::exit;
 use loggos_runtime::{data_dir, http, telemetry};
 use loggos_trust::TrustError;
 
@@ -40,12 +41,12 @@ pub enum StartError {
     Write { path: PathBuf, source: io::Error },
     #[error("can't start the runtime: {0}")]
     Runtime(#[source] io::Error),
-    #[error(transparent)]
-    Signals(io::Error),
+    #[error("can't handle signals: {0}")]
+    Signals(#[source] io::Error),
     #[error(transparent)]
     Setting(#[from] SettingError),
     #[error(transparent)]
-    Advertise(#[from] InvalidAddress),
+    Advertise(#[from] address::InvalidAddress),
     #[error(transparent)]
     Listeners(#[from] ListenerError),
     #[error(transparent)]
@@ -64,4 +65,68 @@ pub enum StartError {
     Coordinator(#[from] CoordinatorError),
     #[error(transparent)]
     Broker(#[from] BrokerError),
+}
+
+impl StartError {
+    /// Whether a later start may succeed with the same options.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::DataDir(data_dir::ClaimError::InUse(_))
+            | Self::Coordinator(
+                CoordinatorError::AddressInUse { .. }
+                | CoordinatorError::Ledger(LedgerError::Io { .. } | LedgerError::OutOfDescriptors { .. }),
+            )
+            | Self::Broker(BrokerError::Interrupted | BrokerError::Log(LogError::Full { .. })) => true,
+            Self::Http(error) => error.is_transient(),
+            Self::Broker(BrokerError::Registry(error)) => {
+                error.root().retriable() && !error.is_misconfiguration()
+            }
+            // A well-formed name that doesn't resolve.
+            Self::Listeners(error) | Self::Broker(BrokerError::Listeners(error)) => matches!(
+                error,
+                ListenerError::Config { problem: Problem::Address { address, .. }, .. }
+                    if address::dialable("", address).is_ok()
+            ),
+            Self::Secret(TrustError::File { error, .. })
+            | Self::Broker(
+                BrokerError::StorePolicy(TrustError::File { error, .. })
+                | BrokerError::Identity { source: IdentityError::Io(error), .. },
+            ) => exit::has_transient_source(error),
+            other => exit::has_transient_source(other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_registry::RegistryError;
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn only_what_can_end_by_itself_is_transient() {
+        for (code, expected) in [(Errno::NOSPC, true), (Errno::MFILE, true), (Errno::ACCESS, false)] {
+            let (path, io) = (PathBuf::new, || io::Error::from(code));
+            let log = LogError::Io { what: "open", path: path(), source: io().into() };
+            for error in [
+                StartError::Write { path: path(), source: io() },
+                StartError::Secret(TrustError::File { path: path(), error: io() }),
+                data_dir::ClaimError::Create(path(), io()).into(),
+                BrokerError::Identity { path: path(), source: io().into() }.into(),
+                BrokerError::Log(log).into(),
+            ] {
+                assert_eq!(error.is_transient(), expected, "{error}");
+            }
+        }
+        for (cluster, expected) in [("zk1:2181/a", true), ("zk1:x", false)] {
+            let error = RegistryError::Unreachable { cluster: cluster.to_owned(), reason: String::new() };
+            assert_eq!(StartError::from(BrokerError::from(error)).is_transient(), expected, "{cluster}");
+        }
+        for (address, expected) in [("kafka-0.kafka:9092", true), ("kafka:port", false)] {
+            let problem = Problem::Address { name: String::new(), address: address.to_owned() };
+            let error = ListenerError::Config { key: String::new(), value: String::new(), problem };
+            assert_eq!(StartError::from(error).is_transient(), expected, "{address}");
+        }
+    }
 }

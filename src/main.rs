@@ -36,19 +36,18 @@ fn main() -> ExitCode {
             let message =
                 "can't start with these settings; `loggos config check` shows what each key becomes";
             loggos_runtime::telemetry::complain_with_list(message, &problems);
-            return Failure::Reported(2).report();
+            let is_transient = problems.iter().any(|problem| problem.contains(loggos_translate::UNRESOLVED));
+            return Failure::Reported(if is_transient { 1 } else { 2 }).report();
         }
     };
     match command {
         cli::Command::Serve(options) => {
             let origins = options.common.origins.clone();
-            roles::serve(*options)
-                .unwrap_or_else(|error| Failure::Usage(origins.annotate(&error.to_string())).report())
+            roles::serve(*options).unwrap_or_else(|error| report(&error, &origins))
         }
         cli::Command::Coordinator(options) => {
             let origins = options.common.origins.clone();
-            roles::coordinate(*options)
-                .unwrap_or_else(|error| Failure::Usage(origins.annotate(&error.to_string())).report())
+            roles::coordinate(*options).unwrap_or_else(|error| report(&error, &origins))
         }
         cli::Command::Mirror(options) => loggos_mirror::run(&options),
         cli::Command::Migrate(step) => loggos_migrate::run(&step),
@@ -65,4 +64,8 @@ fn main() -> ExitCode {
         cli::Command::Tool(cli::Tool::Access(tool)) => tool.run(),
         cli::Command::Tool(cli::Tool::Operator(tool)) => tool.run(),
     }
+}
+
+fn report(error: &error::StartError, origins: &config::Origins) -> ExitCode {
+    Failure::of_start(origins.annotate(&error.to_string()), error.is_transient()).report()
 }

@@ -57,6 +57,13 @@ pub enum AgentError {
     Unread { path: Arc<str>, detail: Box<str>, others: u64 },
 }
 
+impl AgentError {
+    /// Whether a later start may succeed with the same options.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::StateDirInUse(_)) || loggos_runtime::exit::has_transient_source(self)
+    }
+}
+
 fn list(faults: &BTreeMap<String, String>) -> String {
     faults.iter().flat_map(|(subject, reason)| ["\n  ", subject, ": ", reason]).collect()
 }

@@ -164,7 +164,7 @@ struct Addresses {
 }
 
 pub fn run(options: &Options) -> ExitCode {
-    start(options).unwrap_or_else(|error| exit::Failure::usage(error).report())
+    start(options).unwrap_or_else(|error| exit::Failure::of_start(&error, error.is_transient()).report())
 }
 
 fn start(options: &Options) -> Result<ExitCode, AgentError> {

@@ -61,7 +61,9 @@ async fn serve(options: Options) -> Result<(), Failure> {
     let policy = options.console.policy().map_err(Failure::usage)?;
     let cluster = options.bootstrap.cluster().await?;
     cluster.refresh_now(&[]).await?;
-    let listener = http::bind(options.http_listen).await.map_err(Failure::usage)?;
+    let listener = http::bind(options.http_listen)
+        .await
+        .map_err(|error| Failure::of_start(&error, error.is_transient()))?;
     let address = listener.local_addr()?;
     let ensemble = Ensemble { connect_string: options.coordinator, ..Ensemble::default() };
     let routes = routes(Console::new(Box::new(cluster), policy, address, ensemble));

@@ -1,11 +1,14 @@
 //! Runs a command on its runtime, and turns the outcome into a message and an exit code.
 
+use std::error::Error;
 use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use loggos_client::{ClientError, ConsumerError};
+use rustix::io::Errno;
 use tokio::runtime::Builder;
 
 use crate::telemetry::{complain, complain_with_list};
@@ -60,6 +63,12 @@ impl Failure {
         Self::Failed(error.to_string())
     }
 
+    /// Reports why a service can't start: with exit code 1 if the cause is transient, so that its unit
+    /// restarts it, and otherwise with 2.
+    pub fn of_start(error: impl Display, is_transient: bool) -> Self {
+        if is_transient { Self::failed(error) } else { Self::usage(error) }
+    }
+
     /// Prints the message, if there is one, and returns the exit code.
     pub fn report(self) -> ExitCode {
         let (message, code) = match self {
@@ -77,6 +86,30 @@ impl Failure {
     }
 }
 
+/// The system's errors that can end without a change of the configuration.
+const TRANSIENT: [Errno; 13] = [
+    Errno::ADDRINUSE,
+    Errno::ADDRNOTAVAIL,
+    Errno::AGAIN,
+    Errno::BUSY,
+    Errno::DQUOT,
+    Errno::IO,
+    Errno::MFILE,
+    Errno::NFILE,
+    Errno::NOBUFS,
+    Errno::NOMEM,
+    Errno::NOSPC,
+    Errno::STALE,
+    Errno::TIMEDOUT,
+];
+
+/// Whether `error` or one of its sources is a transient error of the system.
+pub fn has_transient_source(error: &(dyn Error + 'static)) -> bool {
+    let io = error.downcast_ref::<io::Error>().or_else(|| error.downcast_ref().map(Arc::<io::Error>::as_ref));
+    io.and_then(Errno::from_io_error).is_some_and(|code| TRANSIENT.contains(&code))
+        || error.source().is_some_and(has_transient_source)
+}
+
 /// Runs `command` to its end on a new runtime.
 pub fn run(runtime: &mut Builder, command: impl Future<Output = Result<(), Failure>>) -> ExitCode {
     run_boxed(runtime, Box::pin(command))
@@ -86,7 +119,7 @@ pub fn run(runtime: &mut Builder, command: impl Future<Output = Result<(), Failu
 fn run_boxed(runtime: &mut Builder, command: LocalBoxFuture<'_, Result<(), Failure>>) -> ExitCode {
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::Usage(format!("can't start the runtime: {error}")).report(),
+        Err(error) => return Failure::Failed(format!("can't start the runtime: {error}")).report(),
     };
     let outcome = runtime.block_on(command);
     // Reading stdin leaves a blocked thread behind: don't wait for the user's next line.

@@ -26,7 +26,7 @@ use loggos_trust::client::properties::{PropertiesError, java_entries};
 
 pub use finding::{Finding, Origin, Outcome, Translation};
 use translator::Translator;
-pub use translator::{Dialect, File, Given, Input, Machine, OPTIONS, Role};
+pub use translator::{Dialect, File, Given, Input, Machine, OPTIONS, Role, UNRESOLVED};
 
 /// Parses a file of Kafka or ZooKeeper. `None` if it is meant as TOML, whose keys are `toml_keys`.
 ///

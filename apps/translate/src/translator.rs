@@ -9,6 +9,9 @@ use loggos_trust::client::properties::Entry;
 
 use crate::finding::{Finding, Origin, Outcome, Translation};
 
+/// The text of the one error that can end without a change of the settings.
+pub const UNRESOLVED: &str = "the name has no address";
+
 /// The options that a translation sets or depends on.
 pub const OPTIONS: &[&str] = &[
     "advertise",
@@ -212,7 +215,7 @@ impl<'a> Translator<'a> {
             host => host.parse().ok().or_else(|| self.input.machine.resolve(host)),
         };
         if ip.is_none() {
-            self.reject(origin, format!("can't listen on '{host}': the name has no address"));
+            self.reject(origin, format!("can't listen on '{host}': {UNRESOLVED}"));
         }
         Some(SocketAddr::new(ip?, port))
     }

@@ -1,7 +1,6 @@
 //! The binary's user interface: its banner, its help, its errors, its tools.
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use loggos_harness::{Server, binary, loggos, loggos_ok};
@@ -17,8 +16,6 @@ fn rejection(arguments: &[&str]) -> String {
 
 #[test]
 fn usage_errors_are_one_message_that_names_the_option_and_exit_with_2() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let taken = taken.local_addr().expect("an address").to_string();
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("d").display().to_string();
     let free = [
@@ -30,7 +27,7 @@ fn usage_errors_are_one_message_that_names_the_option_and_exit_with_2() {
         "127.0.0.1:0",
     ];
     let serve = |more: &[&str]| rejection(&[&["serve", "--data-dir", &data], &free[..], more].concat());
-    assert!(serve(&["--listen", &taken]).contains("--listen"), "a port in use");
+    assert!(serve(&["--listen", "127.0.0.1:0", "--coordinator", "zk:port"]).contains("--coordinator"));
     assert!(serve(&["--listen", "nonsense"]).contains("--listen"));
     assert!(serve(&["--listen", "127.0.0.1:0", "--set", "no-equals-sign"]).contains("--set"));
     assert!(serve(&["--listen", "127.0.0.1:0", "--set", "num.partitions=many"]).contains("num.partitions"));
@@ -60,8 +57,9 @@ fn usage_errors_are_one_message_that_names_the_option_and_exit_with_2() {
 fn a_data_directory_serves_one_process_at_a_time() {
     let server = Server::start(&[]);
     let dir = server.data_dir().display().to_string();
-    let printed = rejection(&["serve", "--data-dir", &dir, "--listen", "127.0.0.1:0"]);
-    assert!(printed.contains("in use by another process"), "{printed}");
+    let output = loggos(&["serve", "--data-dir", &dir, "--listen", "127.0.0.1:0"]);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && printed.contains("in use by another process"), "{output:?}");
 }
 
 #[test]

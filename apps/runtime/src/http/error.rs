@@ -18,3 +18,10 @@ pub enum HttpError {
     #[error(transparent)]
     Serve(io::Error),
 }
+
+impl HttpError {
+    /// Whether a later start may succeed with the same options.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::InUse(_)) || crate::exit::has_transient_source(self)
+    }
+}

@@ -25,6 +25,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a disconnected session may still reconnect once a new one could be opened. It covers the
 /// library's backoff.
 const RECONNECT_CHANCE: Duration = Duration::from_secs(2);
+const REQUIRES_TLS: &str =
+    "it requires TLS and a login: a broker needs --secret FILE, a tool --data-dir or --client-config";
+
+impl RegistryError {
+    /// Whether the coordinator is `Unreachable` because of this client's settings: an invalid connection
+    /// string, or no TLS where it is required.
+    pub fn is_misconfiguration(&self) -> bool {
+        matches!(self, Self::Unreachable { cluster, reason } if reason == REQUIRES_TLS || Servers::parse(cluster).is_err())
+    }
+}
 
 impl Session {
     /// Closes the session and waits up to `timeout` for the ensemble to confirm, so that it need not expire.
@@ -167,9 +177,8 @@ async fn missing_tls(servers: &Servers) -> RegistryError {
     if let Some((host, port)) = servers.first().filter(|_| !servers.security.has_tls())
         && servers.security.four_letter_word(host, port, "srvr").await == WORD_REFUSED
     {
-        let reason =
-            "it requires TLS and a login: a broker needs --secret FILE, a tool --data-dir or --client-config";
-        return RegistryError::Unreachable { cluster: servers.text().to_owned(), reason: reason.to_owned() };
+        let (cluster, reason) = (servers.text().to_owned(), REQUIRES_TLS.to_owned());
+        return RegistryError::Unreachable { cluster, reason };
     }
     std::future::pending().await
 }
