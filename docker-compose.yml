@@ -20,6 +20,13 @@ x-server: &server
   build: .
   restart: unless-stopped
   stop_grace_period: 30s
+  # To restart or upgrade, one server at a time: docker compose up -d --wait --force-recreate loggos1
+  healthcheck:
+    test: [CMD, loggos, health, --in-sync]
+    interval: 2s
+    timeout: 3s
+    start_period: 10m
+    retries: 5
 
 x-options: &options
   LOGGOS_SERVERS: loggos1:2888,loggos2:2888,loggos3:2888

@@ -141,7 +141,7 @@ pub struct CommonOptions {
     #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
     pub data_dir: PathBuf,
 
-    /// Where /metrics, /healthz and /readyz are served over HTTP
+    /// Where the web console, its API, /metrics, /healthz and /readyz are served over HTTP
     #[arg(
         long,
         env = "LOGGOS_HTTP_LISTEN",

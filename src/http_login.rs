@@ -90,7 +90,7 @@ impl Route {
     fn of(request: &Request) -> Self {
         let path = request.uri().path();
         match (path, path.split('/').nth(1)) {
-            ("/healthz" | "/readyz", _) => Self::Probe,
+            ("/healthz" | "/readyz" | "/readyz/in-sync", _) => Self::Probe,
             ("/" | "/favicon.ico", _) => Self::Index,
             (_, Some("ui" | "api")) => Self::Console,
             _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),

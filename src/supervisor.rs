@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
-use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
+use loggos_broker::{Broker, BrokerHandle, BrokerOptions, ReplicaSync};
 use loggos_console::{Ensemble, Policy, coordinator_routes};
-use loggos_coordinator::{CoordinatorHandle, DriverError, LedgerError};
+use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
@@ -183,6 +183,7 @@ impl Parts {
                 state.is_sick().then_some(NotReady { reason, details: cause })
             }));
         }
+        self.port.readiness().set_behind(Some(NotReady::because("starting")));
         // Before the addresses are published, because a script that waits for them may send a request at
         // once.
         self.port.start(
@@ -207,10 +208,14 @@ impl Parts {
     pub async fn supervise(&mut self) -> DriverError {
         let mut quorum_at = clock::moment();
         loop {
-            if let Err(error) = self.wait().await {
-                return error;
-            }
-            let (has_quorum, has_lease) = (self.has_quorum().await, self.has_lease());
+            let status = self.ensemble_status().await;
+            let has_quorum = self.coordinator.is_none()
+                || status.as_ref().is_some_and(|status| !matches!(status.mode, "looking" | "read-only"));
+            let has_lease = self.running_broker().is_none_or(BrokerHandle::has_lease);
+            let behind = status.as_ref().and_then(coordinator_behind);
+            self.port
+                .readiness()
+                .set_behind(behind.or_else(|| self.running_broker().and_then(broker_behind)));
             if has_quorum && has_lease {
                 quorum_at = clock::moment();
             }
@@ -231,6 +236,9 @@ impl Parts {
                     error = error.to_string(),
                     "the server runs again, but can't record its addresses"
                 );
+            }
+            if let Err(error) = self.wait().await {
+                return error;
             }
         }
     }
@@ -257,15 +265,13 @@ impl Parts {
         Ok(())
     }
 
-    /// Whether the local coordination server, if one is configured, is in an ensemble that has a leader.
-    async fn has_quorum(&self) -> bool {
-        let Some(part) = &self.coordinator else { return true };
-        let Some(handle) = &part.handle else { return false };
-        handle.operator().status().await.is_some_and(|status| !matches!(status.mode, "looking" | "read-only"))
+    /// The status of the local coordination server, if one runs.
+    async fn ensemble_status(&self) -> Option<EnsembleStatus> {
+        self.coordinator.as_ref()?.handle.as_ref()?.operator().status().await
     }
 
-    fn has_lease(&self) -> bool {
-        self.broker.as_ref().and_then(|part| part.handle.as_ref()).is_none_or(BrokerHandle::has_lease)
+    fn running_broker(&self) -> Option<&BrokerHandle> {
+        self.broker.as_ref()?.handle.as_ref()
     }
 
     /// Returns whether the coordination server has restarted.
@@ -309,6 +315,36 @@ impl Parts {
         if let Some(coordinator) = self.coordinator.take().and_then(|part| part.handle) {
             coordinator.shutdown().await;
         }
+    }
+}
+
+/// Why the ensemble can't count on this server's vote while another server restarts.
+fn coordinator_behind(status: &EnsembleStatus) -> Option<NotReady> {
+    let members = || status.members.iter();
+    let own = members().find(|member| member.server == status.server);
+    let is_replacement = own.is_some_and(|own| {
+        matches!(own.role, "learner" | "aspirant")
+            && members().any(|other| other.peer == own.peer && matches!(other.role, "voter" | "witness"))
+    });
+    let reason = match status.mode {
+        // It has no vote to lose.
+        "removed" => return None,
+        _ if status.leader == 0 => "the coordination server knows no leader",
+        _ if status.uncertain => "the coordination server restores its votes",
+        _ if own.is_none() || is_replacement => "the coordination server has not taken up its vote yet",
+        _ => return None,
+    };
+    Some(NotReady::because(reason))
+}
+
+fn broker_behind(broker: &BrokerHandle) -> Option<NotReady> {
+    match broker.replica_sync() {
+        ReplicaSync::InSync if broker.has_lease() => None,
+        ReplicaSync::Behind { count, partitions } => {
+            let replicas = if count == 1 { "replica is" } else { "replicas are" };
+            Some(NotReady { reason: format!("{count} {replicas} not in sync"), details: partitions })
+        }
+        _ => Some(NotReady::because("the broker's registration is not confirmed")),
     }
 }
 

@@ -28,7 +28,7 @@ use crate::disk_health::{self, SteppingAside, Watchdog};
 use crate::error::BrokerError;
 use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
-use crate::health;
+use crate::health::{self, ReplicaSync};
 use crate::lifecycle::controlled_shutdown;
 use crate::lifecycle::identity::{Identity, IdentityFiles};
 use crate::lifecycle::join::{self, Joined, Startup};
@@ -85,6 +85,7 @@ pub struct BrokerHandle {
     dir: Arc<LogDir>,
     watchdog: Watchdog,
     facts: Arc<Collector>,
+    replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
     serving: JoinHandle<()>,
     controlling: JoinHandle<()>,
@@ -234,7 +235,8 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
-    tasks.push(tokio::spawn(health::run(id, metadata.clone(), Arc::clone(&table))));
+    let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
+    tasks.push(tokio::spawn(health::run(id, metadata.clone(), Arc::clone(&table), sync)));
     tracing::info!(broker = %id, %address, "broker started");
     Ok(BrokerHandle {
         id,
@@ -251,6 +253,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         dir,
         watchdog,
         facts,
+        replica_sync,
         stop,
         serving,
         controlling,
@@ -291,6 +294,10 @@ impl BrokerHandle {
 
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.table.disk_health()
+    }
+
+    pub fn replica_sync(&self) -> ReplicaSync {
+        self.replica_sync.borrow().clone()
     }
 
     /// Why its log directory is offline. Only a new start recovers it.

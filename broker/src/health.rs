@@ -8,6 +8,7 @@ use std::time::Duration;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskState;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::config::TopicConfig;
 use crate::metadata::{Metadata, PartitionView, TopicView, View};
@@ -43,6 +44,9 @@ struct States {
     under_min_isr: usize,
     reassigning: usize,
     not_preferred: usize,
+    /// This broker's replicas outside the ISR. Those that a reassignment adds never were in it, and those
+    /// without a leader can't join it.
+    out_of_sync: Vec<TopicPartition>,
     /// Over the whole cluster, each with the brokers that would have to return.
     no_leader: BTreeMap<TopicPartition, BTreeSet<BrokerId>>,
 }
@@ -54,9 +58,9 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
         let required = min_isr(topic);
         for (id, partition) in &topic.partitions {
             states.hosted += usize::from(partition.replicas.contains(&me));
+            let key = || TopicPartition { topic: topic.name.clone(), partition: *id };
             if !view.brokers.contains_key(&partition.leader) {
-                let key = TopicPartition { topic: topic.name.clone(), partition: *id };
-                states.no_leader.insert(key, awaited(view, partition));
+                states.no_leader.insert(key(), awaited(view, partition));
             } else if partition.leader == me {
                 states.led += 1;
                 let target = partition.target();
@@ -66,6 +70,11 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
                     usize::from(partition.isr.len() < required.min(partition.replicas.len()));
                 states.reassigning += usize::from(partition.is_reassigning());
                 states.not_preferred += usize::from(partition.replicas.first() != Some(&me));
+            } else if partition.replicas.contains(&me)
+                && !partition.isr.contains(&me)
+                && !partition.adding.contains(&me)
+            {
+                states.out_of_sync.push(key());
             }
         }
     }
@@ -80,13 +89,15 @@ fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
     offline.chain(partition.awaited.keys()).copied().collect()
 }
 
+/// The first partitions by name, and the number of the others.
+fn list<'a>(partitions: impl ExactSizeIterator<Item = &'a TopicPartition>) -> String {
+    let more = (partitions.len() > NAMED_MAX).then(|| format!("{} more", partitions.len() - NAMED_MAX));
+    partitions.take(NAMED_MAX).map(ToString::to_string).chain(more).collect::<Vec<_>>().join(", ")
+}
+
 /// The message that names the partitions without a leader, and the remedy.
 fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) -> Option<String> {
     let count = no_leader.len();
-    let mut names: Vec<String> = no_leader.keys().take(NAMED_MAX).map(ToString::to_string).collect();
-    if count > NAMED_MAX {
-        names.push(format!("{} more", count - NAMED_MAX));
-    }
     let offline: BTreeSet<String> = no_leader.values().flatten().map(ToString::to_string).collect();
     let offline: Vec<String> = offline.into_iter().collect();
     let (noun, verb) = if count == 1 { ("partition", "has") } else { ("partitions", "have") };
@@ -98,7 +109,7 @@ fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) 
             several.join(", ")
         ),
     };
-    (count > 0).then(|| format!("{count} {noun} {verb} no leader ({}): {remedy}", names.join(", ")))
+    (count > 0).then(|| format!("{count} {noun} {verb} no leader ({}): {remedy}", list(no_leader.keys())))
 }
 
 /// A message if another broker advertises this one's address, so that clients reach only one of the two.
@@ -114,8 +125,21 @@ fn shared_address(view: &View, me: BrokerId) -> Option<String> {
     ))
 }
 
-/// Sets the gauges and logs partitions without a leader, until the broker stops.
-pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
+/// Whether a broker's replicas are in sync, so that a rolling restart may go on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaSync {
+    /// The broker has just started, or is not registered.
+    Unknown,
+    /// Some replicas are outside the ISR of a partition that has a leader.
+    Behind {
+        count: usize,
+        partitions: String,
+    },
+    InSync,
+}
+
+/// Sets the gauges and `sync`, and logs partitions without a leader, until the broker stops.
+pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, sync: watch::Sender<ReplicaSync>) {
     let mut views = metadata.changes();
     let (mut logged, mut before): (Option<String>, Option<String>) = (None, None);
     loop {
@@ -124,6 +148,11 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let states = states(&view, me, min_isr);
         set_gauges(&states);
+        sync.send_replace(match states.out_of_sync.len() {
+            _ if !view.brokers.contains_key(&me) => ReplicaSync::Unknown,
+            0 => ReplicaSync::InSync,
+            count => ReplicaSync::Behind { count, partitions: list(states.out_of_sync.iter()) },
+        });
 
         let leaderless = leaderless_message(&states.no_leader);
         let disk = table.disk_health().borrow().clone();
@@ -226,6 +255,22 @@ pub(crate) mod tests {
         assert_eq!(shared_address(&view(&[1], &[]), BrokerId::new(1)), None);
         let message = shared_address(&view(&[1, 2], &[]), BrokerId::new(1)).expect("both are at h:9092");
         assert!(message.starts_with("brokers 1 and 2 advertise the same address, h:9092"), "{message}");
+    }
+
+    #[test]
+    fn a_replica_is_out_of_sync_only_where_it_can_rejoin_the_isr() {
+        let partitions: [(i32, &[i32], &[i32]); 6] = [
+            (2, &[2, 1], &[2]),
+            (2, &[2, 1, 3], &[2, 1]),
+            (2, &[2, 3], &[2]),
+            (-1, &[3, 1], &[3]),
+            (3, &[3, 1], &[3]),
+            (2, &[2, 1], &[2]),
+        ];
+        let mut view = view(&[1, 2], &partitions);
+        let topic = Arc::make_mut(view.topics.values_mut().next().expect("a topic"));
+        topic.partitions.values_mut().next_back().expect("a partition").adding = ids(&[1]);
+        assert_eq!(list(states(&view, BrokerId::new(1), |_| 2).out_of_sync.iter()), "pay-0");
     }
 
     #[test]

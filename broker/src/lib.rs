@@ -38,7 +38,7 @@ mod server;
 
 pub use broker::{Broker, BrokerHandle};
 pub use error::BrokerError;
-pub use health::problems;
+pub use health::{ReplicaSync, problems};
 pub use loggos_config as config;
 pub use loggos_control::dialer::Dialer;
 pub use loggos_control::{

@@ -7,7 +7,7 @@ metadata:
   labels: {app.kubernetes.io/name: loggos}
 spec:
   clusterIP: None
-  # No server is ready before it has found the others, and one with a sick disk or without a quorum still serves clients.
+  # No server is ready before it has found the others, and one that is not ready may still serve clients.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: loggos}
   ports:
@@ -34,8 +34,8 @@ spec:
   serviceName: loggos
   replicas: 3
   podManagementPolicy: Parallel
-  # Time for a restarted broker to rejoin its ISRs before the next one is stopped.
-  minReadySeconds: 30
+  # Time for clients to find a restarted broker before the next one is stopped.
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: loggos}
   template:
@@ -76,8 +76,9 @@ spec:
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: http, containerPort: 9644}
+          # Updates and evictions go on only when this server's replicas are in sync.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz/in-sync, port: http}
             periodSeconds: 2
           # /healthz also responds during recovery, without a quorum and on a sick disk, when a restart would not help.
           livenessProbe:

@@ -24,6 +24,10 @@ pub struct Options {
     #[arg(long)]
     live: bool,
 
+    /// Check also that the server's replicas are in sync, so that a rolling restart may go on
+    #[arg(long, conflicts_with = "live")]
+    in_sync: bool,
+
     /// How long to wait for the response, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     timeout_ms: u64,
@@ -35,7 +39,11 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let failed = |why: &dyn Display| Failure::Failed(format!("{address} does not answer: {why}"));
     let request = async {
         let socket = TcpStream::connect(&address).await.map_err(|error| failed(&error))?;
-        let path = if options.live { "/healthz" } else { "/readyz" };
+        let path = match options {
+            Options { live: true, .. } => "/healthz",
+            Options { in_sync: true, .. } => "/readyz/in-sync",
+            _ => "/readyz",
+        };
         http::send(socket.into(), "GET", path, None).await.map_err(|error| match error {
             http::Error::NotHttp => {
                 Failure::Failed(format!("{address} does not speak HTTP; give the address of --http-listen"))

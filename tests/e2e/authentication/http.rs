@@ -26,6 +26,7 @@ fn a_secured_server_serves_only_probes_without_a_login() {
     for (scheme, request, expected) in [
         ("http", "/healthz", "200"),
         ("http", "/readyz", "200"),
+        ("http", "/readyz/in-sync", "200"),
         ("http", "/metrics -u ann:se:cret", "403"),
         ("https", "/metrics", "401"),
         ("https", "/ui/", "401"),

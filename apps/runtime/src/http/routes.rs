@@ -30,10 +30,11 @@ use super::origin_check::{self, Names};
 /// How often histogram samples are moved into their buckets, so that they stay bounded without scrapes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// The routes that `/` lists for every process.
-const PAGES: [(&str, &str); 3] = [
+const PAGES: [(&str, &str); 4] = [
     ("/metrics", "numbers for Prometheus"),
     ("/healthz", "whether the process is alive"),
     ("/readyz", "whether it serves its clients, and what is wrong"),
+    ("/readyz/in-sync", "whether it has also caught up, so that a rolling restart may go on"),
 ];
 
 /// What `/readyz` adds for a server that serves anonymous clients although it has `--secure`.
@@ -48,6 +49,18 @@ pub struct NotReady {
     pub details: String,
 }
 
+impl NotReady {
+    /// A reason without details.
+    pub fn because(reason: &str) -> Self {
+        Self { reason: reason.to_owned(), details: String::new() }
+    }
+
+    fn text(&self, shows_details: bool) -> String {
+        let Self { reason, details } = self;
+        if shows_details && !details.is_empty() { format!("{reason}: {details}") } else { reason.clone() }
+    }
+}
+
 type Condition = Box<dyn Fn() -> Option<NotReady> + Send + Sync>;
 
 /// Whether the process is ready. The roles set it, `/readyz` shows it.
@@ -56,6 +69,7 @@ pub struct Readiness {
     /// Empty when there is nothing to wait for.
     why: Arc<Mutex<&'static str>>,
     condition: Slot<Condition>,
+    behind: Arc<Mutex<Option<NotReady>>>,
 }
 
 impl Readiness {
@@ -76,6 +90,11 @@ impl Readiness {
         self.condition.set(condition);
     }
 
+    /// Sets what `/readyz/in-sync` waits for besides all that `/readyz` does.
+    pub fn set_behind(&self, behind: Option<NotReady>) {
+        *self.behind.lock() = behind;
+    }
+
     fn get(&self) -> &'static str {
         *self.why.lock()
     }
@@ -83,7 +102,7 @@ impl Readiness {
 
 impl Default for Readiness {
     fn default() -> Self {
-        Self { why: Arc::new(Mutex::new("starting")), condition: Slot::default() }
+        Self { why: Arc::new(Mutex::new("starting")), condition: Slot::default(), behind: Arc::default() }
     }
 }
 
@@ -268,6 +287,7 @@ async fn serve_until(
         .route("/metrics", get(render_metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(show_readiness))
+        .route("/readyz/in-sync", get(show_sync))
         .fallback(route_of_role)
         .layer(from_fn_with_state(Arc::clone(&shared.guard), check))
         .with_state(shared)
@@ -378,12 +398,19 @@ async fn render_metrics(State(shared): State<Shared>) -> Response {
     rendered.await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR).into_response()
 }
 
+async fn show_sync(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {
+    let shows_details = shared.guard.shows_details(request.extensions());
+    let behind = shared.ready.behind.lock().as_ref().map(|behind| behind.text(shows_details));
+    match (show_readiness(State(shared), request).await, behind) {
+        ((StatusCode::OK, _), Some(why)) => not_ready(&why),
+        (response, _) => response,
+    }
+}
+
 async fn show_readiness(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {
     let shows_details = shared.guard.shows_details(request.extensions());
     let unmet = shared.ready.condition.get().and_then(|condition| condition());
-    let unmet = unmet.map(
-        |NotReady { reason, details }| if shows_details { format!("{reason}: {details}") } else { reason },
-    );
+    let unmet = unmet.map(|unmet| unmet.text(shows_details));
     let awaited = Some(shared.ready.get()).filter(|why| !why.is_empty());
     let reasons: Vec<&str> = unmet.as_deref().into_iter().chain(awaited).collect();
     if !reasons.is_empty() {
