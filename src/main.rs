@@ -15,6 +15,7 @@ mod generate;
 mod host_address;
 mod http_login;
 mod monitor;
+mod reload;
 mod roles;
 mod security_options;
 mod settings;
@@ -40,6 +41,9 @@ fn main() -> ExitCode {
             return Failure::Reported(if is_transient { 1 } else { 2 }).report();
         }
     };
+    if survives_hangups(&command) {
+        signals::survive_hangups();
+    }
     match command {
         cli::Command::Serve(options) => {
             let origins = options.common.origins.clone();
@@ -63,6 +67,17 @@ fn main() -> ExitCode {
         cli::Command::Tool(cli::Tool::Client(tool)) => tool.run(),
         cli::Command::Tool(cli::Tool::Access(tool)) => tool.run(),
         cli::Command::Tool(cli::Tool::Operator(tool)) => tool.run(),
+    }
+}
+
+/// Servers and the agent reload at SIGHUP. The other services take it for the end of their terminal, if they
+/// have one.
+fn survives_hangups(command: &cli::Command) -> bool {
+    use cli::Command::{Agent, Console, Coordinator, Load, Mirror, Serve};
+    match command {
+        Serve(_) | Coordinator(_) | Agent(_) => true,
+        Console(_) | Load(_) | Mirror(_) => std::fs::File::open("/dev/tty").is_err(),
+        _ => false,
     }
 }
 

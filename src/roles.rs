@@ -14,7 +14,7 @@ use loggos_protocol::ids::BrokerId;
 use loggos_runtime::data_dir;
 use loggos_runtime::http::{self, Names, Port};
 use loggos_runtime::signals::Shutdown;
-use loggos_runtime::telemetry;
+use loggos_runtime::{systemd, telemetry};
 use loggos_trust::Trust;
 use tokio::runtime::{Builder, Runtime};
 
@@ -24,7 +24,7 @@ use crate::error::StartError;
 use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
-use crate::{endpoints, foreign_data, host_address};
+use crate::{endpoints, foreign_data, host_address, reload};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -49,7 +49,8 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
     foreign_data::check(&options.common.data_dir)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_misnamed_variable();
-    run_until_signal(thread_pool(options.common.threads), started, start_server(options, broker_options))
+    let (builder, running) = (thread_pool(options.common.threads), reload::Options::of(&options));
+    run_until_signal(builder, running, started, start_server(options, broker_options))
 }
 
 fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
@@ -63,15 +64,18 @@ fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
 /// Starts the server and runs it until a signal, which may arrive during start-up.
 fn run_until_signal(
     builder: Builder,
+    options: reload::Options,
     started: Instant,
     starting: impl Future<Output = Result<Parts, StartError>>,
 ) -> Result<ExitCode, StartError> {
     let runtime = runtime(builder)?;
     let outcome = runtime.block_on(async {
         let mut shutdown = Shutdown::handle().map_err(StartError::Signals)?;
+        options.follow().map_err(StartError::Signals)?;
         let up = tokio::select! {
             up = starting => up?,
             signal = shutdown.signal() => {
+                systemd::notify_stopping();
                 tracing::info!(signal, "stopped before everything was up");
                 return Ok(ExitCode::SUCCESS);
             }
@@ -186,7 +190,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
     // One task makes all decisions, so a second thread would mostly hand it back and forth.
     let builder =
         if common.threads > 1 { thread_pool(common.threads) } else { Builder::new_current_thread() };
-    run_until_signal(builder, started, starting)
+    run_until_signal(builder, reload::Options::of(&options), started, starting)
 }
 
 fn server_hosts(ensemble: &EnsembleOptions) -> impl Iterator<Item = String> {
@@ -243,6 +247,7 @@ async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Resu
             return Ok(ExitCode::FAILURE);
         }
     };
+    systemd::notify_stopping();
     tracing::info!(signal, "stopping");
     let code = if tokio::time::timeout(STOP_DEADLINE, parts.stop()).await.is_ok() {
         tracing::info!("stopped cleanly");

@@ -15,6 +15,7 @@ use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
 use loggos_runtime::http::{NotReady, Port};
+use loggos_runtime::signals;
 use loggos_storage::disk::FsDisk;
 use loggos_storage::probe;
 use loggos_trust::Trust;
@@ -162,12 +163,9 @@ impl Parts {
                 };
                 part.console =
                     Some(Embedded::start(broker, &self.port, part.policy, &self.data_dir, ensemble));
-                if part.options.configs.keys().any(|name| name.ends_with(".location")) {
-                    let authentication = broker.authentication();
-                    let reloading =
-                        loggos_runtime::signals::on_hangup(move || authentication.reload_certificates());
-                    part.reloading = Some(reloading.map_err(StartError::Signals)?);
-                }
+                let authentication = broker.authentication();
+                let reloading = signals::on_hangup(move || authentication.reload_certificates());
+                part.reloading = Some(reloading.map_err(StartError::Signals)?);
             }
         }
         let broker = self.broker.as_ref().and_then(|part| part.handle.as_ref());

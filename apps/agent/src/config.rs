@@ -42,7 +42,7 @@ pub enum ConfigError {
     Compression(String),
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
     /// Bootstrap brokers; when empty, those of the client config or 127.0.0.1:9092.
@@ -126,7 +126,7 @@ impl Default for Config {
 }
 
 /// The buffer on disk for broker outages.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Spool {
     /// The size limit.
@@ -164,7 +164,7 @@ pub enum Key {
     None,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Files {
     /// Shell patterns: `/var/log/*.log`, `/srv/**/app.log`. Compressed files are never followed by name.
@@ -217,7 +217,7 @@ pub enum From {
 }
 
 /// The agent's own stdin.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Stdin {
     pub topic: Option<String>,
@@ -225,7 +225,7 @@ pub struct Stdin {
     pub key: Key,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Listener {
     /// `tcp:ADDR:PORT`, `unix:PATH`, and for syslog `udp:ADDR:PORT` and `unixgram:PATH`.
@@ -239,7 +239,7 @@ pub struct Listener {
 }
 
 /// systemd's journal, read with `journalctl`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Journal {
     /// Journal files; the machine's own journal when there are none and no directory.
@@ -254,7 +254,7 @@ pub struct Journal {
 }
 
 /// This machine's metrics.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Metrics {
     /// How often, in milliseconds.

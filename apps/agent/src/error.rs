@@ -46,6 +46,8 @@ pub enum AgentError {
     Positions(#[source] io::Error),
     #[error("the spool can't be kept: {0}")]
     Spool(#[source] io::Error),
+    #[error("can't handle signals: {0}")]
+    Signals(#[source] io::Error),
     #[error("can't start a thread: {0}")]
     Thread(#[source] io::Error),
     /// `--once` ended with faults: the reason of each, by subject.

@@ -12,6 +12,7 @@
 //! | `framing`, `syslog` (pure) | messages on a stream, and what their headers say |
 //! | `files`, `file_system`, `sockets`, `journal`, `host_metrics` | the inputs |
 //! | `item` | a record, and the position that its delivery advances |
+//! | `pipeline` | the inputs and the sender of one configuration |
 //! | `sender`, `error` | the send loop; the errors that end the agent |
 //! | `in_flight`, `spooler` | unacknowledged records; records that go through the spool |
 //! | `listener` | binds sockets |
@@ -41,6 +42,7 @@ mod journal;
 mod lines;
 mod listener;
 mod pattern;
+mod pipeline;
 mod position;
 mod sender;
 mod sockets;
@@ -58,28 +60,20 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::{Producer, Security};
-use loggos_runtime::{client_config, exit, http, signals, telemetry};
+use loggos_client::Security;
+use loggos_runtime::{client_config, exit, http, signals, systemd, telemetry};
 use serde::Serialize;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::config::{Config, Files, Key, Stdin};
 use self::error::AgentError;
-use self::item::{ItemBatch, Origin, Stamp, wall_clock};
-use self::listener::Format;
-use self::position::Positions;
-use self::sender::{Inputs, Sender};
-use self::sockets::Outlet;
-use self::spool::Spool;
+use self::pipeline::Pipeline;
 use self::status::Status;
 
-/// Batches between an input and the sender.
-const QUEUED_BATCHES: usize = 4;
 /// How long the HTTP port may take to finish its last responses at shutdown.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
@@ -153,6 +147,25 @@ impl Options {
         config.validate()?;
         Ok((config, file.security))
     }
+
+    /// The configuration after a SIGHUP, if it differs from the running one and can replace it.
+    fn reload(&self, running: &Config) -> Option<(Config, Security)> {
+        let keep = |error: &AgentError| tracing::error!(%error, "can't reload the configuration; keeping the old one");
+        let (new, security) = self.config().inspect_err(keep).ok()?;
+        if new == *running {
+            tracing::info!("the configuration is unchanged");
+        } else if self.once || running.stdin.is_some() || new.stdin.is_some() {
+            tracing::warn!("with --once or stdin, the new configuration takes effect at the next start");
+        } else if (&new.state_dir, new.http_listen) != (&running.state_dir, running.http_listen) {
+            tracing::warn!(
+                "with another state-dir or http-listen, the new configuration takes effect at the next start"
+            );
+        } else {
+            tracing::info!("reloading the configuration");
+            return Some((new, security));
+        }
+        None
+    }
 }
 
 /// Where the agent can be reached, kept in `<state-dir>/addresses.json`.
@@ -174,7 +187,7 @@ fn start(options: &Options) -> Result<ExitCode, AgentError> {
         .map_err(|error| AgentError::CreateStateDir(config.state_dir.clone(), error))?;
     let _lock = lock(&config.state_dir)?;
     // One thread does all the sending, to keep the agent's footprint small.
-    let work = async { ship(Arc::new(config), security, options.once).await.map_err(exit::Failure::failed) };
+    let work = async { ship(options, (config, security)).await.map_err(exit::Failure::failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
 }
 
@@ -186,143 +199,76 @@ fn lock(directory: &Path) -> Result<File, AgentError> {
     Ok(file)
 }
 
-async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(), AgentError> {
-    let status = Arc::new(Status::default());
-
-    let (mut positions, clean) = Positions::open(&config.state_dir)
-        .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
-    status::set(&status.unclean_start, u64::from(!clean));
-    let spool = &config.spool;
-    let spool =
-        Spool::open(&config.state_dir.join("spool"), spool.max_bytes, spool.when_full, positions.spool())
-            .map_err(|error| AgentError::OpenSpool(config.state_dir.clone(), error))?;
-    let (files_to, files) = mpsc::channel(QUEUED_BATCHES);
-    let (live_to, live) = mpsc::channel(QUEUED_BATCHES);
-    let (stop, stopped) = watch::channel(false);
-    let halt = Arc::new(AtomicBool::new(false));
-    let host = if config.host.is_empty() { machine_name() } else { config.host.clone() };
-    let mut inputs =
-        InputStarter { config: &config, host: &host, once, status: &status, tasks: JoinSet::new() };
-    let descriptors = file_system::descriptor_budget();
-    if !config.files.is_empty() {
-        let follower = files::Follower::new(
-            &config,
-            &host,
-            positions.take_restored(),
-            files_to.clone(),
-            Arc::clone(&status),
-            files::Run { once, stop: Arc::clone(&halt), descriptors },
-        )?;
-        std::thread::Builder::new()
-            .name("tail".to_owned())
-            .spawn(move || follower.run())
-            .map_err(AgentError::Thread)?;
-    }
-    inputs.journals(&positions, &files_to);
-    let listeners = inputs.live(&live_to).await?;
-    drop((files_to, live_to));
-    let producer = Producer::with_security(config.producer()?, security);
-    let http = serve_http(&config, &status, &listeners, stopped.clone()).await?;
-    tokio::spawn(async move {
-        signals::wait().await;
-        stop.send_replace(true);
-    });
-    let sender = Sender::new(Arc::clone(&config), producer, spool, positions, Arc::clone(&status), once);
-    let outcome = sender.run(Inputs { files, live }, stopped).await;
-    halt.store(true, Ordering::Release);
-    let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, http).await;
-    outcome.and_then(|()| if once { status.unread.check() } else { Ok(()) })
-}
-
-struct InputStarter<'a> {
-    config: &'a Arc<Config>,
-    host: &'a str,
-    once: bool,
-    status: &'a Arc<Status>,
-    tasks: JoinSet<()>,
-}
-
-impl InputStarter<'_> {
-    fn outlet(&self, topic: Option<&String>, path: &str, key: Key, to: &mpsc::Sender<ItemBatch>) -> Outlet {
-        Outlet {
-            stamp: Arc::new(Stamp::new(self.config.topic_of(topic), self.host, path, key)),
-            batches: to.clone(),
-            status: Arc::clone(self.status),
-            limit: self.config.max_record_bytes,
-        }
-    }
-
-    fn journals(&mut self, positions: &Positions, to: &mpsc::Sender<ItemBatch>) {
-        for (index, options) in self.config.journal.iter().enumerate() {
-            let input = format!("journal-{index}");
-            let cursor = positions.journal(&input).map(str::to_owned);
-            let follower = journal::Follower {
-                options: options.clone(),
-                input: input.into(),
-                topic: self.config.topic_of(options.topic.as_ref()),
-                host: self.host.to_owned(),
-                batches: to.clone(),
-                status: Arc::clone(self.status),
-                limit: self.config.max_record_bytes,
-            };
-            self.tasks.spawn(follower.run(cursor, self.once));
-        }
-    }
-
-    /// Starts the inputs that can't be read twice. Returns the listeners' addresses.
-    async fn live(&mut self, to: &mpsc::Sender<ItemBatch>) -> Result<Vec<String>, AgentError> {
-        let mut addresses = Vec::new();
-        if let Some(stdin) = &self.config.stdin {
-            let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key, to);
-            std::thread::spawn(move || {
-                if let Err(error) = sockets::read_stdin(&outlet) {
-                    outlet.status.faults.report("stdin", format!("it can't be read any further: {error}"));
+/// Runs the pipeline until it ends or a signal stops it, and restarts it when SIGHUP finds another
+/// configuration.
+async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), AgentError> {
+    let mut shutdown = signals::Shutdown::handle().map_err(AgentError::Signals)?;
+    let mut hangups = signals::hangups().map_err(AgentError::Signals)?;
+    let (close, closed) = watch::channel(false);
+    let shown = watch::Sender::new(Arc::<Status>::default());
+    let (mut http, mut previous, mut tasks) = (None, None, JoinSet::new());
+    let outcome = loop {
+        // The last pipeline's sockets must be closed before the next one binds them.
+        tasks.shutdown().await;
+        let config = &current.0;
+        let pipeline =
+            match Pipeline::start(config.clone(), current.1.clone(), options.once, &mut tasks).await {
+                Ok(pipeline) => pipeline,
+                Err(error) => {
+                    let Some(old) = previous.take() else { break Err(error) };
+                    tracing::error!(%error, "can't reload the configuration; keeping the old one");
+                    current = old;
+                    continue;
                 }
-            });
-        }
-        let lines = self.config.lines.iter().map(|listener| (listener, Format::Lines));
-        let syslog = self.config.syslog.iter().map(|listener| (listener, Format::Syslog));
-        for (listener, format) in lines.chain(syslog) {
-            if self.once {
-                tracing::info!(listen = listener.listen, "--once does not open this socket");
-                continue;
+            };
+        shown.send_replace(Arc::clone(&pipeline.status));
+        let address = match &http {
+            Some((address, _)) => {
+                publish(config, *address, &pipeline.listeners)?;
+                *address
             }
-            let socket = listener::bind(&listener.listen, listener.mode, format).await?;
-            addresses.push(socket.address());
-            let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key, to);
-            self.tasks.spawn(sockets::serve(socket, format, outlet));
+            None => {
+                let listener = http::bind(config.http_listen).await?;
+                let address = listener.local_addr().map_err(http::HttpError::Start)?;
+                publish(config, address, &pipeline.listeners)?;
+                let shown = shown.subscribe();
+                let serving = http::serve_status(listener, move || shown.borrow().to_json(), closed.clone())?;
+                http = Some((address, serving));
+                address
+            }
+        };
+        tracing::info!(http = %address, listeners = pipeline.listeners.join(" "), "agent started");
+
+        let (stop, stopped) = watch::channel(false);
+        let mut running = std::pin::pin!(pipeline.run(stopped));
+        let (mut next, mut is_stopping) = (None, false);
+        let outcome = loop {
+            tokio::select! {
+                outcome = &mut running => break outcome,
+                _ = shutdown.signal() => {
+                    systemd::notify_stopping();
+                    (next, is_stopping) = (None, true);
+                }
+                _ = hangups.recv(), if !is_stopping => next = options.reload(config).or(next),
+            }
+            if is_stopping || next.is_some() {
+                stop.send_replace(true);
+            }
+        };
+        match next {
+            Some(next) if outcome.is_ok() => previous = Some(std::mem::replace(&mut current, next)),
+            _ => break outcome,
         }
-        if let Some(metrics) = &self.config.metrics {
-            let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key, to);
-            let interval = Duration::from_millis(metrics.interval_ms.max(100));
-            self.tasks.spawn(ship_metrics(outlet, interval, self.once));
-        }
-        Ok(addresses)
+    };
+    close.send_replace(true);
+    if let Some((_, serving)) = http {
+        let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, serving).await;
     }
+    outcome
 }
 
-async fn ship_metrics(outlet: Outlet, interval: Duration, once: bool) {
-    let mut ticks = tokio::time::interval(interval);
-    let mut number = 0;
-    loop {
-        ticks.tick().await;
-        status::add(&outlet.status.records_read, 1);
-        let item = outlet.stamp.item(host_metrics::sample().into(), number, wall_clock(), None, Origin::None);
-        number += 1;
-        if outlet.batches.send(vec![item]).await.is_err() || once {
-            return;
-        }
-    }
-}
-
-async fn serve_http(
-    config: &Config,
-    status: &Arc<Status>,
-    listeners: &[String],
-    stopped: watch::Receiver<bool>,
-) -> Result<tokio::task::JoinHandle<std::io::Result<()>>, AgentError> {
-    let listener = http::bind(config.http_listen).await?;
-    let http = listener.local_addr().map_err(http::HttpError::Start)?;
+/// Records where the agent can be reached.
+fn publish(config: &Config, http: SocketAddr, listeners: &[String]) -> Result<(), AgentError> {
     let addresses = Addresses { http, listeners: listeners.to_vec(), pid: std::process::id() };
     let text = serde_json::to_string_pretty(&addresses).expect("addresses and numbers are JSON");
     let (temporary, path) =
@@ -331,12 +277,5 @@ async fn serve_http(
         .and_then(|()| std::fs::rename(&temporary, &path))
         // The sender reports a full disk.
         .or_else(|error| if spooler::is_exhaustion(&error) { Ok(()) } else { Err(error) })
-        .map_err(|error| AgentError::StateFile(path.clone(), error))?;
-    tracing::info!(%http, listeners = listeners.join(" "), "agent started");
-    let shown = Arc::clone(status);
-    Ok(http::serve_status(listener, move || shown.to_json(), stopped)?)
-}
-
-fn machine_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+        .map_err(|error| AgentError::StateFile(path.clone(), error))
 }

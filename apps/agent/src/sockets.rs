@@ -135,6 +135,8 @@ where
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
     let (slots, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
+    // The connections end with the listener, so that their senders notice a reload.
+    let mut connections = tokio::task::JoinSet::new();
     loop {
         let (stream, peer) = match next().await {
             Ok(accepted) => accepted,
@@ -150,7 +152,8 @@ where
         let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
         faults.clear(name);
         let outlet = outlet.clone();
-        tokio::spawn(async move {
+        while connections.try_join_next().is_some() {}
+        connections.spawn(async move {
             let _slot = slot;
             read_stream(stream, peer, format, &outlet).await;
         });

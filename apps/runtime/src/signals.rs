@@ -1,4 +1,4 @@
-//! The signals that end a process.
+//! The signals that end a process, and SIGHUP, which reloads a service.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -49,9 +49,22 @@ pub async fn wait() {
     }
 }
 
-/// Calls `reload` at each SIGHUP, which then no longer ends the process, until the task is aborted.
+/// Receives SIGHUP, which from now on never ends the process.
+pub fn hangups() -> std::io::Result<Signal> {
+    signal(SignalKind::hangup())
+}
+
+/// Keeps SIGHUP from ending the process, before it has a runtime.
+pub fn survive_hangups() {
+    // Tokio never removes a handler. If this fails, so does the start of the command's own runtime.
+    if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() {
+        let _ = runtime.block_on(async { hangups() });
+    }
+}
+
+/// Calls `reload` at each SIGHUP, until the task is aborted.
 pub fn on_hangup(reload: impl Fn() + Send + 'static) -> std::io::Result<tokio::task::JoinHandle<()>> {
-    let mut hangups = signal(SignalKind::hangup())?;
+    let mut hangups = hangups()?;
     Ok(tokio::spawn(async move {
         while hangups.recv().await.is_some() {
             reload();

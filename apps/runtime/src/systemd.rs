@@ -22,6 +22,11 @@ pub fn notify(state: &str) {
     }
 }
 
+/// Reports that the shutdown has begun.
+pub fn notify_stopping() {
+    notify("STOPPING=1");
+}
+
 /// Standard error. When that is the journal, each line begins with its syslog priority.
 pub struct Stderr {
     is_journal: bool,

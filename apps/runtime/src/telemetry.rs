@@ -1,12 +1,13 @@
 //! Logging to stderr. Started once, by the role or tool that runs.
 
 use std::io::IsTerminal;
+use std::sync::OnceLock;
 
 use loggos_protocol::printable;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::{EnvFilter, reload};
 
 use crate::json_log::JsonLines;
 use crate::log_targets;
@@ -21,6 +22,9 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 pub const JSON: &str = "json";
 /// The word in `--log` that selects plain text.
 pub const TEXT: &str = "text";
+
+/// Replaces the filter of the running log.
+static SET_FILTER: OnceLock<Box<dyn Fn(EnvFilter) + Send + Sync>> = OnceLock::new();
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogFilterError {
@@ -76,6 +80,15 @@ pub fn start_for_server(text: &str) -> Result<(), LogFilterError> {
     Ok(())
 }
 
+/// Applies another `--log` to the running log, which keeps its format.
+pub fn set_filter(text: &str) -> Result<(), LogFilterError> {
+    let filter = LogOptions::parse(text)?.filter()?;
+    if let Some(set) = SET_FILTER.get() {
+        set(filter);
+    }
+    Ok(())
+}
+
 /// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another
 /// program.
 pub fn start_for_tool() {
@@ -91,12 +104,22 @@ fn start(filter: EnvFilter, json: bool) {
     // A failed write would be reported on stderr again, which panics when its disk is full.
     let lines = lines.log_internal_errors(false);
     if json {
-        lines.event_format(JsonLines).init();
+        let lines = lines.event_format(JsonLines).with_filter_reloading();
+        keep(lines.reload_handle());
+        lines.init();
     } else {
         let no_colours = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let colours = std::io::stderr().is_terminal() && !no_colours;
-        lines.fmt_fields(EscapedFields).with_target(false).with_ansi(colours).init();
+        let lines =
+            lines.fmt_fields(EscapedFields).with_target(false).with_ansi(colours).with_filter_reloading();
+        keep(lines.reload_handle());
+        lines.init();
     }
+}
+
+fn keep<S: 'static>(handle: reload::Handle<EnvFilter, S>) {
+    // A reload fails only without a subscriber, and ours lives as long as the process.
+    SET_FILTER.get_or_init(|| Box::new(move |filter| drop(handle.reload(filter))));
 }
 
 /// The usual `message name=value`, on one line whatever clients have put into the values.
