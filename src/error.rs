@@ -44,6 +44,8 @@ pub enum StartError {
     #[error("can't handle signals: {0}")]
     Signals(#[source] io::Error),
     #[error(transparent)]
+    AddressSpace(#[from] crate::address_space::TooSmall),
+    #[error(transparent)]
     Setting(#[from] SettingError),
     #[error(transparent)]
     Advertise(#[from] address::InvalidAddress),

@@ -2,6 +2,7 @@
 //! failure, 2 invalid usage).
 
 mod access_tools;
+mod address_space;
 mod banner;
 mod cli;
 mod config;
@@ -28,6 +29,7 @@ use loggos_runtime::exit::{self, Failure};
 use loggos_runtime::signals;
 
 fn main() -> ExitCode {
+    address_space::limit_arenas();
     signals::handle_as_pid_1();
     let command = match cli::parse(std::env::args_os()) {
         Ok(command) => command,

@@ -24,7 +24,7 @@ use crate::error::StartError;
 use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
-use crate::{endpoints, foreign_data, host_address, reload};
+use crate::{address_space, endpoints, foreign_data, host_address, reload};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -49,7 +49,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
     foreign_data::check(&options.common.data_dir)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_misnamed_variable();
-    let (builder, running) = (thread_pool(options.common.threads), reload::Options::of(&options));
+    let (builder, running) = (thread_pool(options.common.threads, true)?, reload::Options::of(&options));
     run_until_signal(builder, running, started, start_server(options, broker_options))
 }
 
@@ -188,8 +188,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
         Ok(Parts { data_dir: common.data_dir.clone(), trust, port, guard, coordinator, broker: None })
     };
     // One task makes all decisions, so a second thread would mostly hand it back and forth.
-    let builder =
-        if common.threads > 1 { thread_pool(common.threads) } else { Builder::new_current_thread() };
+    let builder = thread_pool(common.threads.max(1), common.threads > 1)?;
     run_until_signal(builder, reload::Options::of(&options), started, starting)
 }
 
@@ -487,13 +486,16 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// A runtime with this many threads, or one per processor for 0.
-fn thread_pool(threads: usize) -> Builder {
-    let mut builder = Builder::new_multi_thread();
-    if threads > 0 {
+/// A runtime with this many threads, or for 0 one per processor, as far as the address space allows.
+fn thread_pool(threads: usize, is_multi_thread: bool) -> Result<Builder, StartError> {
+    let mut builder =
+        if is_multi_thread { Builder::new_multi_thread() } else { Builder::new_current_thread() };
+    if let Some(fitted) = address_space::threads(threads)? {
+        builder.worker_threads(fitted.workers).max_blocking_threads(fitted.blocking);
+    } else if threads > 0 {
         builder.worker_threads(threads);
     }
-    builder
+    Ok(builder)
 }
 
 fn runtime(mut builder: Builder) -> Result<Runtime, StartError> {
