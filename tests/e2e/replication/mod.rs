@@ -10,6 +10,7 @@ mod in_sync_replicas;
 mod metadata_consistency;
 mod paused_leader;
 mod reassignment;
+mod rolling_restart;
 mod safe_defaults;
 mod secured_faults;
 mod sick_disks;

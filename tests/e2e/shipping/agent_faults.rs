@@ -1,5 +1,6 @@
 //! `loggos agent` when things go wrong around it: brokers, topics, sockets, `journalctl`, clocks, the disk.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::net::TcpStream;
@@ -236,4 +237,37 @@ fn shipping_goes_on_while_the_disk_is_full() {
     send(&dir, "the last");
     await_no_fault(&dir);
     assert_eq!(records(&server.bootstrap(), "logs", sent + 2).len(), sent + 2);
+}
+
+#[test]
+fn sighup_applies_a_new_configuration_and_survives_a_bad_one() {
+    let server = Server::start(&STEADY);
+    let dir = configured(&server.bootstrap(), UNIXGRAM);
+    let agent = start(&dir);
+    let first = fs::read_to_string(dir.path("agent.toml")).expect("readable");
+    let busy = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let busy = format!("[[lines]]\nlisten = 'tcp:{}'", busy.local_addr().expect("an address"));
+    dir.write("app.log", "of the file\n");
+    for (more, said, starts) in [
+        ("", "unchanged", 1),
+        ("topik = 'x'", "topik", 1),
+        (&busy, "can't listen", 2),
+        ("[[files]]\npaths = ['app.log']", "reloading", 3),
+    ] {
+        dir.write("agent.toml", format!("{first}{more}"));
+        agent.signal(rustix::process::Signal::HUP);
+        eventually(said, || {
+            agent.log().contains(said) && agent.log().matches("agent started").count() == starts
+        });
+    }
+    send(&dir, "of the socket");
+    let shipped = records(&server.bootstrap(), "logs", 2);
+    assert_eq!(
+        values(&shipped).into_iter().collect::<BTreeSet<_>>(),
+        ["of the file", "of the socket"].into()
+    );
+    assert_eq!(status(&dir)["records_read"], 2);
+    dir.run(AGENT, 1, &["another agent"]);
+    agent.signal(rustix::process::Signal::TERM);
+    agent.ends(0, &[]);
 }

@@ -8,3 +8,4 @@ mod monitoring;
 mod operations;
 mod perf;
 mod produce;
+mod service;
