@@ -4,23 +4,15 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use loggos_client::Message;
+use loggos_client::{Message, Uncommitted};
 use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{PartitionId, Timestamp};
+use serde::Serialize;
 use serde::ser::SerializeTuple;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// Fields that say where a record was, and are no part of a copy.
 const IGNORED: [&str; 3] = ["offset", "tstype", "broker"];
-
-/// Why a consumer with `read_committed` doesn't see a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Uncommitted {
-    Aborted,
-    Open,
-}
 
 /// A record as a JSON object. New fields come last, for scripts that match the start of a line.
 #[derive(Serialize)]
@@ -33,7 +25,7 @@ pub struct Line<'a> {
     headers: Vec<Header<'a>>,
     topic: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    transaction: Option<Uncommitted>,
+    transaction: Option<&'static str>,
 }
 
 impl<'a> Line<'a> {
@@ -51,7 +43,7 @@ impl<'a> Line<'a> {
             value: record.value.as_ref().map(Text),
             headers: record.headers.iter().map(Header).collect(),
             topic,
-            transaction,
+            transaction: transaction.map(|mark| mark.name()),
         }
     }
 }
@@ -86,7 +78,8 @@ pub fn hex(bytes: &[u8]) -> String {
     digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
-fn from_hex(text: &str) -> Option<Vec<u8>> {
+/// The reverse of [`hex`].
+pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     text.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
 }

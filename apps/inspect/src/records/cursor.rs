@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use loggos_client::{Marks, Uncommitted};
 use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{Offset, Timestamp};
 
@@ -50,7 +51,7 @@ pub(super) struct Cursor {
     span: i64,
     window: Option<Window>,
     /// Matches in the order of their offsets.
-    matches: VecDeque<Record>,
+    matches: VecDeque<(Record, Option<Uncommitted>)>,
     matches_bytes: usize,
     budget: usize,
     /// The time up to which the partition has been searched.
@@ -94,18 +95,18 @@ impl Cursor {
     /// The time of the next match, or else the time that was reached; `None` before the first record.
     pub(super) fn time(&self) -> Option<Timestamp> {
         let next = if self.order == Order::NewestFirst { self.matches.back() } else { self.matches.front() };
-        next.filter(|_| self.window.is_none()).map(|record| record.timestamp).or(self.reached)
+        next.filter(|_| self.window.is_none()).map(|(record, _)| record.timestamp).or(self.reached)
     }
 
     /// The next match; `None` if a fetch is needed first.
-    pub(super) fn pop(&mut self) -> Option<Record> {
-        let record = match self.order {
+    pub(super) fn pop(&mut self) -> Option<(Record, Option<Uncommitted>)> {
+        let (record, mark) = match self.order {
             Order::NewestFirst if self.window.is_some() => None,
             Order::NewestFirst => self.matches.pop_back(),
             Order::OldestFirst => self.matches.pop_front(),
         }?;
         self.matches_bytes -= size(&record);
-        Some(record)
+        Some((record, mark))
     }
 
     /// Where to fetch next.
@@ -118,20 +119,20 @@ impl Cursor {
     }
 
     /// Takes the result of that fetch: all records before `next`.
-    pub(super) fn feed(&mut self, records: &[Record], next: Offset, filter: &Filter) {
+    pub(super) fn feed(&mut self, records: &[Record], marks: &Marks, next: Offset, filter: &Filter) {
         let records = &records[..records.partition_point(|record| record.offset.raw() < self.left.end)];
         match self.order {
-            Order::OldestFirst => self.feed_forwards(records, next.raw(), filter),
-            Order::NewestFirst => self.feed_window(records, next.raw(), filter),
+            Order::OldestFirst => self.feed_forwards(records, marks, next.raw(), filter),
+            Order::NewestFirst => self.feed_window(records, marks, next.raw(), filter),
         }
     }
 
-    fn keep(&mut self, record: &Record) {
+    fn keep(&mut self, record: &Record, marks: &Marks) {
         self.matches_bytes += size(record);
-        self.matches.push_back(detached(record));
+        self.matches.push_back((detached(record), marks.of(record.offset)));
     }
 
-    fn feed_forwards(&mut self, records: &[Record], next: i64, filter: &Filter) {
+    fn feed_forwards(&mut self, records: &[Record], marks: &Marks, next: i64, filter: &Filter) {
         self.left.start = next;
         for record in records {
             self.reached = Some(record.timestamp);
@@ -140,12 +141,12 @@ impl Cursor {
                 break;
             }
             if filter.matches(record) {
-                self.keep(record);
+                self.keep(record, marks);
             }
         }
     }
 
-    fn feed_window(&mut self, records: &[Record], next: i64, filter: &Filter) {
+    fn feed_window(&mut self, records: &[Record], marks: &Marks, next: i64, filter: &Filter) {
         let new = Window {
             start: self.fetch_offset().raw(),
             next,
@@ -158,11 +159,11 @@ impl Cursor {
             window.bytes += size(record);
             window.start_time.get_or_insert(record.timestamp);
             if filter.matches(record) {
-                self.keep(record);
+                self.keep(record, marks);
             }
             while self.matches_bytes > self.budget
                 && self.matches.len() > 1
-                && let Some(dropped) = self.matches.pop_front()
+                && let Some((dropped, _)) = self.matches.pop_front()
             {
                 self.matches_bytes -= size(&dropped);
                 (window.start, window.start_time) = (dropped.offset.raw() + 1, Some(dropped.timestamp));
@@ -187,6 +188,7 @@ impl Cursor {
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::filter::Exact;
     use super::*;
 
     proptest! {
@@ -204,16 +206,17 @@ mod tests {
                 headers: Vec::new(),
             };
             let log: Vec<Record> = log.into_iter().map(record).collect();
-            let filter = Filter { key: Some("k".to_owned()), ..Filter::default() };
+            let filter = Filter { key: Some(Exact::new("k")), ..Filter::default() };
             let range = Offset::new(range.0)..Offset::new(range.1);
             let order = if backwards { Order::NewestFirst } else { Order::OldestFirst };
             let (mut cursor, mut found) = (Cursor::new(order, range.clone(), budget), Vec::new());
             while !cursor.is_done() {
                 let rest = &log[log.partition_point(|record| record.offset < cursor.fetch_offset())..];
                 let fetched = &rest[..rest.len().min(per_fetch)];
-                cursor.feed(fetched, fetched.last().map_or(range.end, |last| last.offset.next()), &filter);
+                let next = fetched.last().map_or(range.end, |last| last.offset.next());
+                cursor.feed(fetched, &Marks::default(), next, &filter);
                 prop_assert!(cursor.matches_bytes <= budget + size_of::<Record>() + 1);
-                found.extend(std::iter::from_fn(|| cursor.pop()));
+                found.extend(std::iter::from_fn(|| cursor.pop()).map(|(record, _)| record));
             }
             if backwards {
                 found.reverse();

@@ -4,12 +4,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use loggos_client::Uncommitted;
 use loggos_protocol::batch::{Record, RecordHeader};
-use loggos_protocol::ids::PartitionId;
+use loggos_protocol::ids::{PartitionId, TopicName};
 use serde_json::{Value, json};
 
-/// The first line of a CSV export.
-pub const CSV_HEADER: &str = "partition,offset,timestamp,key,key_encoding,value,value_encoding,headers\r\n";
+/// The columns that every CSV export has.
+const CSV_COLUMNS: &str = "partition,offset,timestamp,key,key_encoding,value,value_encoding,headers";
 /// Bytes on a line of a hex dump.
 const DUMP_WIDTH: usize = 16;
 
@@ -18,6 +19,12 @@ pub fn readable(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes)
         .ok()
         .filter(|text| !text.contains(|c: char| c.is_control() && !"\t\r\n".contains(c)))
+}
+
+/// The big-endian integer that four or eight bytes are, unless they are text. Kafka's serializers write these.
+pub fn integer(bytes: &[u8]) -> Option<i64> {
+    let short = || Some(i32::from_be_bytes(bytes.try_into().ok()?).into());
+    bytes.try_into().ok().map(i64::from_be_bytes).or_else(short).filter(|_| readable(bytes).is_none())
 }
 
 /// A key or a value as a string.
@@ -94,9 +101,14 @@ fn headers_json(record: &Record) -> Value {
 }
 
 /// A record as JSON. A value that is JSON itself stays a string, so that no reader rounds its numbers.
-pub fn to_json(partition: PartitionId, record: &Record) -> Value {
+pub fn to_json(
+    topic: &TopicName,
+    partition: PartitionId,
+    record: &Record,
+    uncommitted: Option<Uncommitted>,
+) -> Value {
     let [key, value] = [&record.key, &record.value].map(|bytes| Encoded::new(bytes.as_deref(), &[]));
-    json!({
+    let mut object = json!({
         "partition": partition,
         "offset": record.offset,
         "timestamp": record.timestamp,
@@ -105,18 +117,35 @@ pub fn to_json(partition: PartitionId, record: &Record) -> Value {
         "value": value.text,
         "value_encoding": value.encoding,
         "headers": headers_json(record),
-    })
+        "topic": topic,
+    });
+    if let Some(uncommitted) = uncommitted {
+        object["transaction"] = uncommitted.name().into();
+    }
+    object
 }
 
-/// A record as a line of CSV (RFC 4180).
-pub fn to_csv(partition: PartitionId, record: &Record) -> String {
-    let quoted = |text: String| format!("\"{}\"", text.replace('"', "\"\""));
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('"', "\"\""))
+}
+
+fn csv_line(start: &str, more: &[String]) -> String {
+    more.iter().fold(start.to_owned(), |line, cell| line + "," + &quoted(cell)) + "\r\n"
+}
+
+/// The first line of a CSV export that has `more` columns.
+pub fn csv_header(more: &[String]) -> String {
+    csv_line(CSV_COLUMNS, more)
+}
+
+/// A record as a line of CSV (RFC 4180), with `more` cells.
+pub fn to_csv(partition: PartitionId, record: &Record, more: &[String]) -> String {
     let [key, value] = [&record.key, &record.value].map(|bytes| {
         let Encoded { text, encoding } = Encoded::new(bytes.as_deref(), &[]);
-        format!("{},{encoding}", text.map(quoted).unwrap_or_default())
+        format!("{},{encoding}", text.as_deref().map(quoted).unwrap_or_default())
     });
-    let headers = quoted(headers_json(record).to_string());
-    format!("{partition},{},{},{key},{value},{headers}\r\n", record.offset, record.timestamp)
+    let headers = quoted(&headers_json(record).to_string());
+    csv_line(&format!("{partition},{},{},{key},{value},{headers}", record.offset, record.timestamp), more)
 }
 
 /// `00 ff 10`.

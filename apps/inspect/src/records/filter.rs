@@ -1,47 +1,21 @@
 //! The conditions of a record search. They are data, not scripts, and take time linear in a record's size.
-//! Pure.
+//! Each matches what the console shows: decoded text, and integers. Pure.
 
-use std::cmp::Ordering::{self, Equal, Greater, Less};
-
-use loggos_protocol::batch::Record;
+use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::Timestamp;
 use regex::bytes::Regex;
 
-use super::json_text::{child, unquote};
-
-/// Longer operators come first.
-const OPERATORS: [(&str, &[Ordering]); 7] = [
-    ("==", &[Equal]),
-    ("!=", &[Less, Greater]),
-    ("<=", &[Less, Equal]),
-    (">=", &[Greater, Equal]),
-    ("=", &[Equal]),
-    ("<", &[Less]),
-    (">", &[Greater]),
-];
-
-#[derive(Debug, thiserror::Error)]
-pub enum FilterError {
-    /// The text exceeds the size limit of a pattern.
-    #[error("it is too long")]
-    TooLong,
-    /// The JSON condition doesn't parse.
-    #[error(
-        "it must be a path and at most one of = != < <= > >= with a value, as in $.order.items[0].id = 42"
-    )]
-    InvalidCondition,
-}
+use super::condition::{Condition, SyntaxError};
+use super::{encoding, escapes};
 
 /// Conditions that a record must all meet.
 #[derive(Debug, Default)]
 pub struct Filter {
-    /// The whole key.
-    pub key: Option<String>,
-    /// `name`, or `name:value`.
-    pub header: Option<String>,
+    pub key: Option<Exact>,
+    pub header: Option<Header>,
     /// Found in the key, the value or a header's value.
-    pub text: Option<Regex>,
-    /// On a value that is JSON.
+    pub text: Option<Text>,
+    /// On a value that is JSON, or an integer.
     pub condition: Option<Condition>,
     /// The earliest time.
     pub since: Option<Timestamp>,
@@ -53,159 +27,147 @@ impl Filter {
     pub fn matches(&self, record: &Record) -> bool {
         self.since.is_none_or(|since| record.timestamp >= since)
             && self.until.is_none_or(|until| record.timestamp <= until)
-            && self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()))
-            && self.header.as_ref().is_none_or(|header| has_header(record, header))
+            && self.key.as_ref().is_none_or(|key| record.key.as_ref().is_some_and(|own| key.matches(own)))
+            && self.header.as_ref().is_none_or(|header| record.headers.iter().any(|own| header.matches(own)))
             && self.text.as_ref().is_none_or(|text| {
                 let headers = record.headers.iter().map(|header| &header.value);
-                [&record.key, &record.value]
-                    .into_iter()
-                    .chain(headers)
-                    .flatten()
-                    .any(|part| text.is_match(part))
+                [&record.key, &record.value].into_iter().chain(headers).flatten().any(|part| text.is_in(part))
             })
-            && self
-                .condition
-                .as_ref()
-                .is_none_or(|one| one.holds(record.value.as_deref().unwrap_or_default()))
-    }
-}
-
-/// A pattern that finds `text` in either case.
-pub fn text_pattern(text: &str) -> Result<Regex, FilterError> {
-    Regex::new(&format!("(?i){}", regex::escape(text))).map_err(|_| FilterError::TooLong)
-}
-
-fn has_header(record: &Record, expected: &str) -> bool {
-    record.headers.iter().any(|header| match expected.as_bytes().strip_prefix(&header.key[..]) {
-        Some([]) => true,
-        Some([b':' | b'=', value @ ..]) => {
-            header.value.as_deref().map(<[u8]>::trim_ascii) == Some(value.trim_ascii())
-        }
-        _ => false,
-    })
-}
-
-/// `$.order.items[0].id = 42`, or a path alone, which must exist.
-#[derive(Debug)]
-pub struct Condition {
-    path: Vec<String>,
-    comparison: Option<(&'static [Ordering], String)>,
-}
-
-impl Condition {
-    /// Parses a condition. The `$.` is optional, and `["a.b"]` names a member with a dot.
-    pub fn parse(text: &str) -> Result<Self, FilterError> {
-        Self::read(text.trim()).ok_or(FilterError::InvalidCondition)
-    }
-
-    fn read(text: &str) -> Option<Self> {
-        let (mut rest, mut path) = (text.strip_prefix('$').unwrap_or(text), Vec::new());
-        while !rest.is_empty() && !rest.starts_with([' ', '=', '!', '<', '>']) {
-            let name;
-            (name, rest) = match rest.strip_prefix('[') {
-                Some(inner) => inner.split_once(']')?,
-                None => {
-                    let rest = rest.strip_prefix('.').unwrap_or(rest);
-                    rest.split_at(rest.find(['.', '[', ' ', '=', '!', '<', '>']).unwrap_or(rest.len()))
+            && self.condition.as_ref().is_none_or(|condition| {
+                let value = record.value.as_deref().unwrap_or_default();
+                match encoding::integer(value) {
+                    Some(integer) => condition.holds(integer.to_string().as_bytes()),
+                    None => condition.holds(value),
                 }
-            };
-            if name.is_empty() || name.starts_with(['*', '?']) {
-                return None;
-            }
-            path.push(literal(name));
-        }
-        let rest = rest.trim_start();
-        let comparison = OPERATORS
-            .iter()
-            .find_map(|(sign, accepted)| Some((*accepted, literal(rest.strip_prefix(sign)?.trim()))));
-        let is_compound = rest.contains(" && ") || rest.contains(" || ");
-        (!is_compound && (comparison.is_some() || rest.is_empty())).then_some(Self { path, comparison })
+            })
+    }
+}
+
+/// A whole key or header value: text, a JSON string, a big-endian integer, or bytes as `0x00ff`.
+#[derive(Debug)]
+pub struct Exact {
+    /// The bytes that the text may stand for.
+    pub(super) forms: Vec<Vec<u8>>,
+}
+
+impl Exact {
+    pub fn new(text: &str) -> Self {
+        let integer = text.parse::<i64>().ok().filter(|integer| integer.to_string() == text);
+        let forms = [
+            Some(text.as_bytes().to_vec()),
+            Some(format!("\"{text}\"").into_bytes()),
+            integer.map(|integer| integer.to_be_bytes().to_vec()),
+            integer
+                .and_then(|integer| i32::try_from(integer).ok())
+                .map(|integer| integer.to_be_bytes().to_vec()),
+            text.strip_prefix("0x")
+                .and_then(|digits| loggos_runtime::record_json::from_hex(&digits.replace(' ', ""))),
+        ];
+        Self { forms: forms.into_iter().flatten().collect() }
     }
 
-    fn holds(&self, value: &[u8]) -> bool {
-        let Ok(text) = str::from_utf8(value) else { return false };
-        let text = text.trim_start_matches('\u{feff}').trim();
-        let Some(found) = self.path.iter().try_fold(text, |text, name| child(text, name)) else {
-            return false;
+    fn matches(&self, bytes: &[u8]) -> bool {
+        let is_equal = |bytes: &[u8]| self.forms.iter().any(|form| form == bytes);
+        // Only JSON has escapes: `a\/b` and `a/b` are two keys.
+        if matches!(bytes, [b'"' | b'{' | b'[', ..]) {
+            escapes::any_reading(bytes, is_equal)
+        } else {
+            is_equal(bytes)
+        }
+    }
+}
+
+/// `name`, `name:value` or `name=value`.
+#[derive(Debug)]
+pub struct Header {
+    text: String,
+    /// A name may contain the separators, so each has its name's length and the value after it.
+    values: Vec<(usize, Exact)>,
+}
+
+impl Header {
+    pub fn new(text: &str) -> Self {
+        const SEPARATORS_MAX: usize = 16;
+        let separators = text.match_indices([':', '=']).take(SEPARATORS_MAX);
+        let values =
+            separators.map(|(at, _)| (text[..at].trim_end().len(), Exact::new(text[at + 1..].trim_ascii())));
+        Self { text: text.to_owned(), values: values.collect() }
+    }
+
+    fn matches(&self, header: &RecordHeader) -> bool {
+        let has_value = |(len, expected): &(usize, Exact)| {
+            let value = header.value.as_deref().filter(|_| *len == header.key.len());
+            value.is_some_and(|value| expected.matches(value) || expected.matches(value.trim_ascii()))
         };
-        let Some((accepted, expected)) = &self.comparison else { return true };
-        let found = unquote(found);
-        match (Decimal::parse(&found), Decimal::parse(expected)) {
-            (Some(found), Some(expected)) => accepted.contains(&found.compare(&expected)),
-            (None, Some(_)) => *accepted == [Less, Greater],
-            _ => accepted.contains(&found.cmp(expected)),
-        }
+        self.text.as_bytes().starts_with(&header.key)
+            && (self.text.len() == header.key.len() || self.values.iter().any(has_value))
     }
 }
 
-/// Text with its quotes removed, if it has any.
-fn literal(text: &str) -> String {
-    text.strip_prefix('\'')
-        .and_then(|rest| rest.strip_suffix('\''))
-        .map_or_else(|| unquote(text), str::to_owned)
+/// Text to be found in either case.
+#[derive(Debug)]
+pub struct Text {
+    pattern: Regex,
+    is_number: bool,
 }
 
-/// A number of any size, as `sign × 0.digits × 10^exponent`.
-struct Decimal {
-    sign: i8,
-    exponent: i64,
-    digits: String,
-}
-
-impl Decimal {
-    fn parse(text: &str) -> Option<Self> {
-        let (sign, text) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let all = [whole, fraction].concat();
-        if whole.is_empty() || !all.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
+impl Text {
+    pub fn new(text: &str) -> Result<Self, SyntaxError> {
+        let mut pattern = format!("(?i){}", regex::escape(text));
+        // Text that was copied from a page has some escapes, and a record may have others.
+        if text.contains("\\\"") || text.contains("\\u") || (text.contains('\\') && !text.is_ascii()) {
+            pattern = format!("{pattern}|{}", regex::escape(&escapes::decode(text)));
         }
-        let digits = all.trim_start_matches('0');
-        let exponent = i64::from(exponent.parse::<i32>().ok()?) + digits.len() as i64 - fraction.len() as i64;
-        let sign = if digits.is_empty() { 0 } else { sign };
-        Some(Self { sign, exponent, digits: digits.trim_end_matches('0').to_owned() })
+        let pattern = Regex::new(&pattern).map_err(|_| SyntaxError::TooLong)?;
+        Ok(Self { pattern, is_number: text.parse::<i64>().is_ok() })
     }
 
-    fn compare(&self, other: &Self) -> Ordering {
-        let magnitude = (self.exponent, &self.digits).cmp(&(other.exponent, &other.digits));
-        match (self.sign, other.sign) {
-            (1, 1) => magnitude,
-            (-1, -1) => magnitude.reverse(),
-            (ours, theirs) => ours.cmp(&theirs),
-        }
+    fn is_in(&self, bytes: &[u8]) -> bool {
+        let integer =
+            || encoding::integer(bytes).is_some_and(|own| self.pattern.is_match(own.to_string().as_bytes()));
+        escapes::any_reading(bytes, |bytes| self.pattern.is_match(bytes)) || (self.is_number && integer())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use loggos_protocol::ids::Offset;
+
     use super::*;
 
     #[test]
-    fn conditions_compare_exactly() {
-        let value = br#"{"id": 12345678901234567890, "a.b": null, "items": [{"n": -1.50}, "Zo\u00eb"]}"#;
-        let holds = |text| Condition::parse(text).unwrap().holds(value);
-        for text in
-            ["$.id=12345678901234567890", "id > 9", "items[0].n == -15e-1", "items.1='Zoë'", r#"$["a.b"]"#]
-        {
-            assert!(holds(text), "{text}");
+    fn text_is_found_however_json_escapes_it() {
+        let is_in = |text: &str, value: &str| Text::new(text).unwrap().is_in(value.as_bytes());
+        for (text, value) in [
+            ("kÖln", r#"{"city": "K\u00f6ln"}"#),
+            ("a😀", r#"["a\uD83D\uDE00"]"#),
+            ("/cart/items", r#""\/cart\/items""#),
+            ("a=<b>", r#""a\u003d\u003cb\u003e""#),
+            ("say \"hi\"", r#""say \"hi\"""#),
+            (r"C:\new", r#""C:\\new""#),
+            (r"K\u00f6ln", r#""K\u00F6ln""#),
+            (r#"ö \"x"#, r#""\u00f6 \"x""#),
+            ("Köln", r#"{"inner": "{\"city\": \"K\\u00f6ln\"}"}"#),
+            ("4711", "\0\0\x12\x67"),
+        ] {
+            assert!(is_in(text, value), "{text} in {value}");
         }
-        for text in
-            ["$.id=12345678901234567891", "items[2]", "items[0].n >= -1", "['a.b'] > 1", "absent != 1"]
-        {
-            assert!(!holds(text), "{text}");
-        }
-        for text in ["$..id", "items[*].n=1", "items[0", "id is 4", "id=1 && n=2"] {
-            assert!(Condition::parse(text).is_err(), "{text}");
-        }
+        assert!(!is_in("Köln", r#""K\\u00f6ln""#) && !is_in("4712", "\0\0\x12\x67"));
     }
 
-    proptest::proptest! {
-        #[test]
-        fn decimals_order_as_floats_do(a in -50..50, b in -50..50) {
-            let (a, b) = (f64::from(a) / 4.0, f64::from(b) / 40.0);
-            let decimal = |text: String| Decimal::parse(&text).unwrap();
-            assert_eq!(decimal(format!("{a:.3}")).compare(&decimal(format!("{b:e}"))), a.total_cmp(&b));
-        }
+    #[test]
+    fn a_key_or_a_header_matches_in_each_of_its_forms() {
+        let matches = |text: &str, bytes: &'static [u8]| {
+            let headers = vec![RecordHeader { key: "a:b".into(), value: Some(bytes.into()) }];
+            let (offset, timestamp) = (Offset::ZERO, Timestamp::new(0));
+            let record = Record { offset, timestamp, key: Some(bytes.into()), value: None, headers };
+            let by_key = Filter { key: Some(Exact::new(text)), ..Filter::default() }.matches(&record);
+            let header = Some(Header::new(&format!("a:b: {text}")));
+            assert_eq!(Filter { header, ..Filter::default() }.matches(&record), by_key, "{text}");
+            by_key
+        };
+        assert!(matches("10", b"10") && matches("10", b"\0\0\0\n") && matches("10", b"\0\0\0\0\0\0\0\n"));
+        assert!(matches("-1", &[0xff; 4]) && matches("0x00 ff", &[0, 0xff]) && matches("ö", br#""\u00f6""#));
+        assert!(!matches("010", b"\0\0\0\n") && !matches("1", b"10") && !matches("a/b", br"a\/b"));
     }
 }

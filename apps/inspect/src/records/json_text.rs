@@ -1,7 +1,11 @@
 //! Indents JSON and finds values in it, without parsing numbers: 12345678901234567890 and 1.10 stay as they
 //! are. Pure.
 
+use std::borrow::Cow;
+
 use serde::de::IgnoredAny;
+
+use super::escapes;
 
 /// Deeper levels aren't indented further, which bounds the output's size.
 const INDENT_MAX: usize = 16;
@@ -11,19 +15,23 @@ pub fn valid(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
 }
 
+/// The length of the string at the start of `text`, with both its quotes.
+pub(super) fn quoted_len(text: &str, quote: u8) -> Option<usize> {
+    let mut is_escaped = false;
+    let end = text.bytes().skip(1).position(|byte| {
+        let is_end = byte == quote && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_end
+    });
+    Some(end? + 2)
+}
+
 /// Splits off the next token: a string, a number, a word or a punctuation mark.
 fn token<'a>(text: &mut &'a str) -> Option<&'a str> {
     let rest = text.trim_ascii_start();
     let len = match rest.as_bytes().first()? {
         b'{' | b'}' | b'[' | b']' | b',' | b':' => 1,
-        b'"' => {
-            let mut is_escaped = false;
-            2 + rest.bytes().skip(1).position(|byte| {
-                let is_end = byte == b'"' && !is_escaped;
-                is_escaped = byte == b'\\' && !is_escaped;
-                is_end
-            })?
-        }
+        b'"' => quoted_len(rest, b'"')?,
         _ => rest.find(|c: char| c.is_ascii_whitespace() || ",]}".contains(c)).unwrap_or(rest.len()),
     };
     *text = &rest[len..];
@@ -70,7 +78,7 @@ pub fn child<'a>(mut text: &'a str, name: &str) -> Option<&'a str> {
         let is_match = if is_object {
             let key = token(&mut text)?;
             token(&mut text).filter(|colon| *colon == ":")?;
-            unquote(key) == name
+            string(key)? == name
         } else {
             name.parse() == Ok(index)
         };
@@ -83,10 +91,9 @@ pub fn child<'a>(mut text: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-/// The content of a JSON string; any other text unchanged.
-pub fn unquote(text: &str) -> String {
-    let content = text.starts_with('"').then(|| serde_json::from_str(text).ok());
-    content.flatten().unwrap_or_else(|| text.to_owned())
+/// The content of a JSON string; `None` for any other value.
+pub fn string(text: &str) -> Option<Cow<'_, str>> {
+    Some(escapes::decode(text.strip_prefix('"')?.strip_suffix('"')?))
 }
 
 #[cfg(test)]

@@ -4,12 +4,17 @@
 //! |---|---|
 //! | `search` | reads a topic's partitions in the order of time, forwards or backwards |
 //! | `cursor` | the offsets that a search reads next in one partition (pure) |
-//! | `filter` | conditions on key, headers, text, JSON paths and time (pure) |
+//! | `filter` | conditions on key, headers, text and time (pure) |
+//! | `condition`, `decimal` | paths into JSON and conditions on them; exact numbers (pure) |
+//! | `escapes` | decodes JSON's escapes (pure) |
 //! | `json_text` | JSON as text, so that no number changes (pure) |
 //! | `encoding` | records as text, JSON and CSV (pure) |
 
+pub mod condition;
 mod cursor;
+mod decimal;
 pub mod encoding;
+pub mod escapes;
 pub mod filter;
 pub mod json_text;
 pub mod search;

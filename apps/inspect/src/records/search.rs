@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use loggos_client::producer::of_key;
-use loggos_client::{ClientError, SimpleConsumer};
+use loggos_client::{ClientError, Marks, SimpleConsumer, Uncommitted};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicPartition};
 use serde::Serialize;
@@ -44,9 +44,15 @@ pub struct Progress {
     pub elapsed_ms: i64,
 }
 
+pub struct Found {
+    pub partition: PartitionId,
+    pub record: Record,
+    pub uncommitted: Option<Uncommitted>,
+}
+
 pub enum Step {
     /// The next match.
-    Found(PartitionId, Record),
+    Found(Found),
     /// A fetch was searched.
     Fetched,
     /// The rest of a partition can't be read. The search goes on with the others.
@@ -76,13 +82,14 @@ pub struct Search {
 impl Search {
     /// A search that has read nothing yet.
     pub fn new(consumer: SimpleConsumer, Query { mut ranges, order, filter }: Query) -> Self {
-        let likely = filter.key.as_ref().map(|key| default_partitions(key.as_bytes(), ranges.len()));
+        let forms = filter.key.iter().flat_map(|key| &key.forms);
+        let likely: Vec<_> = forms.flat_map(|key| default_partitions(key, ranges.len())).collect();
         ranges.retain(|_, range| !range.is_empty());
         let budget = BUFFER_BYTES / ranges.len().max(1);
         let cursors: Vec<_> =
             ranges.into_iter().map(|(id, range)| (id, Cursor::new(order, range, budget))).collect();
         let turns = cursors.iter().enumerate().map(|(index, (id, _))| Turn {
-            is_likely: likely.is_some_and(|likely| likely.contains(&id.partition)),
+            is_likely: likely.contains(&id.partition),
             rank: i64::MAX,
             index,
         });
@@ -114,9 +121,9 @@ impl Search {
         let (id, cursor) = &mut self.cursors[turn.index];
         self.progress.reached = cursor.time().or(self.progress.reached);
         let step = match cursor.pop() {
-            Some(record) => {
+            Some((record, uncommitted)) => {
                 self.progress.found += 1;
-                Step::Found(id.partition, record)
+                Step::Found(Found { partition: id.partition, record, uncommitted })
             }
             None => match self.fetch(turn.index).await {
                 Ok(()) => Step::Fetched,
@@ -138,35 +145,37 @@ impl Search {
             sleep_until(allowed_at).await;
         }
         let (id, cursor) = &mut self.cursors[index];
-        let (records, next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
+        let (records, marks, next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
         let before = cursor.remaining();
-        cursor.feed(&records, next, &self.filter);
+        cursor.feed(&records, &marks, next, &self.filter);
         self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
         self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
         Ok(())
     }
 }
 
-/// Records from `offset` on, and the offset after them.
+/// Records from `offset` on, their marks, and the offset after them.
 async fn read(
     consumer: &SimpleConsumer,
     id: &TopicPartition,
     offset: Offset,
-) -> Result<(Vec<Record>, Offset), ClientError> {
+) -> Result<(Vec<Record>, Marks, Offset), ClientError> {
     /// The pause after an empty response, and how many are retried. Brokers send them to throttle a client.
     const EMPTY_PAUSE: Duration = Duration::from_millis(100);
     const EMPTY_MAX: u32 = 100;
     for _ in 0..EMPTY_MAX {
-        match consumer.fetch(id, offset, FETCH_BYTES, Duration::ZERO).await {
-            Ok(fetched) if fetched.next > offset => return Ok((fetched.records, fetched.next)),
+        match consumer.fetch_marked(id, offset, FETCH_BYTES, Duration::ZERO).await {
+            Ok((fetched, marks)) if fetched.next > offset => {
+                return Ok((fetched.records, marks, fetched.next));
+            }
             Ok(_) if consumer.offset(id, loggos_client::OffsetSpec::Latest).await? <= offset => {
                 // A search of committed records ends at an open transaction.
-                return Ok((Vec::new(), Offset::new(i64::MAX)));
+                return Ok((Vec::new(), Marks::default(), Offset::new(i64::MAX)));
             }
             Ok(_) => tokio::time::sleep(EMPTY_PAUSE).await,
             // Retention has overtaken the search.
             Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > offset => {
-                return Ok((Vec::new(), log_start));
+                return Ok((Vec::new(), Marks::default(), log_start));
             }
             Err(error) => return Err(error),
         }
