@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use loggos_client::ClientError;
+use loggos_client::{ClientError, OffsetSpec};
 use loggos_inspect::model::humanize::some_of;
-use loggos_inspect::records::filter::{self, Condition, Filter};
+use loggos_inspect::records::condition::Condition;
+use loggos_inspect::records::filter::{Exact, Filter, Header, Text};
 use loggos_inspect::records::search::{Order, Query};
 use loggos_inspect::{EARLIEST, Inspector, LATEST};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+use loggos_registry::clock;
+use loggos_runtime::instant;
 
 use crate::request::{Error, Request, Result, number};
 
@@ -52,6 +55,12 @@ pub struct Resolved {
     pub missing: Option<String>,
 }
 
+/// Whether `committed` is turned off in so many words. Without that, exports and resends leave out aborted
+/// and open records.
+pub fn asks_for_uncommitted(request: &Request) -> bool {
+    request.given("committed").is_some() && matches!(request.flag("committed"), Ok(false))
+}
+
 /// The order that the request names.
 pub fn order(request: &Request) -> Result<Order> {
     match request.text("from") {
@@ -78,14 +87,27 @@ pub fn partitions(
 
 /// Finds the offsets that the request covers now.
 pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
-    let (order, filter, after) = (order(request)?, filter(request)?, After::of(request)?);
-    let offset = request.number("offset")?.map(Offset::new);
+    let (order, mut filter, after) = (order(request)?, filter(request)?, After::of(request)?);
+    let position = position(request)?;
+    match (position, order) {
+        (Some(OffsetSpec::At(at)), Order::OldestFirst) => filter.since = filter.since.max(Some(at)),
+        (Some(OffsetSpec::At(at)), Order::NewestFirst) => {
+            filter.until = Some(filter.until.map_or(at, |until| until.min(at)))
+        }
+        _ => {}
+    }
+    if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
+        return Err(Error::invalid("since", "it is later than until, so no record can match"));
+    }
     let inspector = request.inspect().await?;
     let ids = partitions(request, &inspector, topic)?;
     let (starts, ends) = tokio::join!(
         inspector.offsets(&ids, filter.since.unwrap_or(EARLIEST)),
         inspector.offsets(&ids, LATEST)
     );
+    if let (Some(OffsetSpec::Exactly(offset)), Some(end)) = (position, ends.values().max()) {
+        instant::check_offset(offset, *end, clock::now()).map_err(|why| Error::invalid("offset", why))?;
+    }
     let (mut ranges, mut unavailable) = (BTreeMap::new(), Vec::new());
     for id in ids {
         let Some((&start, &end)) = starts.get(&id).zip(ends.get(&id)) else {
@@ -93,6 +115,12 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
             continue;
         };
         let (start, shown) = (if start.raw() < 0 { end } else { start }, after.0.get(&id.partition).copied());
+        let offset = match position {
+            Some(OffsetSpec::Exactly(offset)) => Some(offset),
+            Some(OffsetSpec::Earliest) => Some(start),
+            Some(OffsetSpec::Latest) => Some(end),
+            Some(OffsetSpec::At(_)) | None => None,
+        };
         let next = |offset: Offset| offset.min(end).next();
         let range = match order {
             Order::NewestFirst => start..end.min(shown.or(offset.map(next)).unwrap_or(end)),
@@ -105,12 +133,18 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
     Ok(Resolved { query: Query { ranges, order, filter }, missing })
 }
 
+/// Where the search starts: the parameter `offset`.
+pub fn position(request: &Request) -> Result<Option<OffsetSpec>> {
+    let position = request.given("offset").map(|text| instant::position(text, clock::now()));
+    position.transpose().map_err(|why| Error::invalid("offset", why))
+}
+
 fn filter(request: &Request) -> Result<Filter> {
-    let text = request.given("text").map(filter::text_pattern).transpose();
+    let text = request.given("text").map(Text::new).transpose();
     let condition = request.given("where").map(Condition::parse).transpose();
     Ok(Filter {
-        key: request.given("key").map(str::to_owned),
-        header: request.given("header").map(str::to_owned),
+        key: request.given("key").map(Exact::new),
+        header: request.given("header").map(Header::new),
         text: text.map_err(|why| Error::invalid("text", why))?,
         condition: condition.map_err(|why| Error::invalid("where", why))?,
         since: request.time("since")?,

@@ -132,7 +132,11 @@ impl Request {
     pub fn consumer(&self) -> Result<SimpleConsumer> {
         /// The most that a live tail fetches at once.
         const FETCH_BYTES: usize = 1 << 20;
-        require(self.shows_records(), "this console doesn't show or send records; see --console-records")?;
+        require(
+            self.shows_records(),
+            "this console doesn't show or send records. On an address other than loopback, it needs a login \
+             or --console-records on",
+        )?;
         let cluster = self.console.backend.connect(&self.user).map_err(Error::unavailable)?;
         let isolation =
             if self.flag("committed")? { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };

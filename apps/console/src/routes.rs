@@ -94,7 +94,9 @@ async fn export_metrics(request: &Request) -> Result<Response> {
 /// The parameters of the query, and of a body that is a form or a JSON object.
 async fn params(parts: &Parts, body: Body, is_api: bool) -> Result<Params> {
     let not_utf8 = || Error::invalid("the parameters", "they are not UTF-8");
-    let mut params = link::parse_params(parts.uri.query().unwrap_or_default()).ok_or_else(not_utf8)?;
+    let query = parts.uri.query().unwrap_or_default();
+    let mut params = link::parse_params(query).ok_or_else(not_utf8)?;
+    refuse_repeated(query)?;
     let Ok(Ok(body)) = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_MAX)).await else {
         return Err(Error::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -105,6 +107,7 @@ async fn params(parts: &Parts, body: Body, is_api: bool) -> Result<Params> {
     if body.trim_start().starts_with('{') {
         params.extend(json_params(body)?);
     } else {
+        refuse_repeated(body)?;
         params.extend(link::parse_params(body).ok_or_else(not_utf8)?);
     }
     if !is_api {
@@ -112,6 +115,16 @@ async fn params(parts: &Parts, body: Body, is_api: bool) -> Result<Params> {
         params.values_mut().for_each(|value| *value = value.replace("\r\n", "\n"));
     }
     Ok(params)
+}
+
+/// Only the last value would count, and so only a part of a search would be applied.
+fn refuse_repeated(text: &str) -> Result<()> {
+    let is_repeated = |name: &&str| {
+        let mut values = text.split('&').filter_map(|pair| pair.strip_prefix(*name)?.strip_prefix('='));
+        values.next().is_some_and(|first| values.any(|value| value != first))
+    };
+    let repeated = crate::record_query::PARAMS.iter().copied().find(is_repeated);
+    repeated.map_or(Ok(()), |name| Err(Error::invalid(name, "it is given twice, with different values")))
 }
 
 fn json_params(body: &str) -> Result<Params> {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::humanize;
-use loggos_inspect::records::encoding;
+use loggos_inspect::records::{encoding, escapes};
 use loggos_inspect::{Finding, Severity};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use maud::{Markup, html};
@@ -47,15 +47,19 @@ pub fn timestamp(at: Timestamp) -> String {
     humanize::time(at, "%Y-%m-%d %H:%M:%S%.3f")
 }
 
-/// The beginning of a key or a value, as text or hex.
+/// The beginning of a key or a value, as text, an integer or hex.
 pub fn preview(bytes: Option<&[u8]>) -> Markup {
     let Some(bytes) = bytes else { return html! { i { "null" } } };
+    if let Some(integer) = encoding::integer(bytes) {
+        return html! { code title={ "int" (8 * bytes.len()) ", hex " (encoding::hex(bytes)) } { (integer) } i { " int" } };
+    }
     let text = encoding::readable(bytes);
     let shown =
         text.map_or(bytes.len().min(PREVIEW_BYTES / 8), |text| text.floor_char_boundary(PREVIEW_BYTES));
     html! {
         @match text {
             Some("") => i { "empty" },
+            Some(text) if text.starts_with(['{', '[', '"']) => code { (escapes::legible(&text[..shown])) },
             Some(text) => code { (&text[..shown]) },
             None => { i { "hex " } code { (encoding::hex(&bytes[..shown])) } },
         }
@@ -169,7 +173,8 @@ pub fn tabs(request: &Request, tabs: &[(&str, Link)]) -> Markup {
     }
 }
 
-fn hidden(link: &Link) -> Markup {
+/// A link's parameters as hidden fields.
+pub fn hidden(link: &Link) -> Markup {
     html! { @for (name, value) in &link.params { input type="hidden" name=(name) value=(value); } }
 }
 

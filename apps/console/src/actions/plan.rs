@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use maud::{Markup, html};
 use serde_json::json;
 
-use crate::link::Link;
+use crate::link::{Link, Params};
 use crate::request::{Error, Request, Result};
 use crate::{layout, widgets};
 
@@ -27,6 +27,8 @@ pub struct Plan {
     confirm: Option<String>,
     /// What must change before it can run.
     obstacle: Option<String>,
+    /// A digest of what else must not change, and the parameters that a page adds to keep it so.
+    pinned: (u32, Params),
     /// The page that shows the result.
     back: Link,
     run: BoxFuture<'static, Result<()>>,
@@ -41,6 +43,7 @@ impl Plan {
             warning: None,
             confirm: None,
             obstacle: None,
+            pinned: Default::default(),
             back,
             run: run.boxed(),
         }
@@ -62,9 +65,13 @@ impl Plan {
         Self { obstacle, ..self }
     }
 
+    pub fn pinned(self, digest: u32, params: Params) -> Self {
+        Self { pinned: (digest, params), ..self }
+    }
+
     /// Identifies the plan that a user has seen.
     fn digest(&self) -> String {
-        format!("{:08x}", crc32fast::hash(self.title.as_bytes()))
+        format!("{:08x}", crc32fast::hash(self.title.as_bytes()) ^ self.pinned.0)
     }
 
     pub async fn respond(self, request: &Request) -> Result<Response> {
@@ -137,7 +144,8 @@ impl Plan {
             button.primary.danger[self.confirm.is_some()] { "Confirm" }
             button.scripted #back type="button" { "Cancel" }
         };
-        let action = request.link.without("dry_run").without("confirm").with("plan", self.digest());
+        let mut action = request.link.without("dry_run").without("confirm").with("plan", self.digest());
+        action.params.extend(self.pinned.1.clone());
         html! {
             h1 { "Preview " small { "nothing has been changed yet" } }
             @if let Some(notice) = notice { p.notice role="alert" { (notice) } }

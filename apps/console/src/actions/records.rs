@@ -1,18 +1,19 @@
 //! Sending a new record, and sending found records again byte for byte.
 
+use std::hash::Hash;
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_client::admin::NewTopic;
-use loggos_client::{ClientError, Message, Producer, ProducerConfig};
+use loggos_client::{ClientError, Message, OffsetSpec, Producer, ProducerConfig, Uncommitted};
 use loggos_inspect::model::humanize::{self, count};
 use loggos_inspect::records::encoding;
-use loggos_inspect::records::search::{self, Order, Search, Step};
-use loggos_protocol::ids::{Offset, PartitionId, TopicName};
+use loggos_inspect::records::search::{self, Found, Order, Search, Step};
+use loggos_protocol::ids::{PartitionId, TopicName};
 
 use super::plan::Plan;
-use crate::link::Link;
-use crate::record_query::{self, Resolved};
+use crate::link::{Link, Params};
+use crate::record_query::{self, After, Resolved};
 use crate::request::{Error, Request, Result};
 
 pub const SEND_PARAMS: &[&str] =
@@ -59,7 +60,7 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
     // If the topics have equally many partitions, records keep theirs, whichever partitioner assigned the
     // keys.
     let keeps_partitions = target_partitions == Some(inspector.partitions(&topic)?.len());
-    let found = matches(request, &topic).await?;
+    let Matches { found, left_out, pinned } = matches(request, &topic).await?;
     let mut steps = Vec::from_iter(target_partitions.is_none().then(|| format!("Create topic {target}")));
     for run in found.chunk_by(|a, b| a.partition == b.partition) {
         let (first, last) = (&run[0], &run[run.len() - 1]);
@@ -67,13 +68,34 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
             "{topic}-{}: {} in offsets {}–{}",
             first.partition,
             count(run.len(), "record"),
-            first.offset,
-            last.offset
+            first.record.offset,
+            last.record.offset
+        ));
+    }
+    let included: Vec<_> = found.iter().filter_map(|one| one.uncommitted).collect();
+    steps.extend(
+        tally(&included).map(|tally| format!("Includes {tally}, whose copies will be committed data")),
+    );
+    steps.extend(tally(&left_out).map(|tally| format!("Leaves out {tally}")));
+    if let tombstones @ 1.. = found.iter().filter(|one| one.record.value.is_none()).count() {
+        steps.push(format!(
+            "Includes {}; in a compacted topic, each deletes its key",
+            count(tombstones, "tombstone")
         ));
     }
     let title = format!("Send {} of {topic} to {target}", count(found.len(), "record"));
-    let messages =
-        found.into_iter().map(|one| (keeps_partitions.then_some(one.partition), one.message)).collect();
+    // Other records may match by the time of the confirmation, in the same number.
+    let mut digest = crc32fast::Hasher::new();
+    (target_partitions, keeps_partitions).hash(&mut digest);
+    for Found { partition, record, uncommitted } in &found {
+        (partition, record.offset, record.timestamp, uncommitted.map(Uncommitted::name)).hash(&mut digest);
+    }
+    let message = |Found { partition, record, .. }| {
+        let message =
+            Message { key: record.key, value: record.value, headers: record.headers, timestamp: None };
+        (keeps_partitions.then_some(partition), message)
+    };
+    let messages = found.into_iter().map(message).collect();
     let (admin, producer, back) =
         (request.admin()?, producer(request)?, Link::topic(&target).join("records"));
     let run = async move {
@@ -92,23 +114,44 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
     };
     Ok(Plan::new(title, back, run)
         .steps(steps)
+        .pinned(digest.finalize(), pinned)
         .warning("Keys, values and headers are copied exactly; timestamps are new."))
 }
 
-struct Match {
-    partition: PartitionId,
-    offset: Offset,
-    message: Message,
+/// `2 aborted records and 1 record of an open transaction`; `None` without any.
+fn tally(marks: &[Uncommitted]) -> Option<String> {
+    let aborted = marks.iter().filter(|mark| **mark == Uncommitted::Aborted).count();
+    let open = marks.len() - aborted;
+    let parts = [
+        (aborted > 0).then(|| count(aborted, "aborted record")),
+        (open > 0).then(|| format!("{} of an open transaction", count(open, "record"))),
+    ];
+    parts.into_iter().flatten().reduce(|aborted, open| format!("{aborted} and {open}"))
 }
 
-/// The records that the request's search finds, by partition and offset.
-async fn matches(request: &Request, topic: &TopicName) -> Result<Vec<Match>> {
+struct Matches {
+    /// By partition and offset.
+    found: Vec<Found>,
+    left_out: Vec<Uncommitted>,
+    /// The parameters that find the same records later, while time passes and the topic grows.
+    pinned: Params,
+}
+
+/// The records that the request's search finds.
+async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
     let (consumer, _slot) = (request.consumer()?, request.slot(&request.console.searches)?);
     let Resolved { mut query, missing } = record_query::resolve(request, topic).await?;
     missing.map_or(Ok(()), |missing| Err(Error::unavailable(missing)))?;
     let limit = request.number("limit")?.unwrap_or(usize::MAX);
+    let times = [("since", query.filter.since), ("until", query.filter.until)];
+    let mut pinned: Params =
+        times.into_iter().filter_map(|(name, at)| Some((name.to_owned(), format!("@{}ms", at?)))).collect();
+    if query.order == Order::NewestFirst {
+        let ends = After(query.ranges.iter().map(|(id, range)| (id.partition, range.end)).collect());
+        pinned.insert("after".to_owned(), ends.to_param());
+    }
     // One record at an offset means that record, and not its neighbour if it is gone.
-    if let (1, Some(offset)) = (limit, request.number("offset")?.map(Offset::new)) {
+    if let (1, Some(OffsetSpec::Exactly(offset))) = (limit, record_query::position(request)?) {
         query.order = Order::OldestFirst;
         query
             .ranges
@@ -116,25 +159,35 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Vec<Match>> {
             .for_each(|range| *range = offset..if range.contains(&offset) { offset.next() } else { offset });
     }
     let (mut search, mut found, mut bytes) = (Search::new(consumer, query), Vec::new(), 0);
+    let (mut left_out, wants_all) = (Vec::new(), record_query::asks_for_uncommitted(request));
     while found.len() < limit {
-        let (partition, record) = match search.step().await {
-            Some(Step::Found(partition, record)) => (partition, record),
+        let one = match search.step().await {
+            Some(Step::Found(Found { uncommitted: Some(mark), .. })) if !wants_all => {
+                left_out.push(mark);
+                continue;
+            }
+            Some(Step::Found(one)) => one,
             Some(Step::Failed(error)) => return Err(error.into()),
             Some(Step::Fetched) => continue,
             None => break,
         };
-        bytes += search::size(&record);
+        bytes += search::size(&one.record);
         if bytes > RESEND_BYTES_MAX {
             return Err(Error::conflict(
                 "more than 16 MiB of records match; narrow the search by time or partition",
             ));
         }
-        let message =
-            Message { key: record.key, value: record.value, headers: record.headers, timestamp: None };
-        found.push(Match { partition, offset: record.offset, message });
+        found.push(one);
     }
-    found.sort_by_key(|one| (one.partition, one.offset));
-    if found.is_empty() { Err(Error::not_found("no record matches")) } else { Ok(found) }
+    found.sort_by_key(|one| (one.partition, one.record.offset));
+    match tally(&left_out) {
+        _ if !found.is_empty() => Ok(Matches { found, left_out, pinned }),
+        None => Err(Error::not_found("no record matches")),
+        Some(tally) => Err(Error::conflict(format_args!(
+            "no committed record matches, only {tally}; to send such records as committed data, choose \
+             \"Include aborted and open records\" (committed=false)"
+        ))),
+    }
 }
 
 fn producer(request: &Request) -> Result<Producer> {

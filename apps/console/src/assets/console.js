@@ -3,7 +3,8 @@
 
 const REFRESH_MS = 5000;
 const REFRESH_TIMEOUT_MS = 15000;
-const TAIL_ROWS = 500;
+// Two for each record.
+const TAIL_ROWS = 1000;
 const root = document.documentElement;
 const find = (selector) => document.querySelector(selector);
 
@@ -53,7 +54,7 @@ function switchTail() {
   };
   tail.onmessage = (event) => {
     rows.insertAdjacentHTML("afterbegin", JSON.parse(event.data));
-    if (rows.childElementCount > TAIL_ROWS) rows.lastElementChild.remove();
+    while (rows.childElementCount > TAIL_ROWS) rows.lastElementChild.remove();
   };
   // Reconnecting silently would hide the records in between.
   tail.onerror = () => stopTail("The tail broke off: start it again");

@@ -119,10 +119,10 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
         Fix::SkipRecord { partition, offset } => Some((partition, *offset)),
         _ => None,
     })?;
-    let consumer = request.consumer().ok()?;
-    let fetch = consumer.fetch(partition, offset, 1, Duration::ZERO);
-    let record = tokio::time::timeout(SUSPECT_TIMEOUT, fetch).await.ok()?.ok()?.records.into_iter().next()?;
+    let read = super::record::read_marked(request, partition, offset);
+    let (record, uncommitted) = tokio::time::timeout(SUSPECT_TIMEOUT, read).await.ok()?.ok()??;
     Some(html! {
+        (super::record_list::notice(uncommitted))
         dl.suspect {
             dt { "Key" } dd { (preview(record.key.as_deref())) }
             dt { "Value" } dd { (preview(record.value.as_deref())) }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use loggos_client::{ClientError, Lane};
+use loggos_client::{ClientError, ConsumerConfig, Lane, SimpleConsumer, Uncommitted};
 use loggos_inspect::model::humanize;
 use loggos_inspect::records::encoding::{self, Encoded};
-use loggos_inspect::records::json_text;
+use loggos_inspect::records::{escapes, json_text};
 use loggos_inspect::{Inspector, Scope, wire_text};
 use loggos_protocol::batch::{self, BatchHeader, Record};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
@@ -18,7 +18,7 @@ use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic
 use maud::{Markup, html};
 use serde_json::json;
 
-use super::topics;
+use super::{record_list, topics};
 use crate::layout;
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
@@ -68,6 +68,21 @@ async fn read(
     Err(Error::not_found(format_args!("{id} has no record at offset {offset}: {why}")))
 }
 
+/// The first record from `offset` on, and whether it is aborted or open.
+pub async fn read_marked(
+    request: &Request,
+    id: &TopicPartition,
+    offset: Offset,
+) -> Result<Option<(Record, Option<Uncommitted>)>> {
+    let consumer =
+        SimpleConsumer::with_cluster(request.consumer()?.cluster().clone(), ConsumerConfig::default());
+    let (fetched, marks) = consumer.fetch_marked(id, offset, 1, Duration::ZERO).await?;
+    Ok(fetched.records.into_iter().next().map(|record| {
+        let uncommitted = marks.of(record.offset);
+        (record, uncommitted)
+    }))
+}
+
 /// The value's bytes, as a file.
 pub async fn download(request: &Request, id: TopicPartition, offset: Offset) -> Result<Response> {
     let (record, _) = read(request, &request.inspect().await?, &id, offset).await?;
@@ -79,6 +94,10 @@ pub async fn download(request: &Request, id: TopicPartition, offset: Offset) -> 
 pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Result<Response> {
     let inspector = request.inspect().await?;
     let (record, batch) = read(request, &inspector, &id, offset).await?;
+    let uncommitted = match batch.is_transactional() {
+        true => read_marked(request, &id, offset).await?.and_then(|(_, uncommitted)| uncommitted),
+        false => None,
+    };
     let (mut passed, mut pending) = (Vec::new(), Vec::new());
     for group in inspector.groups(Scope::Topic(&id.topic)).await {
         let has_passed = group.partitions.iter().any(|row| row.id == id && row.committed > Some(offset));
@@ -87,7 +106,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
     let compression = batch.compression().map_or("unknown", |codec| codec.name());
     let producer = batch.has_producer().then_some(batch.producer_id);
     if request.is_api {
-        let mut model = encoding::to_json(id.partition, &record);
+        let mut model = encoding::to_json(&id.topic, id.partition, &record, uncommitted);
         model["groups"] = json!({ "passed": passed, "pending": pending });
         model["batch"] = json!({
             "records": batch.record_count, "compression": compression, "producer_id": producer,
@@ -99,11 +118,12 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         (layout::incomplete(&inspector.missing()))
         (topics::heading(request, &id.topic))
         h2 {
-            "Partition " (id.partition) ", offset " (offset) " " small {
+            "Partition " (id.partition) ", offset " (offset) " " (record_list::badge(uncommitted)) small {
                 (widgets::timestamp(record.timestamp)) " UTC"
             }
         }
-        (actions(request, &id, &record))
+        (record_list::notice(uncommitted))
+        (actions(request, &id, &record, uncommitted.is_some()))
         (payload("Key", record.key.as_deref()))
         (payload("Value", record.value.as_deref()))
         h2 { "Headers" }
@@ -144,21 +164,28 @@ fn headers(request: &Request, record: &Record) -> Markup {
     widgets::table(request, &[Text("Name"), Text("Value")], rows)
 }
 
-fn actions(request: &Request, id: &TopicPartition, record: &Record) -> Markup {
+fn actions(request: &Request, id: &TopicPartition, record: &Record, is_uncommitted: bool) -> Markup {
     let origin = record.headers.iter().find(|header| ORIGIN_HEADERS.contains(&&*header.key_text()));
     let target =
         origin.and_then(|header| encoding::readable(header.value.as_deref()?)).unwrap_or(id.topic.as_str());
     let at = |view| {
         Link::topic(&id.topic).join(view).with("partition", id.partition).with("offset", record.offset)
     };
+    let resend =
+        html! { (field("To topic", "to", target, "")) @if is_uncommitted { (uncommitted_choice()) } };
     html! {
         .actions {
             a.button href=(at("records").with("from", "oldest")) { "Read on from here" }
             a.button href=(Link::record(id, record.offset).join("value")) { "Download the value" }
-            (folded_form(request, &at("resend").with("limit", 1), "Send again", field("To topic", "to", target, "")))
+            (folded_form(request, &at("resend").with("limit", 1), "Send again", resend))
             (send_form(request, &id.topic, target, Some(record)))
         }
     }
+}
+
+/// The field that asks for aborted and open records.
+pub fn uncommitted_choice() -> Markup {
+    html! { label.check { input type="checkbox" name="committed" value="false"; "Include aborted and open records" } }
 }
 
 /// The form for a new record, filled in from `template`.
@@ -187,7 +214,7 @@ pub fn payload_fields(label: &str, bytes: Option<&[u8]>) -> Markup {
     }
 }
 
-/// Bytes as JSON, text or hex, whichever fits first; the other views are folded.
+/// Bytes as JSON, an integer, text or hex, whichever fits first; the other views are folded.
 pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
@@ -197,7 +224,8 @@ pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
     };
     let json = json_text::valid(bytes).filter(|text| text.len() <= TEXT_MAX && text.contains(['{', '[']));
     let views = [
-        json.map(|text| ("JSON", json_text::indent(text))),
+        json.map(|text| ("JSON", json_text::indent(&escapes::legible(text)))),
+        encoding::integer(bytes).map(|integer| ("Integer", integer.to_string())),
         encoding::readable(bytes)
             .map(|text| ("Text", truncated(&text[..text.floor_char_boundary(TEXT_MAX)], TEXT_MAX))),
         Some(("Hex", truncated(&encoding::hex_dump(&bytes[..bytes.len().min(DUMP_MAX)]), DUMP_MAX))),

@@ -10,24 +10,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use loggos_client::{Reader, SimpleConsumer};
-use loggos_inspect::model::humanize::{count, duration, number};
+use loggos_client::{Reader, SimpleConsumer, Uncommitted};
+use loggos_inspect::model::humanize::count;
 use loggos_inspect::records::encoding;
-use loggos_inspect::records::search::{Progress, Query, Search, Step};
-use loggos_protocol::batch::Record;
-use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
-use maud::{Markup, html};
-use serde_json::json;
+use loggos_inspect::records::search::{Found, Query, Search, Step};
+use loggos_runtime::record_json::Line;
+use maud::html;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use super::record_list::{self, List};
 use crate::layout;
 use crate::link::Link;
-use crate::record_query::After;
+use crate::record_query::{self, After};
 use crate::request::Request;
 use crate::slots::Slot;
 use crate::state::{Console, User};
-use crate::widgets::{self, preview};
 
 /// Output is sent when it reaches this size.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -40,13 +39,14 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// A page's tail shows the newest rows of each fetch, and pauses: a browser can't keep up with a busy topic.
 const TAIL_ROWS: usize = 50;
 const TAIL_PAUSE: Duration = Duration::from_millis(50);
-/// The headers that a row shows.
-const ROW_HEADERS: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     Page,
     Json,
+    /// The lines of `loggos consume --format json`.
+    Ndjson,
+    /// The objects of `Json`, one on each line.
     JsonLines,
     Csv,
     /// Server-sent events, each a table row.
@@ -57,16 +57,18 @@ pub enum Format {
 
 impl Format {
     pub const fn is_export(self) -> bool {
-        matches!(self, Self::JsonLines | Self::Csv)
+        matches!(self, Self::Ndjson | Self::JsonLines | Self::Csv)
     }
 }
 
 /// The writing end of a response.
 pub struct Output {
     format: Format,
-    topic: TopicName,
+    list: List,
+    /// Whether aborted and open records are included.
+    has_uncommitted: bool,
     buffer: String,
-    has_records: bool,
+    records: usize,
     chunks: mpsc::Sender<Chunk>,
     console: Arc<Console>,
     user: User,
@@ -81,7 +83,7 @@ enum Chunk {
 impl Output {
     /// An output and its body. Unless it is finished, the body ends in an error, so that a partial export
     /// can't pass for a whole one.
-    pub fn new(request: &Request, format: Format, topic: TopicName, slot: Slot) -> (Self, Body) {
+    pub fn new(request: &Request, format: Format, list: List, slot: Slot) -> (Self, Body) {
         let (chunks, mut received) = mpsc::channel(2);
         let body = futures::stream::poll_fn(move |context| {
             received.poll_recv(context).map(|chunk| match chunk {
@@ -94,9 +96,10 @@ impl Output {
         (
             Self {
                 format,
-                topic,
+                list,
+                has_uncommitted: !format.is_export() || record_query::asks_for_uncommitted(request),
                 buffer: String::new(),
-                has_records: false,
+                records: 0,
                 chunks,
                 console,
                 user,
@@ -110,24 +113,49 @@ impl Output {
         self.buffer.push_str(text);
     }
 
-    fn push_record(&mut self, partition: PartitionId, record: &Record) {
-        let row = || row(&TopicPartition::new(self.topic.clone(), partition), record).0;
-        let json = || encoding::to_json(partition, record);
+    fn push_record(&mut self, found: &Found) {
+        let (list, Found { partition, record, uncommitted }) = (&self.list, found);
+        if uncommitted.is_some() && !self.has_uncommitted {
+            return;
+        }
         let text = match self.format {
-            Format::Page => row(),
-            Format::Json => format!("{}{}", if self.has_records { "," } else { "" }, json()),
-            Format::JsonLines => format!("{}\n", json()),
-            Format::Csv => encoding::to_csv(partition, record),
-            Format::RowEvents => format!("data: {}\n\n", json!(row())),
-            Format::JsonEvents => format!("data: {}\n\n", json()),
+            Format::Page => list.row(found).0,
+            Format::Json => format!("{}{}", if self.records > 0 { "," } else { "" }, model(list, found)),
+            Format::Ndjson => {
+                let line = Line::new(list.topic.as_str(), *partition, record, *uncommitted);
+                serde_json::to_string(&line).expect("a line has only strings as keys") + "\n"
+            }
+            Format::JsonLines => {
+                format!("{}\n", encoding::to_json(&list.topic, *partition, record, *uncommitted))
+            }
+            Format::Csv => {
+                let mark = self.has_uncommitted.then(|| uncommitted.map_or("", Uncommitted::name).to_owned());
+                let more: Vec<_> = list.fields(found).map(Option::unwrap_or_default).chain(mark).collect();
+                encoding::to_csv(*partition, record, &more)
+            }
+            Format::RowEvents => format!("data: {}\n\n", json!(list.row(found).0)),
+            Format::JsonEvents => format!("data: {}\n\n", model(list, found)),
         };
         self.push(&text);
-        self.has_records = true;
+        self.records += 1;
+    }
+
+    /// What precedes the records.
+    fn opening(&self) -> String {
+        match self.format {
+            Format::Page => self.list.opening(),
+            Format::Json => "{\"records\":[".to_owned(),
+            Format::Csv => {
+                let more = self.list.names().chain(self.has_uncommitted.then_some("transaction"));
+                encoding::csv_header(&more.map(str::to_owned).collect::<Vec<_>>())
+            }
+            _ => String::new(),
+        }
     }
 
     /// `None` if the reader is gone, or has lost the right to read.
     async fn flush(&mut self) -> Option<()> {
-        self.console.backend.may_read(&self.user, &self.topic).then_some(())?;
+        self.console.backend.may_read(&self.user, &self.list.topic).then_some(())?;
         self.chunks.send_timeout(Chunk::Text(std::mem::take(&mut self.buffer)), SEND_TIMEOUT).await.ok()
     }
 
@@ -135,6 +163,19 @@ impl Output {
         self.flush().await?;
         self.chunks.send_timeout(Chunk::End, SEND_TIMEOUT).await.ok()
     }
+}
+
+/// A record as the API lists it: an export's object, and what a page derives from it.
+fn model(list: &List, found: &Found) -> Value {
+    let mut model = encoding::to_json(&list.topic, found.partition, &found.record, found.uncommitted);
+    // A string, so that no reader rounds it.
+    if let Some(integer) = found.record.key.as_deref().and_then(encoding::integer) {
+        model["key_integer"] = integer.to_string().into();
+    }
+    for (name, field) in list.names().zip(list.fields(found)) {
+        model["columns"][name] = json!(field);
+    }
+    model
 }
 
 /// The part of a search that one response holds.
@@ -147,25 +188,17 @@ pub struct Page {
 
 /// Streams matches until the page is full.
 pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> Option<()> {
-    output.push(match output.format {
-        Format::Page => {
-            "<div class=\"table\"><table><thead><tr><th>Time (UTC)<th class=\"n\">Partition<th class=\"n\">Offset\
-             <th>Key<th>Value<th>Headers</thead><tbody id=\"records\">"
-        }
-        Format::Json => "{\"records\":[",
-        Format::Csv => encoding::CSV_HEADER,
-        _ => "",
-    });
+    output.push(&output.opening());
     let mut reported = Instant::now();
-    while search.progress().found < page.limit {
+    while output.records < page.limit {
         match search.step().await {
             None => break,
-            Some(Step::Found(partition, record)) => {
-                output.push_record(partition, &record);
-                page.after.0.insert(partition, record.offset);
+            Some(Step::Found(found)) => {
+                output.push_record(&found);
+                page.after.0.insert(found.partition, found.record.offset);
             }
             Some(Step::Failed(error)) if output.format.is_export() => {
-                tracing::warn!(topic = %output.topic, %error, "an export failed; its download is broken off");
+                tracing::warn!(topic = %output.list.topic, %error, "an export failed; its download is broken off");
                 return None;
             }
             Some(Step::Failed(error)) => page.missing.push(error.to_string()),
@@ -173,19 +206,19 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
         }
         if output.buffer.len() >= CHUNK_BYTES || reported.elapsed() >= REPORT_INTERVAL {
             if output.format == Format::Page {
-                output.push(&progress_row(&search.progress(), true).0);
+                output.push(&output.list.progress(&search.progress(), true).0);
             }
             output.flush().await?;
             reported = Instant::now();
         }
     }
-    output.push(&ending(output.format, &search, &page));
+    output.push(&ending(&output, &search, &page));
     output.finish().await
 }
 
-fn ending(format: Format, search: &Search, page: &Page) -> String {
+fn ending(output: &Output, search: &Search, page: &Page) -> String {
     let (progress, after) = (search.progress(), (!search.is_done()).then(|| page.after.to_param()));
-    match format {
+    match output.format {
         Format::Page => {
             let below = html! {
                 (layout::incomplete(&page.missing))
@@ -194,8 +227,9 @@ fn ending(format: Format, search: &Search, page: &Page) -> String {
                 }
             };
             format!(
-                "{}</tbody></table></div>{}{}",
-                progress_row(&progress, false).0,
+                "{}{}{}{}",
+                output.list.progress(&progress, false).0,
+                record_list::CLOSING,
                 below.0,
                 layout::CLOSING
             )
@@ -218,60 +252,31 @@ pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) ->
     loop {
         output.push(":\n\n");
         output.flush().await?;
-        let fetched = match reader.poll(KEEP_ALIVE).await {
+        let fetched = match reader.poll_marked(KEEP_ALIVE).await {
             Ok(fetched) => fetched,
             Err(error) => {
                 output.push(&format!("event: error\ndata: {}\n\n", json!(error.to_string())));
                 return output.finish().await;
             }
         };
-        let records = fetched
-            .iter()
-            .flat_map(|(id, fetched)| fetched.records.iter().map(|record| (id.partition, record)));
-        let mut matches: VecDeque<_> = records.filter(|(_, record)| query.filter.matches(record)).collect();
+        let mut matches = VecDeque::<Found>::new();
+        for (id, fetched, marks) in fetched {
+            let records = fetched.records.into_iter().filter(|record| query.filter.matches(record));
+            matches.extend(records.map(|record| Found {
+                partition: id.partition,
+                uncommitted: marks.of(record.offset),
+                record,
+            }));
+        }
         if output.format == Format::RowEvents {
-            matches.make_contiguous().sort_by_key(|(_, record)| record.timestamp);
+            matches.make_contiguous().sort_by_key(|found| found.record.timestamp);
             if let skipped @ 1.. = matches.drain(..matches.len().saturating_sub(TAIL_ROWS)).len() {
-                let note = html! {
-                    tr { td colspan="6" { i { (count(skipped, "record")) " came too fast to be shown" } } }
-                };
+                let note =
+                    output.list.note(&format!("{} came too fast to be shown", count(skipped, "record")));
                 output.push(&format!("data: {}\n\n", json!(note.0)));
             }
             sleep(TAIL_PAUSE).await;
         }
-        matches.into_iter().for_each(|(partition, record)| output.push_record(partition, record));
-    }
-}
-
-fn row(id: &TopicPartition, record: &Record) -> Markup {
-    html! {
-        tr {
-            td { a href=(Link::record(id, record.offset)) { (widgets::timestamp(record.timestamp)) } }
-            td.n { (id.partition) }
-            td.n { (record.offset) }
-            td.name { (preview(record.key.as_deref())) }
-            td.name.value { (preview(record.value.as_deref())) }
-            td.name {
-                @for header in record.headers.iter().take(ROW_HEADERS) {
-                    div { (preview(Some(&header.key))) ": " (preview(header.value.as_deref())) }
-                }
-                @if record.headers.len() > ROW_HEADERS { i { (record.headers.len() - ROW_HEADERS) " more" } }
-            }
-        }
-    }
-}
-
-fn progress_row(progress: &Progress, is_running: bool) -> Markup {
-    let rate = progress.searched.saturating_mul(1000) / progress.elapsed_ms.max(1);
-    let left_ms = (progress.total - progress.searched).saturating_mul(1000).checked_div(rate);
-    html! {
-        tr.progress { td colspan="6" {
-            @if is_running { progress max=(progress.total) value=(progress.searched) {} " " }
-            (progress.found) " found in " (number(progress.searched)) " of " (count(progress.total, "offset"))
-            @if let Some(left_ms) = left_ms.filter(|_| is_running) {
-                " · " (number(rate)) "/s · " (duration(left_ms)) " left"
-                @if let Some(at) = progress.reached { " · at " (widgets::timestamp(at)) }
-            }
-        } }
+        matches.iter().for_each(|found| output.push_record(found));
     }
 }

@@ -6,6 +6,7 @@ use loggos_inspect::records::search::Search;
 use loggos_protocol::ids::TopicName;
 use maud::{Markup, html};
 
+use super::record_list::List;
 use super::record_stream::{self, Format, Output};
 use super::{record, topics};
 use crate::layout;
@@ -18,16 +19,17 @@ use crate::widgets::{self, field};
 const PAGE_RECORDS: usize = 50;
 
 pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
-    request.accept_only(&[record_query::PARAMS, &["format"]].concat())?;
-    let consumer = request.consumer()?;
+    request.accept_only(&[record_query::PARAMS, &["format", "columns"]].concat())?;
+    let (consumer, list) = (request.consumer()?, List::new(request, topic.clone())?);
     let (format, media_type) = match (request.text("format"), request.is_api) {
         ("", false) => (Format::Page, "text/html; charset=utf-8"),
         ("" | "json", _) => (Format::Json, "application/json"),
+        ("ndjson", _) => (Format::Ndjson, "application/x-ndjson"),
         ("jsonl", _) => (Format::JsonLines, "application/x-ndjson"),
         ("csv", _) => (Format::Csv, "text/csv; charset=utf-8"),
         ("tail", false) => (Format::RowEvents, "text/event-stream"),
         ("tail", true) => (Format::JsonEvents, "text/event-stream"),
-        _ => return Err(Error::invalid("format", "it must be json, jsonl, csv or tail")),
+        _ => return Err(Error::invalid("format", "it must be json, ndjson, jsonl, csv or tail")),
     };
     let Resolved { query, missing } = record_query::resolve(request, &topic).await?;
     if let Some(missing) = missing.as_ref().filter(|_| !matches!(format, Format::Page | Format::Json)) {
@@ -44,7 +46,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     }
     let is_tail = request.text("format") == "tail";
     let slot = request.slot(if is_tail { &request.console.tails } else { &request.console.searches })?;
-    let (mut output, body) = Output::new(request, format, topic.clone(), slot);
+    let (mut output, body) = Output::new(request, format, list, slot);
     if format == Format::Page {
         output.push(&(layout::opening(request, topic.as_str()) + &controls(request, &topic).0));
     }
@@ -70,12 +72,19 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
 fn controls(request: &Request, topic: &TopicName) -> Markup {
     let input = |label, name, hint| field(label, name, request.text(name), hint);
     let all = request.link.without("after").without("limit");
-    let resend = Link { path: Link::topic(topic).join("resend").path, params: all.without("format").params };
+    let others = all.without("format").without("committed");
+    let resend =
+        Link { path: Link::topic(topic).join("resend").path, params: others.without("columns").params };
+    let is_committed = request.flag("committed").unwrap_or(false);
+    // With "Committed only", the matches are those of the list, which ends at an open transaction.
+    let choice = html! {
+        @if is_committed { input type="hidden" name="committed" value="true"; } @else { (record::uncommitted_choice()) }
+    };
     html! {
         (topics::heading(request, topic))
         form.card.search role="search" action=(Link::to(&request.link.path)) {
-            (input("Text", "text", "anywhere in the record"))
-            (input("Key", "key", "the whole key"))
+            (input("Text", "text", "in key, value or headers"))
+            (input("Key", "key", "text, an integer or 0x…"))
             (input("Header", "header", "name:value"))
             (input("JSON condition", "where", "$.order.id = 42"))
             (input("Since (UTC)", "since", "15m"))
@@ -83,8 +92,9 @@ fn controls(request: &Request, topic: &TopicName) -> Markup {
             (widgets::select("Start with", "from", request.text("from"), &["newest", "oldest"]))
             (input("Partitions", "partition", "all"))
             (input("At offset", "offset", "any"))
+            (input("JSON fields as columns", "columns", "$.order.id, $.state"))
             label.check {
-                input type="checkbox" name="committed" checked[request.flag("committed").unwrap_or(false)]; "Committed only"
+                input type="checkbox" name="committed" checked[is_committed]; "Committed only"
             }
             button.primary { "Search" }
         }
@@ -92,10 +102,23 @@ fn controls(request: &Request, topic: &TopicName) -> Markup {
             button.scripted #tail data-source=(all.without("offset").with("format", "tail")) aria-pressed="false" {
                 "Live tail"
             }
-            a.button #export href=(all.with("format", "jsonl")) { "Export JSON lines" }
+            a.button #export href=(all.with("format", "ndjson")) { "Export JSON lines" }
             a.button href=(all.with("format", "csv")) { "Export CSV" }
+            details {
+                summary { "Other exports" }
+                form.row action=(Link::to(&all.path)) {
+                    (widgets::hidden(&others))
+                    (widgets::select("Format", "format", "ndjson", &["ndjson", "jsonl", "csv"]))
+                    (choice)
+                    button.primary { "Export" }
+                    small.wide {
+                        "Exports leave out aborted and open records, unless you include them. ndjson is the form of "
+                        code { "loggos consume" } "; jsonl has base64 for binary data."
+                    }
+                }
+            }
             (record::send_form(request, topic, topic.as_str(), None))
-            (widgets::folded_form(request, &resend, "Send all matches again", field("To topic", "to", "", "")))
+            (widgets::folded_form(request, &resend, "Send all matches again", html! { (field("To topic", "to", "", "")) (choice) }))
         }
     }
 }

@@ -1,0 +1,173 @@
+//! The table of records: one line for each, and a second row that the style sheet shows when it is unfolded.
+
+use loggos_client::Uncommitted;
+use loggos_inspect::Severity;
+use loggos_inspect::model::humanize::{self, count, duration, number};
+use loggos_inspect::records::condition::Path;
+use loggos_inspect::records::search::{Found, Progress};
+use loggos_inspect::records::{encoding, escapes, json_text};
+use loggos_protocol::ids::{TopicName, TopicPartition};
+use maud::{Markup, html};
+
+use crate::link::Link;
+use crate::request::{Error, Request, Result};
+use crate::widgets::{self, preview};
+
+/// The columns that every list has.
+const FIXED_COLUMNS: usize = 5;
+/// The most fields that can be chosen as columns.
+const COLUMNS_MAX: usize = 12;
+/// What an unfolded record shows of its value and its headers. Its own page has more.
+const UNFOLDED_BYTES: usize = 4 << 10;
+const UNFOLDED_HEADERS: usize = 20;
+/// What follows the last row.
+pub const CLOSING: &str = "</tbody></table></div>";
+
+pub struct List {
+    pub topic: TopicName,
+    /// The fields of the value that have a column.
+    columns: Vec<Path>,
+}
+
+impl List {
+    pub fn new(request: &Request, topic: TopicName) -> Result<Self> {
+        let columns =
+            Path::parse_list(request.text("columns")).map_err(|why| Error::invalid("columns", why))?;
+        if columns.len() > COLUMNS_MAX {
+            return Err(Error::invalid("columns", format_args!("there can be at most {COLUMNS_MAX}")));
+        }
+        Ok(Self { topic, columns })
+    }
+
+    /// The paths of the chosen fields.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|path| path.text.as_str())
+    }
+
+    /// A record's chosen fields: the content of a string, or JSON.
+    pub fn fields<'a>(&'a self, found: &'a Found) -> impl Iterator<Item = Option<String>> + 'a {
+        self.columns.iter().map(|path| {
+            let json = path.find(found.record.value.as_deref()?)?;
+            Some(json_text::string(json).unwrap_or_else(|| escapes::legible(json)).into_owned())
+        })
+    }
+
+    /// What precedes the first row.
+    pub fn opening(&self) -> String {
+        let head = html! {
+            thead { tr {
+                th { "Time" } th.n { "Partition" } th.n { "Offset" } th { "Key" }
+                @for name in self.names() { th { (name) } }
+                th { "Value" }
+            } }
+        };
+        format!("<div class=\"table\"><table>{}<tbody id=\"records\">", head.0)
+    }
+
+    pub fn row(&self, found: &Found) -> Markup {
+        let (record, id) = (&found.record, TopicPartition::new(self.topic.clone(), found.partition));
+        html! {
+            tr.record {
+                td { a href=(Link::record(&id, record.offset)) { (widgets::timestamp(record.timestamp)) } }
+                td.n data-name="partition" { (id.partition) }
+                td.n data-name="offset" { (record.offset) }
+                td.field data-name="key" { (preview(record.key.as_deref())) }
+                @for (name, field) in self.names().zip(self.fields(found)) {
+                    td.field data-name=(name) {
+                        @match field {
+                            Some(text) => (preview(Some(text.as_bytes()))),
+                            None => i { "–" },
+                        }
+                    }
+                }
+                td.value { details { summary { (badge(found.uncommitted)) (preview(record.value.as_deref())) } } }
+            }
+            tr.unfolded { td colspan=(self.width()) { (unfolded(found)) } }
+        }
+    }
+
+    /// A row of text across all columns.
+    pub fn note(&self, text: &str) -> Markup {
+        html! { tr { td colspan=(self.width()) { i { (text) } } } }
+    }
+
+    pub fn progress(&self, progress: &Progress, is_running: bool) -> Markup {
+        let rate = progress.searched.saturating_mul(1000) / progress.elapsed_ms.max(1);
+        let left_ms = (progress.total - progress.searched).saturating_mul(1000).checked_div(rate);
+        html! {
+            tr.progress { td colspan=(self.width()) {
+                @if is_running { progress max=(progress.total) value=(progress.searched) {} " " }
+                (progress.found) " found in " (number(progress.searched)) " of " (count(progress.total, "offset"))
+                @if let Some(left_ms) = left_ms.filter(|_| is_running) {
+                    " · " (number(rate)) "/s · " (duration(left_ms)) " left"
+                    @if let Some(at) = progress.reached { " · at " (widgets::timestamp(at)) }
+                }
+            } }
+        }
+    }
+
+    fn width(&self) -> usize {
+        FIXED_COLUMNS + self.columns.len()
+    }
+}
+
+/// The mark of an aborted or open record.
+pub fn badge(uncommitted: Option<Uncommitted>) -> Markup {
+    match uncommitted {
+        Some(Uncommitted::Aborted) => widgets::badge(Severity::Critical, "aborted"),
+        Some(Uncommitted::Open) => widgets::badge(Severity::Warning, "open transaction"),
+        None => html! {},
+    }
+}
+
+/// What that mark means.
+pub fn notice(uncommitted: Option<Uncommitted>) -> Markup {
+    html! {
+        @if let Some(mark) = uncommitted {
+            p.notice {
+                @match mark {
+                    Uncommitted::Aborted => "Its transaction was aborted: consumers with read_committed never see it.",
+                    Uncommitted::Open => "Its transaction was still open when it was read, and may be aborted.",
+                }
+            }
+        }
+    }
+}
+
+fn unfolded(Found { record, uncommitted, .. }: &Found) -> Markup {
+    let value = record.value.as_deref();
+    let json = value.filter(|bytes| bytes.len() <= 64 * UNFOLDED_BYTES).and_then(json_text::valid);
+    let text = match (json, value.filter(|bytes| !bytes.is_empty())) {
+        (Some(json), _) => Some(json_text::indent(&escapes::legible(json))),
+        (None, Some(bytes)) => Some(match encoding::readable(bytes) {
+            Some(text) => text[..text.floor_char_boundary(2 * UNFOLDED_BYTES)].to_owned(),
+            None => encoding::hex_dump(&bytes[..bytes.len().min(UNFOLDED_BYTES / 4)]),
+        }),
+        (None, None) => None,
+    };
+    html! {
+        (notice(*uncommitted))
+        dl {
+            dt { "Key" } dd { (preview(record.key.as_deref())) }
+            @if !record.headers.is_empty() {
+                dt { "Headers" } dd {
+                    @for header in record.headers.iter().take(UNFOLDED_HEADERS) {
+                        div { (preview(Some(&header.key))) ": " (preview(header.value.as_deref())) }
+                    }
+                    @if record.headers.len() > UNFOLDED_HEADERS { i { (record.headers.len() - UNFOLDED_HEADERS) " more" } }
+                }
+            }
+            dt { "Value" } dd {
+                @match text {
+                    Some(text) => {
+                        pre { "\n" (&text[..text.floor_char_boundary(UNFOLDED_BYTES)]) }
+                        @if text.len() > UNFOLDED_BYTES {
+                            i { "… " (humanize::bytes(value.map_or(0, <[u8]>::len) as f64)) "; the time links to its page" }
+                        }
+                    },
+                    None => (preview(value)),
+                }
+            }
+        }
+    }
+}
