@@ -100,6 +100,11 @@ impl Log {
         self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
     }
 
+    /// Whether each append is flushed at once, and is not exposed before.
+    pub fn flushes_each_append(&self) -> bool {
+        self.config().flushes_each_append()
+    }
+
     /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
     pub(super) fn plan_append(&self, unflushed: &mut Unflushed, bytes: usize, config: &TopicConfig) {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));

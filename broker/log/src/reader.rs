@@ -93,6 +93,8 @@ pub struct LogSlice {
     log: Weak<Log>,
     /// The base offset of its first batch.
     base: Offset,
+    /// The limit of the read.
+    upto: Offset,
     has_more: bool,
     /// Whether its first batch has offsets without a record.
     starts_sparse: bool,
@@ -268,6 +270,16 @@ impl Log {
         }
     }
 
+    /// The offset after a slice that was read up to the log end; `None` if it ends within a batch.
+    pub fn offset_after(&self, slice: &LogSlice) -> Option<Offset> {
+        if !slice.has_more {
+            return Some(slice.upto);
+        }
+        let end = slice.position + slice.len as u64;
+        let last = slice.segment.find_ending_at(end, self.config().index_interval_bytes).ok()??;
+        (last.end() == end).then(|| last.header.next_offset())
+    }
+
     /// The bytes from the batch with the record at `from` on; `None` if there are none within the limit.
     ///
     /// # Errors
@@ -317,6 +329,7 @@ impl Log {
             segment,
             log: self.me.clone(),
             base,
+            upto,
             has_more,
             starts_sparse,
             avoids_empty_pairs: false,

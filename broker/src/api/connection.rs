@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::LocalEndpoint;
 use super::early_batches::EarlyBatches;
+use super::fetch_pipeline::FetchPipeline;
 use super::fetch_session::FetchSessions;
 use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
@@ -25,6 +26,7 @@ pub struct Connection {
     pub(super) order: RequestOrder,
     pub(super) early_batches: Mutex<EarlyBatches>,
     pub(super) fetch_sessions: FetchSessions,
+    pub(super) fetch_pipeline: FetchPipeline,
 }
 
 impl Drop for Connection {
@@ -45,6 +47,7 @@ impl Connection {
             order: RequestOrder::default(),
             early_batches: Mutex::default(),
             fetch_sessions: FetchSessions::default(),
+            fetch_pipeline: FetchPipeline::default(),
         }
     }
 

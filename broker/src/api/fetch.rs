@@ -22,8 +22,8 @@ use super::fetch_read::{FetchResult, Limits, collect, keep_whole_batches, look_u
 use super::fetch_session::{CachedPartition, FetchPartition, FetchSessions, PartitionKey, Session};
 use super::guard::{Check, Verdict};
 use super::{
-    Call, Context, EarlyExit, Outcome, Progress, READ_COMMITTED, RequestContext, leader_hints, names,
-    throttling,
+    Call, Context, EarlyExit, Outcome, Progress, READ_COMMITTED, RequestContext, fetch_pipeline,
+    leader_hints, names, throttling,
 };
 use crate::log::LogSlice;
 use crate::offsets_topic;
@@ -69,18 +69,25 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let arrived = Instant::now();
     let (body, _) = call.admit::<FetchRequest>()?;
     let mut context = call.context.clone();
-    let is_broker =
-        matches!(origin_of(&context.header, &body, false), FetchOrigin::Follower(..) | FetchOrigin::Repairer);
-    if is_broker {
+    let origin = origin_of(&context.header, &body, false);
+    if matches!(origin, FetchOrigin::Follower(..) | FetchOrigin::Repairer) {
         context.throttle = Throttle::default();
     }
+    let pipelined = fetch_pipeline::arrive(&context, &body, origin);
     Ok(Progress::pending(async move {
-        let outcome = handle(&context, body, arrived).await;
+        // Pipelined requests wait one after the other, or else an idle follower would get all their responses.
+        let arrived = if pipelined.is_some() { Instant::now() } else { arrived };
+        let outcome = handle(&context, body, arrived, pipelined).await;
         throttling::stamp_fetch(&context.throttle, &context.header, outcome)
     }))
 }
 
-async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) -> Outcome {
+async fn handle(
+    context: &RequestContext,
+    body: FetchRequest,
+    arrived: Instant,
+    pipelined: Option<u64>,
+) -> Outcome {
     let RequestContext { connection, header, access, throttle, .. } = context;
     let session = match check_replica(context, &body) {
         Ok(()) => session_for(&connection.fetch_sessions, header, &body).await,
@@ -101,7 +108,9 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
     session.is_follower = matches!(origin, FetchOrigin::Follower(..));
     update(context, header, &body, &mut session);
     if let FetchOrigin::Follower(follower, _) = origin {
-        context.table.fencing().follower_fetched(follower, loggos_registry::clock::moment());
+        if pipelined.is_none() {
+            context.table.fencing().follower_fetched(follower, loggos_registry::clock::moment());
+        }
         session.recheck(follower, arrived.into_std());
     } else {
         connection.client.fetches(
@@ -119,6 +128,8 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
         .unwrap_or(0)
         .min(allowance.unwrap_or(0))
         .min(context.table.configs().fetch_max_bytes);
+    let pipeline = &connection.fetch_pipeline;
+    let max_bytes = if pipelined.is_some() { pipeline.allowance(max_bytes) } else { max_bytes };
     // A closing consumer names no partition. So does a flushing follower, which needs the wait.
     let is_empty = session.partitions.is_empty() && !session.is_follower;
     let files = context.table.dir().open_files_limit().div_ceil(OPEN_FILES_SHARE);
@@ -134,20 +145,29 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
         read_committed: body.isolation_level == READ_COMMITTED,
         rack,
         sends_high_watermark: session.is_follower && context.has_rack(),
+        is_pipelined: pipelined.is_some(),
         is_full,
         avoids_empty_pairs: header.version <= KAFKA_GO && !session.is_follower,
         is_over_quota: allowance.is_none(),
         access: access.clone(),
     };
     let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
-    let mut results = collect(context, &mut session, &limits, arrived + wait).await;
+    let mut results = if limits.is_pipelined && max_bytes == 0 {
+        BTreeMap::new()
+    } else {
+        collect(context, &mut session, &limits, (arrived + wait, pipeline.overtaken(pipelined))).await
+    };
     if let Err(outcome) = verify_slices(context, &session, &limits, &mut results).await {
         return outcome;
     }
-    if throttle.limit(QuotaType::Fetch).is_some() {
-        throttle.charge(QuotaType::Fetch, keep_whole_batches(&session, &mut results) as f64);
+    if throttle.limit(QuotaType::Fetch).is_some() || limits.is_pipelined {
+        let bytes = keep_whole_batches(&session, &mut results);
+        throttle.charge(QuotaType::Fetch, bytes as f64);
     }
     count_traffic(&session, &results);
+    if limits.is_pipelined {
+        pipeline.respond(&mut session, &results);
+    }
     let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
     let endpoints = leader_hints::endpoints(context, leaders, |endpoint| {
         NodeEndpoint::default()
@@ -221,8 +241,14 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
                 last_fetched_epoch: LeaderEpoch::new(data.last_fetched_epoch),
                 log_start: Offset::new(data.log_start_offset),
             };
-            first.get_or_insert_with(|| (name.clone(), topic_id, id));
+            let key = (name.clone(), topic_id, id);
             look_up(context, session, requested);
+            if session.is_follower
+                && let Some(cached) = session.partitions.get_mut(&key)
+            {
+                cached.cursor.update(data);
+            }
+            first.get_or_insert(key);
         }
     }
     if let Some(first) = first.filter(|_| body.session_epoch <= 0) {

@@ -31,6 +31,8 @@ pub(super) struct Limits {
     pub rack: Option<String>,
     /// Whether a new high watermark ends a follower's wait, because its own consumers wait for that.
     pub sends_high_watermark: bool,
+    /// Whether responses are small and many, so that partitions take turns at their bytes.
+    pub is_pipelined: bool,
     /// Whether the response has every partition, or only those that changed.
     pub is_full: bool,
     pub avoids_empty_pairs: bool,
@@ -46,19 +48,27 @@ struct Size {
     slices: usize,
 }
 
+impl Limits {
+    /// Whether another partition with records fits into a response. Those that don't come first in the next.
+    const fn has_slot(&self, bytes: usize, slices: usize) -> bool {
+        slices < self.max_slices && !(self.is_pipelined && bytes >= self.max_bytes)
+    }
+}
+
 /// Binds a session's partition to the current local replica, if there is one.
 pub(super) fn look_up(context: &Context, session: &mut Session, requested: FetchPartition) {
     let partition = context.replica(requested.topic(), requested.partition).ok();
     session.set(requested, partition);
 }
 
-/// Reads the due partitions until there is enough data, or until `deadline`.
+/// Reads the due partitions until there is enough data, or until `deadline` or `overtaken`.
 pub(super) async fn collect(
     context: &Context,
     session: &mut Session,
     limits: &Limits,
-    deadline: Instant,
+    (deadline, overtaken): (Instant, impl Future<Output = ()>),
 ) -> BTreeMap<PartitionKey, FetchResult> {
+    let mut overtaken = std::pin::pin!(overtaken);
     let mut results: BTreeMap<PartitionKey, FetchResult> = BTreeMap::new();
     let mut size = Size::default();
     loop {
@@ -71,8 +81,11 @@ pub(super) async fn collect(
             break;
         }
         let watch = Arc::clone(&session.watch);
-        if tokio::time::timeout_at(deadline, watch.moved()).await.is_err() {
-            break;
+        tokio::select! {
+            biased;
+            () = &mut overtaken => break,
+            () = watch.moved() => {}
+            () = tokio::time::sleep_until(deadline) => break,
         }
         session.take_moved();
     }
@@ -111,7 +124,7 @@ fn read_due(
     let is_follower = matches!(limits.origin, FetchOrigin::Follower(..));
     let mut due = session.take_due();
     while let Some(key) =
-        (*slices < limits.max_slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
+        limits.has_slot(*bytes, *slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
     {
         let Some(mut cached) = session.partitions.get(&key) else { continue };
         let is_closed = cached.partition.as_deref().is_some_and(Partition::is_closed);
@@ -129,7 +142,7 @@ fn read_due(
             *bytes -= slice.len();
             *slices -= 1;
         }
-        let has_slot = *slices < limits.max_slices;
+        let has_slot = limits.has_slot(*bytes, *slices);
         let left = if has_slot { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
         let throttled = match (limits.origin, &cached.partition) {
             (FetchOrigin::Follower(follower, _), Some(partition)) => {
@@ -178,7 +191,7 @@ fn read_due(
 
 fn read(
     context: &Context,
-    CachedPartition { partition, requested, .. }: &CachedPartition,
+    CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
     (left, at_least_one): (usize, bool),
     limits: &Limits,
 ) -> FetchResult {
@@ -206,13 +219,14 @@ fn read(
     let read_request = partition::ReadRequest {
         offset: requested.offset,
         last_epoch: requested.last_fetched_epoch,
+        is_ahead: false,
         log_start: requested.log_start,
         max_bytes: requested.max_bytes.min(left),
         at_least_one,
         origin: limits.origin,
         read_committed: limits.read_committed,
     };
-    match partition.read(read_request, requested.current_leader_epoch) {
+    match partition.read(read_request.at(*cursor), requested.current_leader_epoch) {
         Ok(read) => {
             result.high_watermark = read.high_watermark;
             result.log_start = read.log_start;

@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 
 use super::replicas::Topic;
 use crate::partition::Partition;
+use crate::partition::pipelining::Cursor;
 use crate::partition::waiters::FetchWatch;
 
 /// The most sessions per connection. Clients use one.
@@ -49,6 +50,8 @@ pub(super) struct CachedPartition {
     pub partition: Option<Arc<Partition>>,
     /// The high watermark and log start offset that were sent last.
     pub last_sent: Option<(Offset, Offset)>,
+    /// Where a pipelined follower gets its next records.
+    pub cursor: Cursor,
     /// Identifies this entry in the partition's notifications.
     token: u32,
     is_deferred: bool,
@@ -126,7 +129,14 @@ impl Session {
         self.by_token.insert(token, key.clone());
         self.partitions.insert(
             key,
-            CachedPartition { requested, partition, last_sent: None, token, is_deferred: false },
+            CachedPartition {
+                requested,
+                partition,
+                last_sent: None,
+                cursor: Cursor::default(),
+                token,
+                is_deferred: false,
+            },
         );
     }
 

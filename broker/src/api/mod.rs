@@ -41,6 +41,7 @@ mod elect_leaders;
 mod end_txn;
 mod error_log;
 mod fetch;
+mod fetch_pipeline;
 mod fetch_read;
 mod fetch_session;
 mod find_coordinator;

@@ -93,12 +93,6 @@ pub fn follower_action(
     }
 }
 
-/// A follower's fetch offset: its log end, once all of it is flushed, because the leader takes the fetch
-/// offset as the follower's flushed end. `None` while it isn't.
-pub fn fetch_offset(end: Offset, flushed: Offset, exposes_appended: bool) -> Option<Offset> {
-    (exposes_appended || flushed >= end).then_some(end)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -36,6 +36,12 @@ impl Fencing {
         *times = [times[1], now];
     }
 
+    /// Notes that a follower with pipelined requests has fetched again after a response that was sent `at`.
+    pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
+        self.redirected.lock().take_if(|_| self.lease.holds(at));
+        self.fetches.lock().insert(follower, [at; 2]);
+    }
+
     /// Whether all of these followers are fetching. The last request proves nothing, as it may have waited
     /// out a pause.
     pub(super) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {

@@ -1,38 +1,40 @@
 //! Replicates partitions that other brokers lead, with one fetcher per leader and one fetch session per
-//! connection. The fetch offset is the flushed end, so nothing counts as replicated before it is on this
-//! disk.
+//! connection. A fetcher appends while it flushes, but its fetch offset is the flushed end, so nothing counts
+//! as replicated before it is on this disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{Fuse, FusedFuture, OptionFuture};
 use loggos_client::connection::Connection;
 use loggos_protocol::batch::{self, Limits};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::fetch_response::PartitionData;
+use loggos_protocol::kafka::messages::FetchResponse;
 use loggos_registry::clock;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::divergence::Verdict;
-use super::follower_session::{FETCH_WAIT, FollowerSession, Member};
-use super::{Table, waiters};
+use super::follower_session::{FollowerSession, Outcome, Part};
+use super::{Partition, Table};
 use crate::dialer::Dialer;
+use crate::features;
 use crate::log::LogError;
 use crate::metadata::Metadata;
 
-/// How much longer than the fetch's maximum wait a response may take.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a response may take, with the waits of all requests before it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// An unreachable leader is logged after this time, by which a dead one has lost its registration.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// The interval between further warnings.
 const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
-/// How long to wait for copied records to be flushed before fetching the other partitions again.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 /// Responses up to this size are appended on the network thread, because a handoff costs more.
 const INLINE_BYTES: usize = 256 << 10;
 /// The same limit in partitions, each of which may have to open or create a file.
@@ -76,6 +78,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                     me,
                     leader: key.0,
                     address,
+                    is_pipelined: !view.lacks(key.0, features::PIPELINED_FETCH),
                     table: Arc::clone(&table),
                     dialer: dialer.clone(),
                 };
@@ -101,6 +104,7 @@ struct ReplicaFetcher {
     me: BrokerId,
     leader: BrokerId,
     address: String,
+    is_pipelined: bool,
     table: Arc<Table>,
     dialer: Dialer,
 }
@@ -133,95 +137,94 @@ impl ReplicaFetcher {
 
     /// Fetches until the connection breaks.
     async fn copy(&self, connection: &Connection) -> Result<(), FetchError> {
-        let mut session = FollowerSession::new(self.me, self.leader);
+        let mut session = FollowerSession::new(self.me, self.leader, self.is_pipelined);
         let mut applied = self.table.applied();
         let changes = self.table.subscribe();
+        let mut in_flight = VecDeque::new();
+        let mut oldest = pin!(Fuse::terminated());
         applied.mark_changed();
         loop {
             if applied.has_changed().unwrap_or(false) {
                 applied.mark_unchanged();
                 session.update_members(&self.table, changes.take());
             }
-            if session.is_empty() {
-                if applied.changed().await.is_err() {
-                    return Ok(());
-                }
-                applied.mark_changed();
-                continue;
+            while let Some(request) = session.request(now(), || self.table.may_fetch_throttled()) {
+                in_flight.push_back(connection.begin_at(&request, VERSION, RESPONSE_TIMEOUT).await?);
             }
-            let request = session.request(Instant::now().into_std(), || self.table.may_fetch_throttled());
-            let response = connection.call_at(&request, VERSION, FETCH_WAIT + RESPONSE_TIMEOUT).await?;
-            let code = ErrorCode::new(response.error_code);
-            if !code.is_none() {
-                return Err(FetchError::Response(code));
+            if oldest.is_terminated()
+                && let Some(pending) = in_flight.pop_front()
+            {
+                oldest.set(pending.answer().fuse());
             }
-            let failed = self.take(session.partitions_of(response)).await?;
-            session.rest(&failed, Instant::now().into_std());
+            let retry = OptionFuture::from(session.retry_at().map(|at| tokio::time::sleep_until(at.into())));
+            tokio::select! {
+                biased;
+                response = &mut oldest => self.take(&mut session, response?).await?,
+                () = session.flushed() => {}
+                changed = applied.changed() => match changed {
+                    Ok(()) => applied.mark_changed(),
+                    Err(_) => return Ok(()),
+                },
+                Some(()) = retry => {}
+            }
         }
     }
 
-    /// Applies a response and briefly waits for its flush. Returns the members that failed.
-    async fn take(&self, parts: Vec<(Member, PartitionData)>) -> Result<Vec<Member>, FetchError> {
-        if parts.is_empty() {
-            return Ok(Vec::new());
+    /// Applies a response, without waiting for its flush.
+    async fn take(&self, session: &mut FollowerSession, response: FetchResponse) -> Result<(), FetchError> {
+        ErrorCode::new(response.error_code).ok().map_err(FetchError::Response)?;
+        let parts = session.parts_of(response, now());
+        for part in parts.iter().filter(|part| part.partition.is_throttled_here(self.me)) {
+            self.table.copied(records_len(part));
         }
-        for (member, data) in &parts {
-            if member.partition.is_throttled_here(self.me) {
-                self.table.copied(data.records.as_ref().map_or(0, Bytes::len));
-            }
-        }
-        let (waits, failed) = if is_small(&parts) {
+        let outcomes = if is_small(&parts) {
             take(parts)
         } else {
+            // The session doesn't count records that are exposed before their flush.
+            self.table.dir().backpressure().wait().await;
             // Blocking or slow work stays off the network threads.
             tokio::task::spawn_blocking(move || take(parts)).await?
         };
-        let flushed = async {
-            for flushed in waits {
-                // A log that can't be flushed has failed, and is not fetched again.
-                let _ = flushed.await;
-            }
-        };
-        let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
-        Ok(failed)
+        session.applied(outcomes, now());
+        Ok(())
     }
 }
 
-/// The pending flushes, and the members that failed.
-pub type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Acknowledgement>>, Vec<Member>);
+fn now() -> std::time::Instant {
+    Instant::now().into_std()
+}
+
+fn records_len(part: &Part) -> usize {
+    part.data.records.as_ref().map_or(0, Bytes::len)
+}
 
 /// Whether a response has only a few records, and neither truncates a log nor moves its start.
-pub fn is_small(parts: &[(Member, PartitionData)]) -> bool {
-    let is_plain = |(member, data): &(Member, PartitionData)| {
+pub fn is_small(parts: &[Part]) -> bool {
+    let is_plain = |Part { partition, data, .. }: &Part| {
         data.error_code == 0
             && data.diverging_epoch.epoch < 0
-            && data.log_start_offset <= member.partition.log().log_start().raw()
+            && data.log_start_offset <= partition.log().log_start().raw()
     };
-    let bytes: usize = parts.iter().map(|(_, data)| data.records.as_ref().map_or(0, Bytes::len)).sum();
+    let bytes: usize = parts.iter().map(records_len).sum();
     bytes <= INLINE_BYTES && parts.len() <= INLINE_PARTITIONS && parts.iter().all(is_plain)
 }
 
 /// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start
 /// moves.
-pub fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
-    let (mut waits, mut failed) = (Vec::new(), Vec::new());
-    for (member, data) in parts {
-        match take_one(&member, data) {
-            Ok(true) => waits.extend(member.partition.flushed()),
-            Ok(false) => {}
-            Err(error) => {
-                let partition = &member.partition;
-                tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
-                failed.push(member);
-            }
-        }
-    }
-    (waits, failed)
+pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
+    let outcome_of = |part: Part| {
+        let outcome = take_one(&part).unwrap_or_else(|error| {
+            let partition = &part.partition;
+            tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
+            Outcome::Failed
+        });
+        (part.partition, outcome)
+    };
+    parts.into_iter().map(outcome_of).collect()
 }
 
-/// Applies one partition of a response; returns whether it had records.
-fn take_one(member: &Member, data: PartitionData) -> Result<bool, FetchError> {
-    let (partition, epoch) = (&member.partition, member.epoch);
+fn take_one(part: &Part) -> Result<Outcome, FetchError> {
+    let Part { partition, epoch, data, .. } = part;
     let start = Offset::new(data.log_start_offset);
     let verdict = match ErrorCode::new(data.error_code) {
         ErrorCode::OFFSET_OUT_OF_RANGE => Verdict::OutOfRange,
@@ -232,18 +235,19 @@ fn take_one(member: &Member, data: PartitionData) -> Result<bool, FetchError> {
         },
         _ => Verdict::Serve,
     };
-    if !partition.reconcile(member.requested(), (verdict, start), epoch)? {
-        return Ok(false);
+    // Only a log that still ends at the stream's start is truncated, so none of it is unflushed.
+    let position = if verdict == Verdict::Serve { part.next } else { part.start };
+    if !partition.reconcile(position, (verdict, start), *epoch)? {
+        return Ok(Outcome::Restart);
     }
-    let mut has_records = false;
-    if let Some(records) = data.records.filter(|records| !records.is_empty()) {
-        let batches = batch::validate(records, &Limits::replicated())?;
-        has_records = !batches.is_empty();
-        partition.copy(&batches, epoch, clock::now())?;
+    let mut outcome = Outcome::Empty;
+    if let Some(records) = data.records.clone().filter(|records| !records.is_empty()) {
+        partition.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
+        outcome = Outcome::Appended { bytes: records_len(part) };
     }
-    partition.follow_high_watermark(Offset::new(data.high_watermark), epoch)?;
+    partition.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;
     if start > partition.log().log_start() && start <= partition.log().log_end() {
         partition.log().delete_records_before(start)?;
     }
-    Ok(has_records)
+    Ok(outcome)
 }

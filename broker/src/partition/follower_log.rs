@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use parking_lot::RwLockWriteGuard;
 use tokio::sync::oneshot;
@@ -49,13 +50,24 @@ impl Partition {
         Ok(turn)
     }
 
-    /// The next fetch offset, once the whole log is flushed.
-    pub fn fetch_offset(&self) -> Option<Offset> {
-        let exposes = self.config.read().exposes_appended();
-        divergence::fetch_offset(self.log.log_end(), self.log.flushed_end(), exposes)
+    /// The end of the log, with the epoch of its last record.
+    pub(super) fn end_position(&self) -> FetchOffset {
+        let offset = self.log.log_end();
+        FetchOffset { offset, last_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::NONE) }
     }
 
-    /// Completes when the current log end is flushed.
+    /// The offset up to which the leader may count on this replica.
+    pub(super) fn reportable_end(&self) -> Offset {
+        if self.config.read().exposes_appended() { self.log.log_end() } else { self.log.flushed_end() }
+    }
+
+    /// Where fetching starts: the log end, once all of it is flushed, because the leader takes the fetch offset
+    /// as the flushed end.
+    pub(super) fn start_position(&self) -> Option<FetchOffset> {
+        Some(self.end_position()).filter(|end| self.reportable_end() >= end.offset)
+    }
+
+    /// Completes when the current log end is flushed, or never will be.
     pub fn flushed(&self) -> Option<oneshot::Receiver<Acknowledgement>> {
         self.wait(Acks::Leader, self.log.log_end(), false)
     }
@@ -134,6 +146,8 @@ impl Partition {
     pub(super) fn after_truncation(&self) {
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
+        // A fetcher may wait for the flush of records that are gone.
+        self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         let mut replication = self.progress.replication.lock();
         replication.truncated(end);
         self.progress.high_watermark.store(replication.high_watermark().raw(), Ordering::Release);

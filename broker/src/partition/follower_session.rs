@@ -1,10 +1,17 @@
-//! A follower's side of an incremental fetch session (KIP-227). A request names only the partitions whose
-//! position has changed.
+//! A follower's side of an incremental fetch session (KIP-227). A partition *starts* at its log end, once all
+//! of it is flushed. Then the leader streams its records, and later requests only report the flushed end.
+//! Whatever else happens to it, the partition leaves the session and starts again, so a log is never
+//! truncated while responses for it count (docs/decisions/0044).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::fetch_request::{
     FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
@@ -14,61 +21,83 @@ use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 
 use super::changes::PartitionSet;
 use super::divergence::FetchOffset;
-use super::{Partition, Table};
+use super::follower_window::{News, RESPONSE_BYTES, Window};
+use super::{Partition, Table, pipelining};
 
-/// The fetch's maximum wait. It is short because partitions that the leader takes over meanwhile join only
-/// the next fetch, and their acknowledgements wait for it.
-pub(super) const FETCH_WAIT: Duration = Duration::from_millis(50);
-/// The maximum wait while a partition is held back for a flush or by the throttle.
+/// How long a partition is held back for a flush or by the throttle, before it is looked at again.
 const HELD_WAIT: Duration = Duration::from_millis(20);
 /// The backoff of a partition whose fetch failed, perhaps because its leader doesn't know yet that it leads.
 /// It doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(320);
-/// The maximum bytes of one partition in a fetch, and of all.
+/// The maximum bytes of a partition in a response, unless it is streamed.
 const PARTITION_BYTES: i32 = 1 << 20;
-const FETCH_BYTES: i32 = 16 << 20;
 /// The maximum bytes of a throttled partition, small enough for an even rate.
 const THROTTLED_BYTES: i32 = 256 << 10;
-/// The most partitions that one fetch adds, so that it blocks neither broker's thread for long.
-const JOINS_MAX: usize = 1000;
+/// The most partitions that one fetch starts, so that it blocks neither broker's thread for long.
+const STARTS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
 
-#[derive(Clone)]
-pub struct Member {
-    pub partition: Arc<Partition>,
-    pub epoch: LeaderEpoch,
-    /// The position last sent to the leader, while it is in the session.
-    sent: Option<FetchPosition>,
+struct Member {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    /// Its state while it is in the leader's session.
+    stream: Option<Stream>,
+    /// After a failed fetch.
+    backoff: Option<Backoff>,
+    /// Its entry among the held members.
+    held_until: Option<Instant>,
 }
 
-impl Member {
-    fn key(&self) -> Key {
-        (self.partition.topic_id(), self.partition.id())
-    }
-
-    /// The position of the last fetch.
-    pub(super) fn requested(&self) -> FetchOffset {
-        let none = FetchOffset { offset: Offset::new(-1), last_epoch: LeaderEpoch::NONE };
-        self.sent.map_or(none, |sent| FetchOffset { offset: sent.offset, last_epoch: sent.last_epoch })
-    }
+#[derive(Clone, Copy)]
+struct Stream {
+    /// The number of the request that started it. Earlier responses are about an earlier stream.
+    request: u64,
+    start: FetchOffset,
+    /// Where the records of the next response belong.
+    next: FetchOffset,
+    pace: Pace,
+    /// The fetch offset and log start offset that were sent last.
+    reported: (Offset, Offset),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct FetchPosition {
-    offset: Offset,
-    last_epoch: LeaderEpoch,
-    start: Offset,
-    epoch: LeaderEpoch,
-    /// The partition's maximum bytes in one response.
-    max_bytes: i32,
+enum Pace {
+    ReadAhead,
+    /// One response with records for each start: from an older leader, or for a topic with lazy flushes, whose
+    /// records would keep their responses in memory.
+    Once,
+    Throttled,
 }
 
 #[derive(Clone, Copy)]
 struct Backoff {
     until: Instant,
     pause: Duration,
+}
+
+/// One partition of a response.
+pub struct Part {
+    pub partition: Arc<Partition>,
+    pub(super) epoch: LeaderEpoch,
+    /// The position that the leader has compared with its log.
+    pub(super) start: FetchOffset,
+    /// The position that the records continue.
+    pub(super) next: FetchOffset,
+    pub(super) data: PartitionData,
+}
+
+/// What became of a [`Part`].
+pub enum Outcome {
+    /// It had no records.
+    Empty,
+    Appended {
+        bytes: usize,
+    },
+    /// The log was truncated, or is not where the leader takes it to be.
+    Restart,
+    Failed,
 }
 
 /// A follower's side of a session.
@@ -78,31 +107,36 @@ pub struct FollowerSession {
     leader: BrokerId,
     session: i32,
     turn: i32,
+    window: Window,
     members: BTreeMap<Key, Member>,
-    /// Members whose position may have changed.
+    /// Members whose flushed end may have changed.
     due: BTreeSet<Key>,
-    /// New members that are not due yet.
-    joining: VecDeque<Key>,
-    /// Members whose last fetch failed.
-    backoffs: BTreeMap<Key, Backoff>,
-    /// Former members that the leader has yet to forget.
+    /// Members that may be able to start.
+    starting: VecDeque<Key>,
+    /// Members that can't start yet, by the time of their next attempt.
+    held: BTreeSet<(Instant, Key)>,
+    /// Partitions that the leader has yet to forget.
     left: Vec<Key>,
+    /// Each yields a partition that has flushed, and its bytes in the window.
+    flushes: FuturesUnordered<BoxFuture<'static, (Key, usize)>>,
 }
 
 impl FollowerSession {
-    /// A session of broker `me` with `leader`, on a new connection.
-    pub fn new(me: BrokerId, leader: BrokerId) -> Self {
+    /// A session of broker `me` with `leader`, on a new connection. Older leaders don't support pipelining.
+    pub fn new(me: BrokerId, leader: BrokerId, is_pipelined: bool) -> Self {
         Self {
             me,
             broker_epoch: BrokerEpoch::new(-1),
             leader,
             session: 0,
             turn: 0,
+            window: Window::new(is_pipelined),
             members: BTreeMap::new(),
             due: BTreeSet::new(),
-            joining: VecDeque::new(),
-            backoffs: BTreeMap::new(),
+            starting: VecDeque::new(),
+            held: BTreeSet::new(),
             left: Vec::new(),
+            flushes: FuturesUnordered::new(),
         }
     }
 
@@ -111,130 +145,262 @@ impl FollowerSession {
         let broker_epoch = table.epoch();
         if std::mem::replace(&mut self.broker_epoch, broker_epoch) != broker_epoch {
             // Positions sent in an earlier broker epoch don't count in this one.
-            let sent = self.members.iter_mut().filter_map(|(key, member)| member.sent.take().map(|_| *key));
+            let sent = self.members.iter_mut().filter_map(|(key, member)| member.stream.take().map(|_| *key));
             self.left.extend(sent);
-            self.joining = self.members.keys().copied().collect();
+            self.starting = self.members.keys().copied().collect();
         }
         for (key, partition) in changed {
-            // The change may have removed the cause of a back-off.
-            self.backoffs.remove(&key);
-            let sent = self.members.remove(&key).and_then(|known| known.sent);
             let (leader, epoch) = partition.leader();
             let is_blocked = || partition.log().failure().is_some() || !partition.may_fetch_in(epoch);
-            if leader != self.leader || !table.follows(&partition) || is_blocked() {
-                self.left.extend(sent.map(|_| key));
-                continue;
-            }
-            if sent.is_some() {
-                self.due.insert(key);
-            } else {
-                self.joining.push_back(key);
-            }
-            self.members.insert(key, Member { partition, epoch, sent });
-        }
-    }
-
-    /// Whether there is nothing to request.
-    pub fn is_empty(&self) -> bool {
-        self.members.is_empty() && self.left.is_empty()
-    }
-
-    /// The next request. It omits partitions that are backing off, not fully flushed, or throttled by
-    /// `may_fetch_throttled`.
-    pub fn request(&mut self, now: Instant, may_fetch_throttled: impl Fn() -> bool) -> FetchRequest {
-        let (mut topics, mut forgotten) = (Vec::new(), Vec::new());
-        for (topic, partition) in std::mem::take(&mut self.left) {
-            add_forgotten(&mut forgotten, (topic, partition));
-        }
-        self.due.extend(self.joining.drain(..self.joining.len().min(JOINS_MAX)));
-        let mut wait = if self.joining.is_empty() { FETCH_WAIT } else { Duration::ZERO };
-        let mut held = BTreeSet::new();
-        for key in std::mem::take(&mut self.due) {
-            let Some(member) = self.members.get_mut(&key) else { continue };
-            let log = member.partition.log();
-            let backoff_left = self.backoffs.get(&key).map(|rest| rest.until.saturating_duration_since(now));
-            let backoff_left = backoff_left.filter(|left| !left.is_zero());
-            let is_throttled = member.partition.is_throttled_here(self.me);
-            let is_held_back = backoff_left.is_some() || is_throttled && !may_fetch_throttled();
-            let Some(offset) = member.partition.fetch_offset().filter(|_| !is_held_back) else {
-                wait = wait.min(backoff_left.unwrap_or(HELD_WAIT));
-                // While it is in the session, the leader would resend the same records.
-                if member.sent.take().is_some() {
-                    add_forgotten(&mut forgotten, key);
+            let follows = leader == self.leader && table.follows(&partition) && !is_blocked();
+            if let Some(known) = self.members.remove(&key)
+                && let Some(stream) = known.stream
+            {
+                let is_same = Arc::ptr_eq(&known.partition, &partition) && known.epoch == epoch;
+                if follows && is_same && stream.pace == self.pace_of(&partition) {
+                    // A new config may ask for a flush that nobody waited for so far.
+                    self.await_flush(&partition, 0);
+                    self.members.insert(key, known);
+                    self.due.insert(key);
+                    continue;
                 }
-                held.insert(key);
-                continue;
-            };
-            let sent = FetchPosition {
-                offset,
-                last_epoch: log.latest_epoch().unwrap_or(LeaderEpoch::NONE),
-                start: log.log_start(),
-                epoch: member.epoch,
-                max_bytes: if is_throttled { THROTTLED_BYTES } else { PARTITION_BYTES },
-            };
-            if member.sent != Some(sent) {
-                member.sent = Some(sent);
-                add_partition(&mut topics, key, sent);
+                self.left.push(key);
+            }
+            if follows {
+                // The change may have removed the cause of a backoff.
+                self.members
+                    .insert(key, Member { partition, epoch, stream: None, backoff: None, held_until: None });
+                self.starting.push_back(key);
             }
         }
-        self.due = held;
+    }
+
+    fn pace_of(&self, partition: &Partition) -> Pace {
+        let flushes_at_once =
+            || partition.log().flushes_each_append() || partition.config().exposes_appended();
+        if partition.is_throttled_here(self.me) {
+            Pace::Throttled
+        } else if self.window.is_pipelined() && flushes_at_once() {
+            Pace::ReadAhead
+        } else {
+            Pace::Once
+        }
+    }
+
+    /// The next request, if one is due. After `None`, one can become due by a response, a
+    /// [flush](Self::flushed), a change of the members, or [with time](Self::retry_at).
+    pub fn request(&mut self, now: Instant, may_fetch_throttled: impl Fn() -> bool) -> Option<FetchRequest> {
+        self.flushed().now_or_never();
+        while let Some((_, key)) = self.held.first().copied().filter(|(until, _)| *until <= now) {
+            self.held.pop_first();
+            self.starting.push_back(key);
+        }
+        if !self.window.is_open(now) || (self.members.is_empty() && self.left.is_empty()) {
+            return None;
+        }
+        let mut topics = Vec::new();
+        for key in std::mem::take(&mut self.due) {
+            if let Some(report) = self.members.get_mut(&key).and_then(Member::report) {
+                add_partition(&mut topics, key, report);
+            }
+        }
+        let mut news = if topics.is_empty() && self.left.is_empty() { News::None } else { News::Reports };
+        let mut room = if self.starting.is_empty() || !self.window.may_start() { 0 } else { STARTS_MAX };
+        while room > 0
+            && let Some(key) = self.starting.pop_front()
+        {
+            if let Some(start) = self.start(key, now, &may_fetch_throttled) {
+                add_partition(&mut topics, key, start);
+                (news, room) = (News::Starts, room - 1);
+            }
+        }
+        let mut terms = self.window.send(news, now)?;
+        if !self.window.is_pipelined() {
+            // Nothing can start before the response.
+            let next_start = if self.starting.is_empty() { self.retry_at() } else { Some(now) };
+            let left = next_start.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
+            terms.max_wait = terms.max_wait.min(left.max(Duration::from_millis(1)));
+        }
+        let mut forgotten = Vec::new();
+        self.left.drain(..).for_each(|key| add_forgotten(&mut forgotten, key));
         let state = ReplicaState::default()
             .with_replica_id(self.me.raw().into())
             .with_replica_epoch(self.broker_epoch.raw());
-        let request = FetchRequest::default()
+        let mut request = FetchRequest::default()
             .with_replica_state(state)
-            .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX).max(1))
-            .with_min_bytes(1)
-            .with_max_bytes(FETCH_BYTES)
+            .with_max_wait_ms(i32::try_from(terms.max_wait.as_millis()).unwrap_or(i32::MAX))
+            .with_min_bytes(terms.min_bytes)
+            .with_max_bytes(terms.max_bytes)
             .with_session_id(self.session)
             .with_session_epoch(self.turn)
             .with_topics(topics)
             .with_forgotten_topics_data(forgotten);
-        self.turn = if self.turn == i32::MAX { 1 } else { self.turn + 1 };
-        request
-    }
-
-    /// Backs off the members that failed in the last response.
-    pub fn rest(&mut self, failed: &[Member], now: Instant) {
-        let before = std::mem::take(&mut self.backoffs);
-        for member in failed {
-            let pause =
-                before.get(&member.key()).map_or(BACKOFF_MIN, |rest| (rest.pause * 2).min(BACKOFF_MAX));
-            self.backoffs.insert(member.key(), Backoff { until: now + pause, pause });
+        if let Some(header) = terms.header {
+            header.add_to(&mut request);
         }
-        // A member whose back-off has ended without a new failure has recovered.
-        self.backoffs.extend(before.into_iter().filter(|(_, rest)| rest.until > now));
+        self.turn = if self.turn == i32::MAX { 1 } else { self.turn + 1 };
+        Some(request)
     }
 
-    /// Pairs the partitions of a response with their members.
-    pub fn partitions_of(&mut self, response: FetchResponse) -> Vec<(Member, PartitionData)> {
+    /// Starts a member's stream, or holds it back while it is backing off, throttled or not fully flushed.
+    fn start(
+        &mut self,
+        key: Key,
+        now: Instant,
+        may_fetch_throttled: impl Fn() -> bool,
+    ) -> Option<FetchPartition> {
+        let pace = self.pace_of(&self.members.get(&key).filter(|member| member.stream.is_none())?.partition);
+        let member = self.members.get_mut(&key)?;
+        if let Some(until) = member.held_until.take() {
+            self.held.remove(&(until, key));
+        }
+        let backoff = member.backoff.map(|backoff| backoff.until).filter(|until| *until > now);
+        let is_held = backoff.is_some() || pace == Pace::Throttled && !may_fetch_throttled();
+        let Some(start) = member.partition.start_position().filter(|_| !is_held) else {
+            let until = backoff.unwrap_or(now + HELD_WAIT);
+            member.held_until = Some(until);
+            self.held.insert((until, key));
+            return None;
+        };
+        let reported = (start.offset, member.partition.log().log_start());
+        let stream = Stream { request: self.window.next_request(), start, next: start, pace, reported };
+        member.stream = Some(stream);
+        let mut entry = member.entry(&stream, start.last_epoch);
+        if self.window.is_pipelined() {
+            pipelining::mark_start(&mut entry, pace == Pace::ReadAhead);
+        }
+        Some(entry)
+    }
+
+    /// Waits until a log has flushed records of this session. Cancelling it loses nothing.
+    pub async fn flushed(&mut self) {
+        let flushed = poll_fn(|task| {
+            let mut any = Poll::Pending;
+            while let Poll::Ready(Some((key, bytes))) = self.flushes.poll_next_unpin(task) {
+                self.window.flushed(bytes);
+                if self.members.get(&key).is_some_and(|member| member.stream.is_none()) {
+                    self.starting.push_back(key);
+                } else {
+                    self.due.insert(key);
+                }
+                any = Poll::Ready(());
+            }
+            any
+        });
+        // The partitions of one flush share a request.
+        tokio::task::unconstrained(flushed).await;
+    }
+
+    /// When a request may become due without any event.
+    pub fn retry_at(&self) -> Option<Instant> {
+        self.held.first().map(|(until, _)| *until).into_iter().chain(self.window.opens_at()).min()
+    }
+
+    /// The parts of the next response that belong to current streams. Their outcomes go to
+    /// [`applied`](Self::applied) before anything else is called.
+    pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<Part> {
+        let request = self.window.receive(now);
         self.session = response.session_id;
         let mut parts = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (TopicId::new(topic.topic_id), PartitionId::new(data.partition_index));
-                let Some(member) = self.members.get(&key) else { continue };
-                self.due.insert(key);
-                parts.push((member.clone(), data));
+                if let Some(Member { partition, epoch, stream: Some(stream), .. }) = self.members.get(&key)
+                    && stream.request <= request
+                {
+                    let Stream { start, next, .. } = *stream;
+                    parts.push(Part { partition: Arc::clone(partition), epoch: *epoch, start, next, data });
+                }
             }
         }
         parts
     }
+
+    /// Notes what became of the parts of a response.
+    pub fn applied(&mut self, outcomes: Vec<(Arc<Partition>, Outcome)>, now: Instant) {
+        for (partition, outcome) in outcomes {
+            let key = (partition.topic_id(), partition.id());
+            if let Outcome::Appended { bytes } = outcome {
+                let unflushed = self.await_flush(&partition, bytes);
+                self.window.appended(unflushed, now);
+            }
+            let Some(member) = self.members.get_mut(&key) else { continue };
+            let Some(stream) = &mut member.stream else { continue };
+            let pause = member.backoff.take().map_or(BACKOFF_MIN, |last| (last.pause * 2).min(BACKOFF_MAX));
+            match outcome {
+                Outcome::Empty => {}
+                Outcome::Appended { .. } if stream.pace == Pace::ReadAhead => {
+                    stream.next = partition.end_position();
+                }
+                Outcome::Appended { .. } | Outcome::Restart => member.stream = None,
+                Outcome::Failed => {
+                    (member.stream, member.backoff) = (None, Some(Backoff { until: now + pause, pause }));
+                }
+            }
+            if member.stream.is_some() {
+                self.due.insert(key);
+            } else {
+                self.left.push(key);
+                self.starting.push_back(key);
+            }
+        }
+    }
+
+    /// Makes a partition due when its log end is flushed. Returns how many of `bytes` count until then.
+    fn await_flush(&self, partition: &Partition, bytes: usize) -> usize {
+        let is_flushed = partition.reportable_end() >= partition.log().log_end();
+        let Some(flushed) = (!is_flushed).then(|| partition.flushed()).flatten() else { return 0 };
+        // A lazy flush may take long, and must not stop the other partitions.
+        let bytes = if partition.log().flushes_each_append() { bytes } else { 0 };
+        let key = (partition.topic_id(), partition.id());
+        // The result doesn't matter: what is reported is read from the log.
+        self.flushes.push(flushed.map(move |_| (key, bytes)).boxed());
+        bytes
+    }
 }
 
-fn add_partition(topics: &mut Vec<FetchTopic>, (topic, partition): Key, sent: FetchPosition) {
-    let requested = FetchPartition::default()
-        .with_partition(partition.raw())
-        .with_current_leader_epoch(sent.epoch.raw())
-        .with_fetch_offset(sent.offset.raw())
-        .with_last_fetched_epoch(sent.last_epoch.raw())
-        .with_log_start_offset(sent.start.raw())
-        .with_partition_max_bytes(sent.max_bytes);
-    match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
-        Some(last) => last.partitions.push(requested),
-        None => {
-            topics.push(FetchTopic::default().with_topic_id(topic.raw()).with_partitions(vec![requested]));
+impl Member {
+    /// The entry for a flushed end or log start that the leader doesn't know yet.
+    fn report(&mut self) -> Option<FetchPartition> {
+        let mut stream = self.stream?;
+        let (flushed, log_start) = (self.partition.reportable_end(), self.partition.log().log_start());
+        let reported = (flushed.min(stream.next.offset), log_start);
+        if std::mem::replace(&mut stream.reported, reported) == reported {
+            return None;
         }
+        let last_epoch = match reported.0 {
+            offset if offset == stream.next.offset => stream.next.last_epoch,
+            offset => self.partition.log().epoch_of(offset.plus(-1)).unwrap_or(LeaderEpoch::NONE),
+        };
+        // Checked last, because only a later leader can have replaced the records that were looked at.
+        if self.partition.leader().1 != self.epoch {
+            return None;
+        }
+        self.stream = Some(stream);
+        Some(self.entry(&stream, last_epoch))
+    }
+
+    fn entry(&self, stream: &Stream, last_epoch: LeaderEpoch) -> FetchPartition {
+        let (offset, log_start) = stream.reported;
+        FetchPartition::default()
+            .with_partition(self.partition.id().raw())
+            .with_current_leader_epoch(self.epoch.raw())
+            .with_fetch_offset(offset.raw())
+            .with_last_fetched_epoch(last_epoch.raw())
+            .with_log_start_offset(log_start.raw())
+            .with_partition_max_bytes(match stream.pace {
+                // A response may make up for what the last one left unused.
+                Pace::ReadAhead => 2 * RESPONSE_BYTES,
+                Pace::Once => PARTITION_BYTES,
+                Pace::Throttled => THROTTLED_BYTES,
+            })
+    }
+}
+
+fn add_partition(topics: &mut Vec<FetchTopic>, (topic, _): Key, entry: FetchPartition) {
+    match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
+        Some(last) => last.partitions.push(entry),
+        None => topics.push(FetchTopic::default().with_topic_id(topic.raw()).with_partitions(vec![entry])),
     }
 }
 

@@ -15,6 +15,7 @@
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
 //! | `follower`, `follower_session` | The replica fetchers and their fetch sessions |
+//! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
 //! | `follower_log` | A follower's appends and truncations |
 //! | `repair` | Repair of a corrupt replica |
 //! | `isr` | Writes ISR changes to the registry |
@@ -32,7 +33,9 @@ pub mod fencing;
 pub mod follower;
 mod follower_log;
 pub mod follower_session;
+mod follower_window;
 pub mod isr;
+pub mod pipelining;
 mod read;
 mod rejections;
 mod repair;

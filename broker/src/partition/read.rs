@@ -4,9 +4,11 @@ use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
 use loggos_registry::clock;
 
 use super::divergence::{self, Ends, FetchOffset, Verdict};
+use super::pipelining::Cursor;
 use super::replication::Fetched;
 use super::{Partition, check_epoch, code_of};
 use crate::log::{AbortedTransaction, Log, LogSlice};
@@ -48,6 +50,8 @@ pub struct ReadRequest {
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
+    /// Whether `offset` is where the last response to a follower ended, and not what it has flushed.
+    pub is_ahead: bool,
     /// A follower's log start offset.
     pub log_start: Offset,
     /// The size limit.
@@ -56,6 +60,28 @@ pub struct ReadRequest {
     pub at_least_one: bool,
     pub origin: FetchOrigin,
     pub read_committed: bool,
+}
+
+impl ReadRequest {
+    /// A follower's fetch offset as a read without records, which is validated and counted like any other.
+    pub fn report(origin: FetchOrigin, entry: &FetchPartition) -> Self {
+        Self {
+            offset: Offset::new(entry.fetch_offset),
+            last_epoch: LeaderEpoch::new(entry.last_fetched_epoch),
+            is_ahead: false,
+            log_start: Offset::new(entry.log_start_offset),
+            max_bytes: 0,
+            at_least_one: false,
+            origin,
+            read_committed: false,
+        }
+    }
+
+    /// The same read from where `cursor` is. It needs no epoch, as the records before that are ours.
+    pub fn at(self, cursor: Cursor) -> Self {
+        let ahead = |offset| Self { offset, last_epoch: LeaderEpoch::NONE, is_ahead: true, ..self };
+        cursor.position().map_or(self, ahead)
+    }
 }
 
 impl Ends for Log {
@@ -119,10 +145,12 @@ impl Partition {
                 let epoch = request.last_epoch.max(LeaderEpoch::new(0));
                 return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
             }
-            self.progress.change(|replication| {
-                replication.fetched(by, clock::moment());
-                replication.starts_at(by, request.log_start);
-            });
+            if !request.is_ahead {
+                self.progress.change(|replication| {
+                    replication.fetched(by, clock::moment());
+                    replication.starts_at(by, request.log_start);
+                });
+            }
         }
         self.log.note_fetch();
         let read = self.empty_read();

@@ -76,6 +76,9 @@ struct Follower {
     start: Offset,
     /// When it was last caught up.
     caught_up: Moment,
+    /// Our log end at an earlier fetch, and when that was. Under steady load no follower reaches the current
+    /// end, so reaching this one counts as caught up at that time.
+    goal: (Offset, Moment),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -314,6 +317,7 @@ impl Replication {
             flushed: by.end,
             start: Offset::ZERO,
             caught_up: self.led_since,
+            goal: (self.own_end, now),
         };
         let known = self.followers.entry(by.broker).or_insert(fresh);
         if known.broker_epoch > by.broker_epoch {
@@ -325,6 +329,9 @@ impl Replication {
         (known.flushed, self.fetched_at) = (by.end, now);
         if by.end >= self.own_end {
             known.caught_up = now;
+        }
+        if by.end >= known.goal.0 {
+            (known.caught_up, known.goal) = (known.caught_up.max(known.goal.1), (self.own_end, now));
         }
         self.advance_high_watermark();
     }

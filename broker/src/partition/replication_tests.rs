@@ -233,3 +233,17 @@ fn a_caught_up_follower_begins_to_lag_with_the_next_append() {
     assert_eq!(replica.isr_change(Moment::new(99_500), 500, broker_epochs), None);
     assert!(replica.isr_change(Moment::new(99_501), 500, broker_epochs).is_some());
 }
+
+#[test]
+fn under_steady_load_a_follower_stays_in_sync_without_ever_reaching_the_end() {
+    let mut replica = replica(0, 0);
+    replica.set_role(role(1, 0, &[1, 2, 3], 0), AT);
+    for step in 1..=20 {
+        let at = 1_000 + step * 100;
+        replica.appended(Offset::new(step * 10), Moment::new(at));
+        fetched(&mut replica, TWO, (step - 2).max(0) * 10, at);
+        fetched(&mut replica, THREE, step, at);
+    }
+    let change = replica.isr_change(Moment::new(3_000), 1_000, broker_epochs).expect("a change");
+    assert_eq!(change.isr, BTreeSet::from([ME, TWO]), "only the one that falls behind leaves");
+}

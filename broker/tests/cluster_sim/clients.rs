@@ -108,6 +108,7 @@ pub fn consume(
     let read_request = ReadRequest {
         offset: from,
         last_epoch: LeaderEpoch::NONE,
+        is_ahead: false,
         log_start: Offset::new(-1),
         max_bytes,
         at_least_one: true,

@@ -62,6 +62,8 @@ pub(crate) enum Bug {
     StaysWithSickDisk,
     TrustsCorruptLogs,
     ContinuesAcrossRemovals,
+    CountsSentRecords,
+    ReportsUnflushedRecords,
 }
 
 const BUGS: &[(Bug, Scenario)] = &[
@@ -79,6 +81,8 @@ const BUGS: &[(Bug, Scenario)] = &[
     (Bug::StaysWithSickDisk, Scenario::SickDisk),
     (Bug::TrustsCorruptLogs, Scenario::Corruption),
     (Bug::ContinuesAcrossRemovals, Scenario::Storm),
+    (Bug::CountsSentRecords, Scenario::Storm),
+    (Bug::ReportsUnflushedRecords, Scenario::Storm),
 ];
 
 fn variable(name: &str) -> Option<String> {

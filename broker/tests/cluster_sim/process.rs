@@ -127,9 +127,9 @@ impl World {
             BrokerEvent::Fetch { from, connection, request } => {
                 self.take_fetch(broker, (from, connection), *request)
             }
-            BrokerEvent::FetchTimeout { connection, turn } => self.end_fetch(broker, connection, turn),
-            BrokerEvent::Fetched { connection, response } => {
-                self.take_response(broker, connection, *response)
+            BrokerEvent::FetchTimeout { connection, turn } => self.serve(broker, connection, Some(turn)),
+            BrokerEvent::Fetched { connection, turn, response } => {
+                self.take_response(broker, (connection, turn), *response)
             }
         }
         self.run_due_work(broker);

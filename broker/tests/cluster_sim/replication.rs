@@ -1,13 +1,15 @@
-//! Fetch sessions between brokers: the production `FollowerSession` on one side, and `Partition::read` on the
-//! other.
+//! Fetch sessions between brokers: the production `FollowerSession` on one side, and the production cursors
+//! and `Partition::read` on the other. A connection keeps its messages in order, so a lost one stalls it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_broker::log::Log;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::follower_session::FollowerSession;
+use loggos_broker::partition::pipelining::{Cursor, Header, Pipeline, is_report};
 use loggos_broker::partition::{FetchOrigin, Partition, Read, ReadRequest, RepairResponse, follower};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
@@ -25,23 +27,67 @@ use crate::world::{Address, BrokerEvent, Event, World};
 const REQUEST_TIMEOUT_MS: i64 = 160;
 /// A leader keeps so many connections, so that late requests still find theirs.
 const CONNECTIONS_MAX: usize = 12;
+/// The share of connections on which one side is of a version without pipelining.
+const UNPIPELINED: f64 = 0.2;
+
+/// The receiving end of a connection, which puts messages back in the order of their session epochs.
+struct Inbox<T> {
+    next: i32,
+    early: BTreeMap<i32, T>,
+}
+
+impl<T> Inbox<T> {
+    const fn new() -> Self {
+        Self { next: 0, early: BTreeMap::new() }
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        self.early.remove(&self.next).inspect(|_| self.next += 1)
+    }
+}
 
 /// A follower's connection to one leader.
 pub struct Fetcher {
     connection: u64,
     session: FollowerSession,
     changes: Subscription,
-    /// When the request in flight was sent.
-    sent: Option<i64>,
+    responses: Inbox<FetchResponse>,
+    in_flight: usize,
+    /// Since when it waits for the next response.
+    waits_since: i64,
+    /// Whether it waits for a hung disk, until the connection times out.
+    is_stuck: bool,
 }
 
 /// A leader's side of that connection.
 pub struct FetchSession {
     from: Address,
-    broker_epoch: BrokerEpoch,
-    partitions: BTreeMap<i32, FetchPartition>,
-    /// The session epoch of the request that waits for records.
-    parked: Option<i32>,
+    requests: Inbox<FetchRequest>,
+    /// The requests without a response, each with its number if it is pipelined.
+    queue: VecDeque<(FetchRequest, Option<u64>)>,
+    /// Whether the first of them has been applied to the session, and waits for records.
+    is_parked: bool,
+    partitions: BTreeMap<i32, (FetchPartition, Cursor)>,
+    pipeline: Pipeline,
+}
+
+impl FetchSession {
+    fn origin(&self, request: &FetchRequest) -> FetchOrigin {
+        FetchOrigin::Follower(self.from.broker, BrokerEpoch::new(request.replica_state.replica_epoch))
+    }
+
+    /// Applies the first request, as the fetch handler's `update` does.
+    fn update(&mut self) {
+        let (request, _) = &self.queue[0];
+        for id in request.forgotten_topics_data.iter().flat_map(|topic| &topic.partitions) {
+            self.partitions.remove(id);
+        }
+        for entry in request.topics.iter().flat_map(|topic| &topic.partitions) {
+            let (requested, cursor) = self.partitions.entry(entry.partition).or_default();
+            cursor.update(entry);
+            *requested = entry.clone();
+        }
+    }
 }
 
 fn instant(now: i64) -> Instant {
@@ -65,7 +111,7 @@ pub fn read(
 }
 
 impl World {
-    /// As `follower::run`: sends the next request to each leader that has none in flight.
+    /// As `follower::run`: sends the requests that are due to each leader.
     pub fn fetch(&mut self, broker: BrokerId) {
         let (now, process) = (self.now, self.process(broker));
         let Some(view) = &process.view else { return };
@@ -73,29 +119,54 @@ impl World {
         let leaders: Vec<_> =
             leaders.filter_map(|leader| Some((leader, view.brokers.get(&leader)?.epoch))).collect();
         process.fetchers.retain(|leader, fetcher| {
-            leaders.contains(leader) && fetcher.sent.is_none_or(|sent| now - sent < REQUEST_TIMEOUT_MS)
+            let is_waiting = fetcher.in_flight > 0 || fetcher.is_stuck;
+            leaders.contains(leader) && (!is_waiting || now - fetcher.waits_since < REQUEST_TIMEOUT_MS)
         });
         for key @ (leader, _) in leaders {
-            let (connection, process) = (self.next_serial(), self.process(broker));
+            let (connection, is_pipelined) = (self.next_serial(), !self.rng.random_bool(UNPIPELINED));
+            let process = self.process(broker);
             let (table, from) = (&process.table, process.address);
-            let fetcher = process.fetchers.entry(key).or_insert_with(|| {
-                let session = FollowerSession::new(broker, leader);
-                Fetcher { connection, session, changes: table.subscribe(), sent: None }
+            let fetcher = process.fetchers.entry(key).or_insert_with(|| Fetcher {
+                connection,
+                session: FollowerSession::new(broker, leader, is_pipelined),
+                changes: table.subscribe(),
+                responses: Inbox::new(),
+                in_flight: 0,
+                waits_since: now,
+                is_stuck: false,
             });
-            if fetcher.sent.is_some() {
+            if fetcher.is_stuck {
                 continue;
             }
             fetcher.session.update_members(table, fetcher.changes.take());
-            if fetcher.session.is_empty() {
-                continue;
+            let requests: Vec<_> =
+                std::iter::from_fn(|| fetcher.session.request(instant(now), || true)).collect();
+            if fetcher.in_flight == 0 {
+                fetcher.waits_since = now;
             }
-            fetcher.sent = Some(now);
-            let (connection, request) =
-                (fetcher.connection, Box::new(fetcher.session.request(instant(now), || true)));
-            if let Some(to) =
-                self.running.get(&leader).filter(|_| !self.faults.broken_links.contains(&(broker, leader)))
-            {
-                self.send(Event::Broker(to.address, BrokerEvent::Fetch { from, connection, request }));
+            fetcher.in_flight += requests.len();
+            let connection = fetcher.connection;
+            for mut request in requests.into_iter().map(Box::new) {
+                self.falsify(broker, &mut request);
+                if let Some(to) = self
+                    .running
+                    .get(&leader)
+                    .filter(|_| !self.faults.broken_links.contains(&(broker, leader)))
+                {
+                    self.send(Event::Broker(to.address, BrokerEvent::Fetch { from, connection, request }));
+                }
+            }
+        }
+    }
+
+    fn falsify(&self, follower: BrokerId, request: &mut FetchRequest) {
+        if self.bug != Some(Bug::ReportsUnflushedRecords) {
+            return;
+        }
+        for entry in request.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            if let Some(partition) = self.running[&follower].partition(PartitionId::new(entry.partition)) {
+                entry.fetch_offset = partition.log().log_end().raw();
+                entry.last_fetched_epoch = partition.log().latest_epoch().unwrap_or(LeaderEpoch::NONE).raw();
             }
         }
     }
@@ -108,45 +179,64 @@ impl World {
     ) {
         let is_heard = self.bug != Some(Bug::IgnoresFollowersWithoutLease);
         let process = self.process(leader);
-        let (turn, broker_epoch) =
-            (request.session_epoch, BrokerEpoch::new(request.replica_state.replica_epoch));
-        if turn == 0 {
+        if request.session_epoch == 0 {
             if process.fetch_sessions.len() >= CONNECTIONS_MAX {
                 process.fetch_sessions.pop_first();
             }
-            process.fetch_sessions.insert(
-                connection,
-                FetchSession { from, broker_epoch, partitions: BTreeMap::new(), parked: None },
-            );
+            let session = FetchSession {
+                from,
+                requests: Inbox::new(),
+                queue: VecDeque::new(),
+                is_parked: false,
+                partitions: BTreeMap::new(),
+                pipeline: Pipeline::default(),
+            };
+            process.fetch_sessions.insert(connection, session);
         }
         let Some(session) = process.fetch_sessions.get_mut(&connection) else { return };
-        if is_heard {
-            process.table.fencing().follower_fetched(from.broker, clock::moment());
+        session.requests.early.insert(request.session_epoch, request);
+        while let Some(request) = session.requests.pop() {
+            // As `fetch_pipeline::arrive`.
+            let (header, fencing) = (Header::of(&request), process.table.fencing());
+            let number = header.map(|header| session.pipeline.arrive(header));
+            match header.map(|header| session.pipeline.followed_at(header)) {
+                None if is_heard => fencing.follower_fetched(from.broker, clock::moment()),
+                Some(Some(at)) if is_heard => fencing.follower_confirmed(from.broker, at),
+                _ => {}
+            }
+            let entries = request.topics.iter().flat_map(|topic| &topic.partitions);
+            for entry in entries.filter(|entry| header.is_some() && is_report(entry)) {
+                if let Some(partition) = process.table.get_by_id(TOPIC_ID, PartitionId::new(entry.partition))
+                {
+                    let report = ReadRequest::report(session.origin(&request), entry);
+                    let _ = partition.read(report, LeaderEpoch::new(entry.current_leader_epoch));
+                }
+            }
+            session.queue.push_back((request, number));
         }
-        for id in request.forgotten_topics_data.iter().flat_map(|topic| &topic.partitions) {
-            session.partitions.remove(id);
-        }
-        session.partitions.extend(
-            request.topics.into_iter().flat_map(|topic| topic.partitions).map(|one| (one.partition, one)),
-        );
-        (session.broker_epoch, session.parked) = (broker_epoch, Some(turn));
-        let address = process.address;
-        if !self.respond(leader, connection, false) {
-            self.after(
-                request.max_wait_ms.into(),
-                Event::Broker(address, BrokerEvent::FetchTimeout { connection, turn }),
-            );
-        }
+        self.serve(leader, connection, None);
     }
 
-    pub fn end_fetch(&mut self, leader: BrokerId, connection: u64, turn: i32) {
-        if self
-            .process(leader)
-            .fetch_sessions
-            .get(&connection)
-            .is_some_and(|session| session.parked == Some(turn))
-        {
-            self.respond(leader, connection, true);
+    /// Responds to a connection's requests in order, until one has to wait. `timed_out` is the session epoch of
+    /// one whose wait has ended.
+    pub fn serve(&mut self, leader: BrokerId, connection: u64, timed_out: Option<i32>) {
+        loop {
+            let process = self.process(leader);
+            let Some(session) = process.fetch_sessions.get_mut(&connection) else { return };
+            let Some((request, number)) = session.queue.front() else { return };
+            let (address, turn, wait) = (process.address, request.session_epoch, request.max_wait_ms);
+            let is_overtaken = number.is_some_and(|number| session.pipeline.is_overtaken(number));
+            let is_new = !std::mem::replace(&mut session.is_parked, true);
+            if is_new {
+                session.update();
+            }
+            if !self.respond(leader, connection, is_overtaken || wait == 0 || timed_out == Some(turn)) {
+                if is_new {
+                    let timeout = BrokerEvent::FetchTimeout { connection, turn };
+                    self.after(wait.into(), Event::Broker(address, timeout));
+                }
+                return;
+            }
         }
     }
 
@@ -165,6 +255,7 @@ impl World {
         let read_request = ReadRequest {
             offset,
             last_epoch: LeaderEpoch::NONE,
+            is_ahead: false,
             log_start: Offset::ZERO,
             max_bytes: 500,
             at_least_one: true,
@@ -180,106 +271,124 @@ impl World {
 
     /// Responds to the waiting requests after an append.
     pub fn wake_fetches(&mut self, leader: BrokerId) {
-        let sessions = self.process(leader).fetch_sessions.iter();
-        let parked: Vec<u64> =
-            sessions.filter(|(_, session)| session.parked.is_some()).map(|(id, _)| *id).collect();
-        for connection in parked {
-            self.respond(leader, connection, false);
-        }
+        let connections: Vec<u64> = self.process(leader).fetch_sessions.keys().copied().collect();
+        connections.into_iter().for_each(|connection| self.serve(leader, connection, None));
     }
 
-    /// Sends the response if it has news or `is_due`; returns whether it did.
+    /// Responds to the first request if there is news or it `is_due`; returns whether it did.
     fn respond(&mut self, leader: BrokerId, connection: u64, is_due: bool) -> bool {
-        let max_bytes = self.rng.random_range(100..3_000);
-        let process = &self.running[&leader];
-        let session = &process.fetch_sessions[&connection];
-        let parts = session.partitions.values().map(|request| {
-            let ignores_epoch = self.bug == Some(Bug::IgnoresDivergence);
-            let read_request = ReadRequest {
-                offset: Offset::new(request.fetch_offset),
-                last_epoch: if ignores_epoch {
-                    LeaderEpoch::NONE
-                } else {
-                    LeaderEpoch::new(request.last_fetched_epoch)
-                },
-                // The leader takes a log that starts at its end for an empty one.
-                log_start: Offset::new(if self.bug == Some(Bug::ContinuesAcrossRemovals) {
-                    request.fetch_offset
-                } else {
-                    request.log_start_offset
-                }),
-                max_bytes,
-                at_least_one: true,
-                origin: FetchOrigin::Follower(session.from.broker, session.broker_epoch),
-                read_committed: false,
-            };
-            partition_data(
-                process.partition(PartitionId::new(request.partition)).as_deref(),
-                request,
-                read_request,
-            )
+        let (max_bytes, bug) = (self.rng.random_range(100..3_000), self.bug);
+        let process = self.process(leader);
+        let session = process.fetch_sessions.get_mut(&connection).unwrap();
+        let (request, number) = &session.queue[0];
+        let (origin, turn, is_pipelined) = (session.origin(request), request.session_epoch, number.is_some());
+        let (allows_records, mut parts, mut is_ahead) = (request.max_bytes > 0, Vec::new(), false);
+        session.partitions.retain(|id, (requested, cursor)| {
+            if !allows_records {
+                return true;
+            }
+            let report = ReadRequest::report(origin, requested);
+            let read_request =
+                with_bug(bug, ReadRequest { max_bytes, at_least_one: true, ..report }.at(*cursor));
+            let partition = process.table.get_by_id(TOPIC_ID, PartitionId::new(*id));
+            let (data, end) = partition_data(partition.as_deref(), requested, read_request);
+            let stays = !is_pipelined || !has_records(&data) || cursor.advance(end);
+            is_ahead |= read_request.is_ahead && has_records(&data);
+            parts.push(data);
+            stays
         });
-        let parts: Vec<PartitionData> = parts.collect();
-        let has_records = |data: &PartitionData| data.records.as_ref().is_some_and(|bytes| !bytes.is_empty());
-        if !is_due
-            && !parts
-                .iter()
-                .any(|data| data.error_code != 0 || data.diverging_epoch.epoch >= 0 || has_records(data))
-        {
+        let is_news = |data: &PartitionData| {
+            data.error_code != 0 || data.diverging_epoch.epoch >= 0 || has_records(data)
+        };
+        if !is_due && allows_records && !parts.iter().any(is_news) {
             return false;
         }
         let to = session.from;
-        self.process(leader).fetch_sessions.get_mut(&connection).unwrap().parked = None;
+        session.queue.pop_front();
+        session.is_parked = false;
+        session.pipeline.respond(0, clock::moment());
+        if is_ahead {
+            self.count("read ahead");
+        }
         let topic = FetchableTopicResponse::default().with_topic_id(TOPIC_ID.raw()).with_partitions(parts);
         let response = Box::new(FetchResponse::default().with_responses(vec![topic]));
-        self.send(Event::Broker(to, BrokerEvent::Fetched { connection, response }));
+        self.send(Event::Broker(to, BrokerEvent::Fetched { connection, turn, response }));
         true
     }
 
-    pub fn take_response(&mut self, broker: BrokerId, connection: u64, response: FetchResponse) {
-        let (now, is_hung) = (self.now, self.is_hung(broker));
-        let mut fetchers = self.process(broker).fetchers.values_mut();
-        let Some(fetcher) = fetchers.find(|fetcher| fetcher.connection == connection) else { return };
-        let parts = fetcher.session.partitions_of(response);
-        if is_hung && !follower::is_small(&parts) {
-            // It would wait for the disk, and the connection would time out.
-            return;
-        }
-        let ends: Vec<_> = parts
-            .iter()
-            .map(|(member, _)| (member.partition.clone(), member.partition.log().log_end()))
-            .collect();
-        let (flushes, failed) = follower::take(parts);
-        fetcher.session.rest(&failed, instant(now));
-        fetcher.sent = None;
-        for (partition, end) in ends.into_iter().filter(|(partition, end)| partition.log().log_end() < *end) {
-            self.trace(format_args!("broker {broker} truncates {:?} from {end}", partition.log()));
-            self.count("truncated");
-            self.check_candidates();
-        }
-        if flushes.is_empty() {
+    pub fn take_response(
+        &mut self,
+        broker: BrokerId,
+        (connection, turn): (u64, i32),
+        response: FetchResponse,
+    ) {
+        let (now, is_hung, mut arrived) = (self.now, self.is_hung(broker), Some(response));
+        loop {
+            let mut fetchers = self.process(broker).fetchers.values_mut();
+            let Some(fetcher) = fetchers.find(|fetcher| fetcher.connection == connection) else { return };
+            fetcher.responses.early.extend(arrived.take().map(|response| (turn, response)));
+            let Some(response) = fetcher.responses.pop().filter(|_| !fetcher.is_stuck) else { return };
+            (fetcher.in_flight, fetcher.waits_since) = (fetcher.in_flight - 1, now);
+            let parts = fetcher.session.parts_of(response, instant(now));
+            if is_hung && !follower::is_small(&parts) {
+                fetcher.is_stuck = true;
+                return;
+            }
+            let ends = |log: &Log| (log.log_end(), log.flushed_end());
+            let before: Vec<_> =
+                parts.iter().map(|part| (part.partition.clone(), ends(part.partition.log()))).collect();
+            fetcher.session.applied(follower::take(parts), instant(now));
+            for (partition, (end, flushed)) in before {
+                if partition.log().log_end() < end {
+                    self.trace(format_args!("broker {broker} truncates {:?} from {end}", partition.log()));
+                    self.count("truncated");
+                    self.check_candidates();
+                } else if partition.log().log_end() > end && flushed < end {
+                    self.count("appended during a flush");
+                }
+            }
             self.fetch(broker);
         }
     }
 }
 
+fn with_bug(bug: Option<Bug>, request: ReadRequest) -> ReadRequest {
+    match bug {
+        Some(Bug::IgnoresDivergence) => ReadRequest { last_epoch: LeaderEpoch::NONE, ..request },
+        // The leader takes a log that starts at its end for an empty one.
+        Some(Bug::ContinuesAcrossRemovals) => ReadRequest { log_start: request.offset, ..request },
+        Some(Bug::CountsSentRecords) => ReadRequest { is_ahead: false, ..request },
+        _ => request,
+    }
+}
+
+fn has_records(data: &PartitionData) -> bool {
+    data.records.as_ref().is_some_and(|bytes| !bytes.is_empty())
+}
+
+/// A partition of a response, and the offset after its records.
 fn partition_data(
     partition: Option<&Partition>,
     request: &FetchPartition,
     read_request: ReadRequest,
-) -> PartitionData {
+) -> (PartitionData, Option<Offset>) {
     let mut data = PartitionData::default().with_partition_index(request.partition);
     let Some(partition) = partition else {
-        return data.with_error_code(ErrorCode::NOT_LEADER_OR_FOLLOWER.raw());
+        return (data.with_error_code(ErrorCode::NOT_LEADER_OR_FOLLOWER.raw()), None);
     };
     data.log_start_offset = partition.log().log_start().raw();
     match read(partition, read_request, LeaderEpoch::new(request.current_leader_epoch)) {
-        Ok((read, bytes)) => {
+        Ok((mut read, mut bytes)) => {
             if let Some((epoch, end)) = read.diverging {
                 (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch.raw(), end.raw());
             }
-            data.with_high_watermark(read.high_watermark.raw()).with_records(Some(bytes))
+            let end = read.slice.as_mut().and_then(|slice| {
+                partition.log().drop_partial_batch(slice);
+                bytes.truncate(slice.len());
+                partition.log().offset_after(slice)
+            });
+            (data.with_high_watermark(read.high_watermark.raw()).with_records(Some(bytes)), end)
         }
-        Err(code) => data.with_error_code(code.raw()),
+        Err(code) => (data.with_error_code(code.raw()), None),
     }
 }

@@ -31,6 +31,7 @@ pub const EXPECTED: &[&str] = &[
     "acknowledged",
     "acknowledged without a quorum",
     "aborted",
+    "appended during a flush",
     "compacted",
     "padded",
     "directory replaced",
@@ -41,6 +42,7 @@ pub const EXPECTED: &[&str] = &[
     "hung",
     "power cut",
     "read",
+    "read ahead",
     "reassigned",
     "recovered",
     "repaired",
@@ -74,7 +76,7 @@ pub enum BrokerEvent {
     Written(Box<Write>, Fate),
     Fetch { from: Address, connection: u64, request: Box<FetchRequest> },
     FetchTimeout { connection: u64, turn: i32 },
-    Fetched { connection: u64, response: Box<FetchResponse> },
+    Fetched { connection: u64, turn: i32, response: Box<FetchResponse> },
 }
 
 /// One process of a broker.

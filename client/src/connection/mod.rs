@@ -193,7 +193,8 @@ impl Connection {
         self.begin_at(request, self.agreed::<T>()?.min(max_version), timeout).await
     }
 
-    pub(crate) async fn begin_at<T: KafkaRequest>(
+    /// As [`begin`](Self::begin), in a specific version.
+    pub async fn begin_at<T: KafkaRequest>(
         &self,
         request: &T,
         version: i16,

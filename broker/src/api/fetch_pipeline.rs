@@ -1,0 +1,89 @@
+//! Serves a follower's pipelined fetches (docs/decisions/0044). Their responses go out in order, but their
+//! reports of flushes count on arrival, as producers wait for them.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_registry::clock;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::RequestContext;
+use super::fetch_read::FetchResult;
+use super::fetch_session::{CachedPartition, PartitionKey, Session};
+use crate::log::LogSlice;
+use crate::partition::pipelining::{Header, Pipeline, is_report};
+use crate::partition::{FetchOrigin, ReadRequest};
+use crate::security::Principal;
+
+/// The state that the pipelined fetches of one connection share.
+#[derive(Default)]
+pub(super) struct FetchPipeline {
+    state: Mutex<Pipeline>,
+    urgent: Notify,
+}
+
+/// The first phase of a fetch. Returns its number on the connection, if it is pipelined.
+pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: FetchOrigin) -> Option<u64> {
+    let FetchOrigin::Follower(follower, _) = origin else { return None };
+    let header = Header::of(body).filter(|_| context.connection.identity().principal == Principal::Server)?;
+    let number = context.connection.fetch_pipeline.arrive(context, follower, header);
+    for topic in &body.topics {
+        for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {
+            let (topic, id) = (TopicId::new(topic.topic_id), PartitionId::new(entry.partition));
+            if let Some(partition) = context.table.get_by_id(topic, id) {
+                // The follower learns of an error when the partition is read for a response.
+                let epoch = LeaderEpoch::new(entry.current_leader_epoch);
+                let _ = partition.read(ReadRequest::report(origin, entry), epoch);
+            }
+        }
+    }
+    Some(number)
+}
+
+impl FetchPipeline {
+    fn arrive(&self, context: &RequestContext, follower: BrokerId, header: Header) -> u64 {
+        let mut state = self.state.lock();
+        let number = state.arrive(header);
+        if let Some(at) = state.followed_at(header) {
+            context.table.fencing().follower_confirmed(follower, at);
+        }
+        if header.is_urgent {
+            self.urgent.notify_waiters();
+        }
+        number
+    }
+
+    /// The bytes of records for the next response.
+    pub(super) fn allowance(&self, max_bytes: usize) -> usize {
+        self.state.lock().allowance(max_bytes)
+    }
+
+    /// Completes when a later request is urgent; never for a request that isn't pipelined.
+    pub(super) async fn overtaken(&self, request: Option<u64>) {
+        let Some(request) = request else { return std::future::pending().await };
+        loop {
+            let notified = self.urgent.notified();
+            if self.state.lock().is_overtaken(request) {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Moves the session's cursors past the records of a response, which are whole batches.
+    pub(super) fn respond(&self, session: &mut Session, results: &BTreeMap<PartitionKey, FetchResult>) {
+        let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
+        self.state.lock().respond(slices.map(LogSlice::len).sum(), clock::moment());
+        for (key, (result, _)) in results {
+            if let Some(slice) = &result.records
+                && let Some(CachedPartition { partition: Some(partition), cursor, .. }) =
+                    session.partitions.get_mut(key)
+                && !cursor.advance(partition.log().offset_after(slice))
+            {
+                session.remove(key);
+            }
+        }
+    }
+}

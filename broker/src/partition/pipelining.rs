@@ -1,0 +1,200 @@
+//! Pipelined fetches between brokers: the tagged fields, and the leader's state (docs/decisions/0044). Pure.
+//!
+//! A follower keeps several requests in flight, and each response continues where the last one ended. The
+//! fetch offset of a partition is still the follower's flushed end, and only it counts as replicated.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
+use loggos_registry::lease::Moment;
+
+/// In a request: its [`Header`]. In a partition: that a [`Cursor`] starts at its fetch offset.
+const PIPELINING_TAG: i32 = 10_040;
+/// The most requests that a follower has in flight, which is below a connection's limit on both sides.
+pub(super) const IN_FLIGHT_MAX: usize = 48;
+
+/// What marks a request as pipelined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// How many responses the follower had received on this connection when it sent the request.
+    pub received: u64,
+    /// Whether the earlier requests are to stop waiting for records.
+    pub is_urgent: bool,
+}
+
+impl Header {
+    pub fn of(request: &FetchRequest) -> Option<Self> {
+        let (received, flags) = request.unknown_tagged_fields.get(&PIPELINING_TAG)?.split_first_chunk()?;
+        Some(Self { received: u64::from_be_bytes(*received), is_urgent: *flags.first()? != 0 })
+    }
+
+    pub(super) fn add_to(self, request: &mut FetchRequest) {
+        let value = [&self.received.to_be_bytes()[..], &[u8::from(self.is_urgent)]].concat();
+        request.unknown_tagged_fields.insert(PIPELINING_TAG, value.into());
+    }
+}
+
+/// Makes the leader start a cursor at this fetch offset. Without `reads_ahead` it sends records only once.
+pub(super) fn mark_start(partition: &mut FetchPartition, reads_ahead: bool) {
+    let value = Bytes::from_static(if reads_ahead { &[1] } else { &[0] });
+    partition.unknown_tagged_fields.insert(PIPELINING_TAG, value);
+}
+
+/// Whether a partition of a pipelined request only reports a flush.
+pub fn is_report(partition: &FetchPartition) -> bool {
+    !partition.unknown_tagged_fields.contains_key(&PIPELINING_TAG)
+}
+
+/// Where the leader continues a partition of a session.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cursor {
+    reads_ahead: bool,
+    /// The end of the records that were sent, while the fetch offset is below it.
+    next: Option<Offset>,
+}
+
+impl Cursor {
+    /// Applies the partition of a request, in the order of the requests.
+    pub fn update(&mut self, partition: &FetchPartition) {
+        match partition.unknown_tagged_fields.get(&PIPELINING_TAG) {
+            Some(value) => *self = Self { reads_ahead: value.first() == Some(&1), next: None },
+            None => self.next = self.next.filter(|next| next.raw() > partition.fetch_offset),
+        }
+    }
+
+    /// Where to read instead of at the fetch offset.
+    pub(super) const fn position(self) -> Option<Offset> {
+        self.next
+    }
+
+    /// Notes that records were sent up to `end`; if that is unknown, they are sent again. Returns whether the
+    /// partition stays in the session.
+    pub fn advance(&mut self, end: Option<Offset>) -> bool {
+        self.next = end.or(self.next);
+        self.reads_ahead
+    }
+}
+
+/// The leader's side of one connection's pipelined requests.
+#[derive(Debug, Default)]
+pub struct Pipeline {
+    arrived: u64,
+    /// The number of the last urgent request.
+    urgent: u64,
+    responded: u64,
+    /// When the last responses were sent.
+    response_times: VecDeque<Moment>,
+    /// The bytes that the requests have allowed, less those sent. An oversized batch makes it negative.
+    balance: i64,
+}
+
+impl Pipeline {
+    /// Notes the arrival of a request, and returns its number.
+    pub const fn arrive(&mut self, header: Header) -> u64 {
+        self.arrived += 1;
+        if header.is_urgent {
+            self.urgent = self.arrived;
+        }
+        self.arrived - 1
+    }
+
+    /// When the last response was sent that the follower had before a request. The request's arrival proves
+    /// nothing, as it may have waited out a pause.
+    pub fn followed_at(&self, header: Header) -> Option<Moment> {
+        let later = usize::try_from(self.responded.checked_sub(header.received)?).ok()?;
+        self.response_times.iter().rev().nth(later).copied()
+    }
+
+    /// Whether a later request is urgent.
+    pub const fn is_overtaken(&self, request: u64) -> bool {
+        request + 1 < self.urgent
+    }
+
+    /// The bytes for the response to a request with `max_bytes`. Responses have whole batches, so the next one
+    /// makes up for what one has too few or too many.
+    pub fn allowance(&mut self, max_bytes: usize) -> usize {
+        let max_bytes = i64::from(i32::try_from(max_bytes).unwrap_or(i32::MAX));
+        if max_bytes == 0 {
+            return 0;
+        }
+        self.balance = self.balance.min(max_bytes) + max_bytes;
+        usize::try_from(self.balance).unwrap_or(0)
+    }
+
+    /// Notes a response with so many bytes of records.
+    pub fn respond(&mut self, bytes: usize, now: Moment) {
+        self.balance = self.balance.saturating_sub_unsigned(bytes as u64);
+        self.responded += 1;
+        if self.response_times.len() > IN_FLIGHT_MAX {
+            self.response_times.pop_front();
+        }
+        self.response_times.push_back(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn header(received: u64, is_urgent: bool) -> Header {
+        Header { received, is_urgent }
+    }
+
+    #[test]
+    fn a_header_is_read_back_and_a_short_one_is_none() {
+        let mut request = FetchRequest::default();
+        assert_eq!(Header::of(&request), None);
+        header(7, true).add_to(&mut request);
+        assert_eq!(Header::of(&request), Some(header(7, true)));
+        request.unknown_tagged_fields.insert(PIPELINING_TAG, vec![0; 8].into());
+        assert_eq!(Header::of(&request), None);
+    }
+
+    #[test]
+    fn a_cursor_stays_ahead_of_reports_and_restarts_at_a_start() {
+        let at = |offset| FetchPartition::default().with_fetch_offset(offset);
+        let next = |cursor: Cursor| cursor.position().map(Offset::raw);
+        let (mut cursor, mut start) = (Cursor::default(), at(3));
+        assert!(!cursor.advance(None));
+        mark_start(&mut start, true);
+        cursor.update(&start);
+        assert!(cursor.advance(Some(Offset::new(9))));
+        cursor.update(&at(8));
+        assert_eq!(next(cursor), Some(9));
+        cursor.update(&at(9));
+        assert_eq!(next(cursor), None);
+        cursor.advance(Some(Offset::new(12)));
+        cursor.update(&start);
+        assert_eq!(next(cursor), None);
+    }
+
+    #[test]
+    fn an_urgent_request_overtakes_only_the_earlier_ones() {
+        let mut pipeline = Pipeline::default();
+        let requests = [false, true, false].map(|is_urgent| pipeline.arrive(header(0, is_urgent)));
+        assert_eq!(requests.map(|request| pipeline.is_overtaken(request)), [true, false, false]);
+    }
+
+    #[test]
+    fn a_request_confirms_only_the_response_that_came_before_it() {
+        let mut pipeline = Pipeline::default();
+        [10, 20, 5_000].into_iter().for_each(|at| pipeline.respond(0, Moment::new(at)));
+        let followed = [0, 2, 3, 4].map(|received| pipeline.followed_at(header(received, false)));
+        assert_eq!(followed, [None, Some(20), Some(5_000), None].map(|at| at.map(Moment::new)));
+    }
+
+    #[test]
+    fn later_responses_make_up_for_an_oversized_batch() {
+        let mut pipeline = Pipeline::default();
+        let mut respond = |(max_bytes, bytes)| {
+            let allowance = pipeline.allowance(max_bytes);
+            pipeline.respond(bytes, Moment::new(0));
+            allowance
+        };
+        let requests = [(10, 35), (10, 0), (0, 0), (10, 0), (10, 0), (10, 0), (10, 0), (10, 0)];
+        assert_eq!(requests.map(&mut respond), [10, 0, 0, 0, 5, 15, 20, 20]);
+    }
+}
