@@ -56,6 +56,11 @@ impl BreakEven {
         backlog >= self.bytes.load(Ordering::Relaxed)
     }
 
+    /// In bytes; 0 if the size is fixed, and the disk is not measured.
+    pub(super) fn bandwidth_delay_product(&self) -> usize {
+        if self.history.is_some() { self.bytes.load(Ordering::Relaxed) } else { 0 }
+    }
+
     /// Measures the disk under `dir`, if that is due. Waits for the disk.
     pub(super) fn refresh(&self, disk: &dyn Disk, dir: &Path) {
         let Some(mut history) = self.history.as_ref().map(Mutex::lock) else { return };

@@ -22,6 +22,8 @@ loggos_metrics::declare! {
 
 /// Batches go to the journal in pieces of about this size, well below its smallest file.
 const PIECE_BYTES: usize = 256 << 10;
+/// What a connection may have in flight on a disk without latency.
+const CONNECTION_BYTES_MIN: usize = 8 << 20;
 
 /// Whether appends go through the journal (`loggos.journal`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +61,12 @@ pub(super) struct Commit {
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
+    /// The most bytes of requests that a connection may have in flight. A disk with a longer latency needs more.
+    #[inline]
+    pub fn connection_bytes_max(&self) -> usize {
+        CONNECTION_BYTES_MIN + 2 * self.0.break_even.bandwidth_delay_product()
+    }
+
     /// Returns when the directory takes more appends.
     pub async fn wait(&self) {
         self.0.syncs.wait_for_capacity().await;

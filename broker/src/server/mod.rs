@@ -9,6 +9,7 @@
 //! | `pipeline` | requests begun in order, responses sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
+//! | `window` | the requests in flight on a connection, and their bounds |
 //! | `receive` | frames off the socket |
 //! | `open_connections` | closing all of them from another thread |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
@@ -25,6 +26,7 @@ mod pipeline;
 mod receive;
 mod request_metrics;
 mod send;
+mod window;
 
 pub(crate) use descriptors::Descriptors;
 pub(crate) use listener::Listeners;

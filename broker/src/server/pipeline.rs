@@ -15,20 +15,17 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::sleep;
 
 use super::gate::{Gate, Verdict};
 use super::receive::Received;
 use super::send::send;
+use super::window::Window;
 use super::{diagnosis, request_metrics};
 use crate::api::{self, Connection, Context, Outcome, Progress};
 use crate::log::LogSlice;
 use crate::rejection_log::{Kind, Reason};
 
-/// The most in-flight requests per connection.
-const IN_FLIGHT_MAX: usize = 64;
-/// The most KiB of in-flight requests per connection. A larger request runs alone.
-const IN_FLIGHT_KIB_MAX: u32 = 8 << 10;
 /// Small responses that are ready together share a send, up to about this size.
 const JOINED_BYTES: usize = 16 << 10;
 /// How long a rejected client has to close first. kafka-python drops a response that comes with the close.
@@ -36,8 +33,6 @@ const LINGER: Duration = Duration::from_millis(500);
 
 struct InFlight {
     progress: Progress,
-    /// Its share of the connection's memory, held until the response is sent.
-    held: Option<OwnedSemaphorePermit>,
     /// Its API key, size and arrival time; `None` if it couldn't be decoded.
     stats: Option<(ApiKey, usize, Instant)>,
 }
@@ -63,21 +58,16 @@ pub(super) async fn run(
     context: &Arc<Context>,
     connection: &Arc<Connection>,
 ) -> Result<(), End> {
-    let (in_flight, queue) = mpsc::channel::<InFlight>(IN_FLIGHT_MAX);
-    let reader = Reader {
-        gate,
-        context,
-        connection,
-        in_flight,
-        memory: Arc::new(Semaphore::new(IN_FLIGHT_KIB_MAX as usize)),
-    };
-    let mut writing = std::pin::pin!(write(stream, queue));
+    let window = &Window::new();
+    let reader = Reader { gate, context, connection, window };
+    let mut writing = std::pin::pin!(write(stream, window));
     // The end of the requests lets the remaining responses go out, but a failed send ends both halves.
     tokio::select! {
-        // `next_in_flight` relies on this order.
+        // The window relies on this order.
         biased;
         reason = reader.read(stream) => {
             connection.hang_up();
+            window.close();
             reason.and(writing.await)?;
             let _ = tokio::time::timeout(LINGER, Received::default().fill(stream, 0)).await;
             Ok(())
@@ -91,8 +81,7 @@ struct Reader<'a, 'client> {
     gate: &'a mut Gate<'client>,
     context: &'a Arc<Context>,
     connection: &'a Arc<Connection>,
-    in_flight: mpsc::Sender<InFlight>,
-    memory: Arc<Semaphore>,
+    window: &'a Window<InFlight>,
 }
 
 impl Reader<'_, '_> {
@@ -103,6 +92,8 @@ impl Reader<'_, '_> {
         drop(configs);
         let mut received = Received::default();
         let mut is_new = true;
+        // One timer serves all requests, because setting one takes a lock that all threads share.
+        let mut timer = std::pin::pin!(sleep(idle));
         loop {
             if is_new && received.bytes().len() >= PREFIX_LEN {
                 if let Some(reason) = diagnosis::foreign(received.bytes()) {
@@ -129,14 +120,18 @@ impl Reader<'_, '_> {
             }
             let missing = decoder.missing(received.bytes()).map_err(no_frame)?;
             self.gate.reserve(received.bytes().len() + missing).await;
-            match tokio::time::timeout(idle, received.fill(stream, missing)).await {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => return Ok(()),
-                Ok(Err(error)) => return Err(error.into()),
-                Err(_) if self.in_flight.capacity() == IN_FLIGHT_MAX => {
+            let waiting_since = Instant::now();
+            loop {
+                tokio::select! {
+                    biased;
+                    is_open = received.fill(stream, missing) => if is_open? { break } else { return Ok(()) },
+                    () = &mut timer => {}
+                }
+                let left = idle.checked_sub(waiting_since.elapsed());
+                if left.is_none() && self.window.is_idle() {
                     return Err(End::Quiet("idle for too long".to_owned()));
                 }
-                Err(_) => {}
+                timer.set(sleep(left.unwrap_or(idle)));
             }
         }
     }
@@ -162,18 +157,15 @@ impl Reader<'_, '_> {
             }
         }
         // A client that sends faster than the disk writes waits here, which bounds its memory.
-        let kib = u32::try_from(frame.len() >> 10).unwrap_or(u32::MAX).min(IN_FLIGHT_KIB_MAX);
-        let Ok(held) = Arc::clone(&self.memory).acquire_many_owned(kib).await else { return Ok(false) };
+        let slot = self.window.reserve(frame.len(), self.context.backpressure.connection_bytes_max()).await;
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
-        // The queue slot comes first, so that no request begins whose response can't be sent.
-        let Ok(slot) = self.in_flight.reserve().await else { return Ok(false) };
         if request.header.key() == ApiKey::Produce {
             self.context.backpressure.wait().await;
         }
         let stats = Some((request.header.key(), bytes, Instant::now()));
         let progress = api::begin(self.context, self.connection, request).await;
-        slot.send(InFlight { progress, held: Some(held), stats });
+        self.window.push(InFlight { progress, stats }, slot);
         Ok(true)
     }
 
@@ -192,7 +184,8 @@ impl Reader<'_, '_> {
         let stays_open = !matches!(verdict, Verdict::Close(_));
         let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else { return stays_open };
         let progress = Progress::Complete(Outcome::Reply(vec![Part::Bytes(bytes)]));
-        self.in_flight.send(InFlight { progress, held: None, stats: None }).await.is_ok() && stays_open
+        self.window.push(InFlight { progress, stats: None }, self.window.reserve(0, 0).await);
+        stays_open
     }
 }
 
@@ -210,9 +203,9 @@ fn served(request: Request) -> Result<Request, WireError> {
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
 }
 
-async fn write(stream: &Stream, mut queue: mpsc::Receiver<InFlight>) -> Result<(), End> {
+async fn write(stream: &Stream, window: &Window<InFlight>) -> Result<(), End> {
     let mut output = Output { stream, parts: Vec::new(), bytes: 0 };
-    while let Some(InFlight { progress, held, stats }) = output.wait_for(next_in_flight(&mut queue)).await? {
+    while let Some((InFlight { progress, stats }, slot)) = output.wait_for(window.next()).await? {
         let outcome = match progress {
             Progress::Complete(outcome) => outcome,
             Progress::Pending(pending) => output.wait_for(pending).await?,
@@ -234,18 +227,9 @@ async fn write(stream: &Stream, mut queue: mpsc::Receiver<InFlight>) -> Result<(
         if let Some((key, bytes, at)) = stats {
             request_metrics::record(key, (bytes, sent), at.elapsed());
         }
-        drop(held);
+        window.release(slot);
     }
     Ok(output.flush().await?)
-}
-
-/// Receives without a waker: the only sender is in the same task, and is polled first. A task that wakes
-/// itself is queued again, which also wakes a second thread.
-fn next_in_flight(queue: &mut mpsc::Receiver<InFlight>) -> impl Future<Output = Option<InFlight>> {
-    std::future::poll_fn(|_| match queue.try_recv() {
-        Err(mpsc::error::TryRecvError::Empty) => Poll::Pending,
-        received => Poll::Ready(received.ok()),
-    })
 }
 
 /// Buffered responses, which are sent as soon as no further one is ready.

@@ -1,0 +1,109 @@
+//! The bounded queue between a connection's reader and its writer. Both are in one task, which polls the reader
+//! first, so the writer needs no waker: a task that wakes itself is queued again, and wakes a second thread.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+
+use parking_lot::Mutex;
+
+/// The most in-flight requests per connection.
+const REQUESTS_MAX: usize = 64;
+
+pub(super) struct Window<T>(Mutex<State<T>>);
+
+struct State<T> {
+    queue: VecDeque<(T, Slot)>,
+    /// The slots that are taken, and their KiB.
+    requests: usize,
+    kib: usize,
+    /// The reader, if it waits for a slot.
+    reader: Option<Waker>,
+    is_closed: bool,
+}
+
+/// A request's share of the window, until [`Window::release`].
+#[must_use]
+pub(super) struct Slot {
+    kib: usize,
+}
+
+impl<T> Window<T> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(State {
+            queue: VecDeque::new(),
+            requests: 0,
+            kib: 0,
+            reader: None,
+            is_closed: false,
+        }))
+    }
+
+    /// Waits until a request of `bytes` fits into `bytes_max`. A larger one runs alone, except for requests below
+    /// a KiB, such as a waiting fetch.
+    pub(super) fn reserve(&self, bytes: usize, bytes_max: usize) -> impl Future<Output = Slot> {
+        let kib = bytes >> 10;
+        poll_fn(move |task| {
+            let mut state = self.0.lock();
+            let fits = kib == 0 || state.kib == 0 || state.kib + kib <= bytes_max >> 10;
+            if state.requests == REQUESTS_MAX || !fits {
+                state.reader = Some(task.waker().clone());
+                return Poll::Pending;
+            }
+            (state.requests, state.kib) = (state.requests + 1, state.kib + kib);
+            Poll::Ready(Slot { kib })
+        })
+    }
+
+    pub(super) fn push(&self, request: T, slot: Slot) {
+        self.0.lock().queue.push_back((request, slot));
+    }
+
+    /// The oldest request; `None` once the window is closed and has no more.
+    pub(super) fn next(&self) -> impl Future<Output = Option<(T, Slot)>> {
+        poll_fn(|_| {
+            let mut state = self.0.lock();
+            match state.queue.pop_front() {
+                None if !state.is_closed => Poll::Pending,
+                next => Poll::Ready(next),
+            }
+        })
+    }
+
+    pub(super) fn release(&self, slot: Slot) {
+        let mut state = self.0.lock();
+        (state.requests, state.kib) = (state.requests - 1, state.kib - slot.kib);
+        if let Some(reader) = state.reader.take() {
+            reader.wake();
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.0.lock().requests == 0
+    }
+
+    pub(super) fn close(&self) {
+        self.0.lock().is_closed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_bounded_by_bytes_and_by_count() {
+        let window = Window::<()>::new();
+        let reserve = |kib: usize| window.reserve(kib << 10, 8 << 10).now_or_never();
+        let (fetch, large) = (reserve(0).expect("empty"), reserve(20).expect("beside a small one"));
+        assert!(reserve(1).is_none());
+        window.release(large);
+        let first = reserve(5).expect("fits");
+        assert!(reserve(4).is_none() && reserve(20).is_none());
+        [first, fetch].into_iter().for_each(|slot| window.release(slot));
+        assert!(window.is_idle());
+        assert_eq!(std::iter::from_fn(|| reserve(0)).count(), REQUESTS_MAX);
+    }
+}
