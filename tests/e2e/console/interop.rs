@@ -30,6 +30,8 @@ fn interop_console_in_chromium() {
     }
     let (_server, api) = start(&[]);
     records::search_orders(&api);
+    records::search_decoded_records(&api);
+    records::mark_transactions(&api);
     api.topic("billing", 2, 310);
     api.topic(&"x".repeat(249), 1, 1);
     ["audit", "..", "a/b#c?<i>@%"].iter().for_each(|group| api.commit(group, "orders", 10));
@@ -81,6 +83,7 @@ fn apache_kafka_is_shown_by_the_standalone_console() {
     eventually("Kafka serves", || loggos(&["topic", "list", "--bootstrap", &bootstrap]).status.success());
     let (_console, api) = standalone(bootstrap);
     records::search_orders(&api);
+    records::mark_transactions(&api);
     stuck_groups::skip_a_poison_record(&api, || {
         for page in [
             "",

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 
 use loggos_harness::{DEADLINE, eventually};
-use rdkafka::producer::{BaseRecord, Producer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::{Api, column, fill, start};
@@ -24,6 +24,8 @@ pub fn search_orders(api: &Api) {
         ("text=zo%C3%8B-1234", json!([1234])),
         ("where=$.id=12345678901234561001", json!([1001])),
         ("since=@1100&until=@1102&from=oldest", json!([1100, 1101, 1102])),
+        ("where=id>=12345678901234561598%20or%20who=Zo%C3%AB-1000", json!([1599, 1598, 1000])),
+        ("offset=@1101&limit=2", json!([1101, 1100])),
         ("since=15m", json!([])),
     ] {
         assert_eq!(
@@ -53,13 +55,140 @@ pub fn search_orders(api: &Api) {
     assert_eq!(api.get("topics/orders/records/1/5")["offset"], 5);
 }
 
+/// Escaped JSON under integer keys, as Python and Java write them.
+pub fn search_decoded_records(api: &Api) {
+    api.topic("cities", 1, 0);
+    let producer = api.producer(&[]);
+    let records = [
+        (&4711_i32.to_be_bytes()[..], r#"{"city": "K\u00f6ln", "zip": "01234"}"#),
+        (&(-5_i64).to_be_bytes()[..], r#"{"city": "\ud83d\ude00\/<b>", "zip": "1234"}"#),
+    ];
+    records
+        .iter()
+        .for_each(|(key, value)| producer.send(BaseRecord::to("cities").key(*key).payload(*value)).unwrap());
+    producer.flush(DEADLINE).unwrap();
+    for (query, keys) in [
+        ("text=k%C3%B6ln", json!(["4711"])),
+        ("text=%F0%9F%98%80/", json!(["-5"])),
+        ("key=4711", json!(["4711"])),
+        ("key=-5", json!(["-5"])),
+        ("where=zip=%221234%22", json!(["-5"])),
+        ("where=zip=%221234%22+and+city=K%C3%B6ln", json!([])),
+    ] {
+        assert_eq!(
+            column(&api.get(&format!("topics/cities/records?{query}"))["records"], "key_integer"),
+            keys,
+            "{query}"
+        );
+    }
+    let listed = api.get("topics/cities/records?columns=city,$.absent&key=4711");
+    assert_eq!(listed["records"][0]["columns"], json!({ "city": "Köln", "$.absent": null }));
+    let page = api.text("/ui/topics/cities/records?columns=city");
+    assert!(page.contains(">4711<") && page.contains("<code>😀/&lt;b&gt;</code>") && !page.contains("<b>\""));
+    let line = api.text("/api/topics/cities/records?format=ndjson&key=-5");
+    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], json!({ "hex": "fffffffffffffffb" }));
+}
+
+/// Transactions that have ended before and after an open one, and a plain record.
+pub fn mark_transactions(api: &Api) {
+    api.topic("pay", 1, 0);
+    let [till, slow, plain] = [&[("transactional.id", "till")][..], &[("transactional.id", "slow")], &[]]
+        .map(|settings| api.producer(settings));
+    let send = |producer: &BaseProducer, value: &str| {
+        producer.send(BaseRecord::<(), _>::to("pay").payload(value)).unwrap();
+        producer.flush(DEADLINE).unwrap();
+    };
+    let transact = |value: &str, commits: bool| {
+        till.begin_transaction().unwrap();
+        send(&till, value);
+        if commits { till.commit_transaction(DEADLINE) } else { till.abort_transaction(DEADLINE) }.unwrap();
+    };
+    [&till, &slow].iter().for_each(|producer| producer.init_transactions(DEADLINE).unwrap());
+    transact("a", true);
+    transact("b", false);
+    api.wait("topics/pay/records", |page| page["progress"]["total"] == 4);
+    slow.begin_transaction().unwrap();
+    send(&slow, "c");
+    transact("d", false);
+    transact("e", true);
+    send(&plain, "f");
+    let list = api.wait("topics/pay/records?from=oldest", |page| page["progress"]["total"] == 10);
+    assert_eq!(
+        column(&list["records"], "transaction"),
+        json!([null, "aborted", "open", "aborted", null, null])
+    );
+    // A record's page fetches one batch, so that no marker comes with it.
+    for record in list["records"].as_array().unwrap() {
+        assert_eq!(
+            api.get(&format!("topics/pay/records/0/{}", record["offset"]))["transaction"],
+            record["transaction"]
+        );
+    }
+    assert_eq!(api.text("/ui/topics/pay/records").matches(">aborted<").count(), 2);
+    assert!(api.text("/ui/topics/pay/records/0/4").contains(">open transaction<"));
+    for (format, lines) in [("jsonl", 3), ("ndjson", 3), ("csv", 4)] {
+        let export = |more| api.text(&format!("/api/topics/pay/records?format={format}{more}"));
+        assert_eq!(export("").lines().count(), lines);
+        assert_eq!(export("&committed=false").matches("\"aborted\"").count(), 2);
+    }
+
+    let steps = |params| api.post("topics/pay/resend?dry_run", params)["steps"].to_string();
+    assert!(steps(json!({ "to": "copy" })).contains("Leaves out 2 aborted records and 1 record of an open"));
+    assert!(steps(json!({ "to": "copy", "committed": false })).contains("Includes 2 aborted records"));
+    api.expect_status(409, "topics/pay/resend", json!({ "to": "copy", "offset": 2, "limit": 1 }));
+    api.post("topics/pay/resend", json!({ "to": "copy" }));
+    assert_eq!(
+        column(&api.get("topics/copy/records?from=oldest")["records"], "value"),
+        json!(["a", "e", "f"])
+    );
+
+    let tail = ureq::get(format!("{}/api/topics/pay/records?format=tail", api.url)).call().unwrap();
+    send(&slow, "g");
+    let mut lines = BufReader::new(tail.into_body().into_reader()).lines().take(100).map(Result::unwrap);
+    assert!(lines.find(|line| line.starts_with("data: ")).unwrap().contains(r#""transaction":"open""#));
+}
+
+#[test]
+fn aborted_and_open_records_are_marked_and_not_copied() {
+    let (_server, api) = start(&[]);
+    mark_transactions(&api);
+}
+
+#[test]
+fn a_resend_copies_only_the_records_of_its_preview() {
+    let (_server, api) = start(&[]);
+    api.topic("busy", 1, 3);
+    api.topic("copy", 1, 0);
+    let plan = api.post("topics/busy/resend?dry_run", json!({ "to": "copy", "limit": 2 }))["plan"].clone();
+    let (_, page) = api.request("/ui/topics/busy/resend", Some(json!({ "to": "copy", "limit": 2 })));
+    assert!(page.contains("Send 2 records") && page.contains(r#"name="after" value="0.3""#), "{page}");
+    fill(&api.producer(&[]), "busy", 3..4);
+    api.expect_status(409, "topics/busy/resend", json!({ "to": "copy", "limit": 2, "plan": plan }));
+    api.post("topics/busy/resend", json!({ "to": "copy", "limit": 2, "plan": plan, "after": "0.3" }));
+    assert_eq!(column(&api.get("topics/copy/records")["records"], "value"), json!(["value-2", "value-1"]));
+}
+
 #[test]
 fn records_are_found_by_each_condition_and_paged_without_gaps() {
     let (_server, api) = start(&[]);
     search_orders(&api);
-    for bad in
-        ["kye=1", "where=a%20b", "since=soon", "offset=-1", "from=middle", "after=x", "format=xml", "key=%FF"]
-    {
+    search_decoded_records(&api);
+    for bad in [
+        "kye=1",
+        "where=a%20b",
+        "since=soon",
+        "offset=-1",
+        "from=middle",
+        "after=x",
+        "format=xml",
+        "key=%FF",
+        "where=a=1%20or%202",
+        "text=a&text=b",
+        "columns=a[*]",
+        "since=1h&until=2h",
+        "since=@1700000000",
+        "offset=1790000000000",
+    ] {
         assert_eq!(api.request(&format!("/api/topics/orders/records?{bad}"), None).0, 400, "{bad}");
     }
     for absent in [
@@ -71,7 +200,7 @@ fn records_are_found_by_each_condition_and_paged_without_gaps() {
     ] {
         assert_eq!(api.request(&format!("/api/topics/{absent}"), None).0, 404, "{absent}");
     }
-    assert_eq!(api.get("topics")["total"], 1);
+    assert_eq!(api.get("topics")["total"], 2);
 }
 
 #[test]

@@ -59,6 +59,7 @@ function flaws() {
 async function everyPage(page) {
   const broker = `brokers/${(await api("brokers")).brokers[0].broker}`;
   const paths = ["now", "topics", "topics/orders", `topics/${"x".repeat(249)}`, "topics/orders/records", "topics/orders/configs",
+    "topics/cities/records?columns=city,zip", "topics/pay/records", "topics/pay/records/0/2",
     "topics/made/records", "topics/made/records/0/0", "groups", "groups/billing", "brokers", broker, "cell", "cell/tree?path=/controller", "clients"];
   for (const path of paths) {
     assert.equal((await page.goto(`${base}ui/${path}`)).status(), 200, path);
@@ -90,6 +91,9 @@ async function withoutScripts(page) {
   await submit(page, "Create a topic", { name: "made" });
   await page.getByRole("link", { name: "Records" }).click();
   await submit(page, "Send a record", { value: `\n${HOSTILE}\n`, headers: "trace: 1\ntrace: 2" });
+  assert(await page.locator("#records pre").isHidden());
+  await page.locator("#records summary").click();
+  assert.match(await page.locator("#records .unfolded").innerText(), /trace: 2[^]*"amount": 12345678901234567890,\n/);
   await page.locator("#records a").click();
   assert.match(await page.locator("pre").first().innerText(), /"amount": 12345678901234567890,\n.*<script>/);
   await submit(page, "Edit and send", {});
@@ -140,7 +144,7 @@ async function liveParts(page) {
   await page.getByText("Live tail").click();
   await page.getByText("Stop the tail").waitFor();
   await api("topics/made/records", { key: "fresh", value: HOSTILE });
-  await page.locator("#records tr", { hasText: "fresh" }).getByText(HOSTILE).waitFor();
+  await page.locator("#records .record", { hasText: "fresh" }).getByText(HOSTILE).waitFor();
 
   await page.locator("#theme").click();
   await page.goto(`${base}ui/topics`);
