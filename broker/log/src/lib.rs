@@ -84,7 +84,7 @@ pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,
     ProducerState, Producers, SequenceError, Verdict,
 };
-pub use reader::LogSlice;
+pub use reader::{LogSlice, ReadAhead};
 pub use repair::Supply;
 pub use scrub::Scrubbed;
 pub use times::TimedOffset;

@@ -1,8 +1,8 @@
 //! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
 //! the writer, except briefly at the tail's lock.
 //!
-//! Bytes from before this start, and those that have left the page cache, are checked at their next read:
-//! corrupt data is reported and never sent.
+//! Bytes from before this start, those written by direct I/O, and those that have left the page cache are
+//! checked at their next read: corrupt data is reported and never sent.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,6 +21,8 @@ use crate::{Log, LogError};
 
 /// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
 const TAIL_BATCHES: usize = 128;
+/// With batches of this size, sending a partial one costs more than the lookup that avoids it.
+const LARGE_BATCH_BYTES: u64 = 64 << 10;
 
 /// The positions of the last batches.
 #[derive(Debug, Default)]
@@ -99,6 +101,25 @@ pub struct LogSlice {
     /// Whether its first batch has offsets without a record.
     starts_sparse: bool,
     avoids_empty_pairs: bool,
+    /// The bytes of its first batch.
+    first_len: u64,
+}
+
+/// The bytes after a slice, which its consumer will fetch next.
+#[derive(Debug)]
+pub struct ReadAhead(LogSlice);
+
+impl ReadAhead {
+    /// Brings them into the page cache and checks them. Waits for the disk. The fetch that reaches an error
+    /// reports it.
+    pub fn run(self) {
+        let LogSlice { segment, log, position, len, .. } = self.0;
+        let Some(log) = log.upgrade() else { return };
+        let from = segment.unchecked.lock().first_from(position).unwrap_or(position);
+        if let Ok(Some(last)) = segment.find_ending_at(from, log.config().index_interval_bytes) {
+            let _ = log.scrub(last.header.next_offset(), len);
+        }
+    }
 }
 
 impl Records for LogSlice {
@@ -163,12 +184,46 @@ impl LogSlice {
         {
             return false;
         }
-        if segment.is_synced_at(self.position) && self.file.is_cached(self.position, 1) == Some(false) {
+        // The lookup may just have read the first page, so the last one counts too.
+        let probed = if segment.is_synced_at(end.saturating_sub(1)) { self.len as u64 } else { 1 };
+        if segment.is_synced_at(self.position) && self.file.is_cached(self.position, probed) == Some(false) {
             // Readahead is about to cache the following bytes, which come from the disk as well.
             segment.unchecked.lock().invalidate(self.position, segment.len().max(end));
             return false;
         }
         true
+    }
+
+    /// Shortens a slice that has more after it to what is worth sending now: what is checked already, and no
+    /// part of a large batch. Returns whether it [is checked](LogSlice::is_checked).
+    pub fn trim(&mut self) -> bool {
+        let lengths = self.first_len..self.len as u64;
+        let unchecked = self.has_more.then(|| self.segment.unchecked.lock().first_from(self.position));
+        let checked = unchecked.flatten().map(|end| end - self.position).filter(|len| lengths.contains(len));
+        self.len = checked.map_or(self.len, |len| len as usize);
+        if !self.is_checked() {
+            return false;
+        }
+        if checked.is_none()
+            && self.first_len >= LARGE_BATCH_BYTES
+            && let Some(log) = self.log.upgrade()
+        {
+            log.drop_partial_batch(self);
+        }
+        // A read-ahead may have found one since the slice was made.
+        self.end_before_empty_pair();
+        true
+    }
+
+    /// The `bytes` after this slice, if they exist and may have to come from the disk.
+    pub fn read_ahead(&self, bytes: usize) -> Option<ReadAhead> {
+        if !self.has_more {
+            return None;
+        }
+        let position = self.position + self.len as u64;
+        let in_segment = self.segment.len().saturating_sub(position).min(bytes as u64) as usize;
+        let next = Self { position, len: in_segment, ..self.clone() };
+        (in_segment == 0 || !next.is_checked()).then(|| ReadAhead(Self { len: bytes, ..next }))
     }
 
     /// Reads the bytes, with zeros for what the disk can't read, which then fails its checksum.
@@ -333,6 +388,7 @@ impl Log {
             has_more,
             starts_sparse,
             avoids_empty_pairs: false,
+            first_len,
         }))
     }
 

@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::LocalEndpoint;
 use super::early_batches::EarlyBatches;
+use super::fetch_backlog::Backlog;
 use super::fetch_pipeline::FetchPipeline;
 use super::fetch_session::FetchSessions;
 use super::request_order::RequestOrder;
@@ -27,6 +29,7 @@ pub struct Connection {
     pub(super) early_batches: Mutex<EarlyBatches>,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) fetch_pipeline: FetchPipeline,
+    pub(super) backlog: Backlog,
 }
 
 impl Drop for Connection {
@@ -36,7 +39,7 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    pub fn new(peer: SocketAddr, local: LocalEndpoint) -> Self {
+    pub fn new(peer: SocketAddr, local: LocalEndpoint, round_trip: Option<Duration>) -> Self {
         Self {
             peer,
             local,
@@ -48,6 +51,7 @@ impl Connection {
             early_batches: Mutex::default(),
             fetch_sessions: FetchSessions::default(),
             fetch_pipeline: FetchPipeline::default(),
+            backlog: Backlog::new(round_trip),
         }
     }
 

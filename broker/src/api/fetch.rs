@@ -133,39 +133,52 @@ async fn handle(
     // A closing consumer names no partition. So does a flushing follower, which needs the wait.
     let is_empty = session.partitions.is_empty() && !session.is_follower;
     let files = context.table.dir().open_files_limit().div_ceil(OPEN_FILES_SHARE);
+    let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
+    let min_bytes = if is_empty || allowance.is_none() {
+        0
+    } else {
+        usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1))
+    };
+    let has_quota = throttle.limit(QuotaType::Fetch).is_some();
+    // A quota paces its client already.
+    let is_paced = matches!(origin, FetchOrigin::Consumer | FetchOrigin::RackConsumer) && !has_quota;
+    let enough_bytes = match pipelined {
+        Some(_) => max_bytes,
+        None if is_paced => connection.backlog.begin(&mut session, max_bytes, arrived, wait).await,
+        None => usize::MAX,
+    };
     let limits = Limits {
         max_slices: if session.is_follower { files.min(FOLLOWER_SLICES_MAX) } else { files },
         max_bytes,
-        min_bytes: if is_empty || allowance.is_none() {
-            0
-        } else {
-            usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1))
-        },
+        min_bytes,
+        enough_bytes: enough_bytes.max(min_bytes),
         origin,
         read_committed: body.isolation_level == READ_COMMITTED,
         rack,
         sends_high_watermark: session.is_follower && context.has_rack(),
-        is_pipelined: pipelined.is_some(),
         is_full,
         avoids_empty_pairs: header.version <= KAFKA_GO && !session.is_follower,
         is_over_quota: allowance.is_none(),
         access: access.clone(),
     };
-    let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
-    let mut results = if limits.is_pipelined && max_bytes == 0 {
+    let mut results = if pipelined.is_some() && max_bytes == 0 {
         BTreeMap::new()
     } else {
         collect(context, &mut session, &limits, (arrived + wait, pipeline.overtaken(pipelined))).await
     };
-    if let Err(outcome) = verify_slices(context, &session, &limits, &mut results).await {
+    if let Err(outcome) = verify_slices(context, &session, &limits, &connection.backlog, &mut results).await {
         return outcome;
     }
-    if throttle.limit(QuotaType::Fetch).is_some() || limits.is_pipelined {
+    if has_quota || pipelined.is_some() {
         let bytes = keep_whole_batches(&session, &mut results);
         throttle.charge(QuotaType::Fetch, bytes as f64);
     }
     count_traffic(&session, &results);
-    if limits.is_pipelined {
+    if is_paced {
+        let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
+        connection.backlog.finish(&mut session, slices.map(LogSlice::len).sum());
+    }
+    if pipelined.is_some() {
         pipeline.respond(&mut session, &results);
     }
     let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));

@@ -10,6 +10,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
 use tokio::time::Instant;
 
+use super::fetch_backlog::Backlog;
 use super::fetch_session::{CachedPartition, FetchPartition, PartitionKey, Session};
 use super::{Context, Outcome, leader_hints};
 use crate::log::LogSlice;
@@ -25,14 +26,14 @@ pub(super) struct Limits {
     pub max_slices: usize,
     pub max_bytes: usize,
     pub min_bytes: usize,
+    /// With so many bytes, the response takes no further partition.
+    pub enough_bytes: usize,
     pub origin: FetchOrigin,
     pub read_committed: bool,
     /// The consumer's rack, for fetching from the nearest replica (KIP-392).
     pub rack: Option<String>,
     /// Whether a new high watermark ends a follower's wait, because its own consumers wait for that.
     pub sends_high_watermark: bool,
-    /// Whether responses are small and many, so that partitions take turns at their bytes.
-    pub is_pipelined: bool,
     /// Whether the response has every partition, or only those that changed.
     pub is_full: bool,
     pub avoids_empty_pairs: bool,
@@ -51,7 +52,7 @@ struct Size {
 impl Limits {
     /// Whether another partition with records fits into a response. Those that don't come first in the next.
     const fn has_slot(&self, bytes: usize, slices: usize) -> bool {
-        slices < self.max_slices && !(self.is_pipelined && bytes >= self.max_bytes)
+        slices < self.max_slices && bytes < self.enough_bytes
     }
 }
 
@@ -175,6 +176,9 @@ fn read_due(
         }
         *bytes += len;
         *slices += usize::from(result.records.is_some());
+        if has_slot && *bytes >= limits.enough_bytes {
+            session.filled_by = Some(key.clone());
+        }
         if !has_slot {
             session.defer(&key);
         } else if len > 0 || budget.0 == 0 {
@@ -293,34 +297,58 @@ fn may_read(
     }
 }
 
-/// Verifies unchecked slices, on a blocking thread.
+/// Verifies unchecked slices. A consumer's are also trimmed, and what follows them is read ahead.
 pub(super) async fn verify_slices(
     context: &Context,
     session: &Session,
     limits: &Limits,
+    backlog: &Backlog,
     results: &mut BTreeMap<PartitionKey, FetchResult>,
 ) -> Result<(), Outcome> {
+    let is_consumer = matches!(limits.origin, FetchOrigin::Consumer | FetchOrigin::RackConsumer);
+    let is_ready = |(result, _): &mut FetchResult| {
+        let is_checked = |slice: &mut LogSlice| if is_consumer { slice.trim() } else { slice.is_checked() };
+        result.error.is_none() && result.records.as_mut().is_none_or(is_checked)
+    };
+    let mut reads = Vec::new();
+    for (key, result) in results {
+        let untrimmed = result.0.records.as_ref().map_or(0, LogSlice::len);
+        if !is_ready(result)
+            && let Some(cached) = session.partitions.get(key)
+        {
+            // One of them may be checking this slice.
+            backlog.read_aheads_done().await;
+            if !is_ready(result) {
+                verify_slice(context, cached, limits, result).await?;
+            }
+        }
+        let slice = result.0.records.as_ref().filter(|_| is_consumer);
+        reads.extend(slice.and_then(|slice| slice.read_ahead(untrimmed)));
+    }
+    backlog.read_ahead(reads);
+    Ok(())
+}
+
+/// Verifies a slice, or tries again after an error, on a blocking thread.
+async fn verify_slice(
+    context: &Context,
+    cached: &CachedPartition,
+    limits: &Limits,
+    (result, transactions): &mut FetchResult,
+) -> Result<(), Outcome> {
     let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
-    for (key, (result, transactions)) in results {
-        if result.error.is_none() && result.records.as_ref().is_none_or(LogSlice::is_checked) {
-            continue;
-        }
-        let Some(cached @ CachedPartition { partition: Some(partition), .. }) = session.partitions.get(key)
-        else {
-            continue;
-        };
-        if !result.error.is_none() && partition.log().needs_survey() {
-            // The batch may be intact, after corruption that its lookup could not pass.
-            let log = Arc::clone(partition.log());
-            let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
-            (*result, *transactions) = read(context, cached, (1, true), limits);
-        }
-        let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { continue };
-        let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
-        match checked.await.map_err(interrupted)? {
-            Ok(slice) => result.records = Some(slice),
-            Err(code) => result.error = code,
-        }
+    let Some(partition) = &cached.partition else { return Ok(()) };
+    if !result.error.is_none() && partition.log().needs_survey() {
+        // The batch may be intact, after corruption that its lookup could not pass.
+        let log = Arc::clone(partition.log());
+        let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
+        (*result, *transactions) = read(context, cached, (1, true), limits);
+    }
+    let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };
+    let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
+    match checked.await.map_err(interrupted)? {
+        Ok(slice) => result.records = Some(slice),
+        Err(code) => result.error = code,
     }
     Ok(())
 }

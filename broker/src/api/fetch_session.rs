@@ -73,6 +73,8 @@ pub(super) struct Session {
     deferred: VecDeque<PartitionKey>,
     /// Where the next round of reads starts. It wraps around.
     round_start: Bound<PartitionKey>,
+    /// The partition whose records made the current response large enough.
+    pub filled_by: Option<PartitionKey>,
     /// Partitions without a local replica.
     absent: BTreeSet<PartitionKey>,
     pub watch: Arc<FetchWatch>,
@@ -94,6 +96,7 @@ impl Session {
             due: BTreeSet::new(),
             deferred: VecDeque::new(),
             round_start: Bound::Unbounded,
+            filled_by: None,
             absent: BTreeSet::new(),
             watch: Arc::default(),
             is_follower: false,

@@ -41,6 +41,8 @@ mod elect_leaders;
 mod end_txn;
 mod error_log;
 mod fetch;
+mod fetch_backlog;
+mod fetch_pacing;
 mod fetch_pipeline;
 mod fetch_read;
 mod fetch_session;

@@ -18,6 +18,7 @@ use super::gate::{Client, Gate};
 use super::limits::Slot;
 use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
+use super::round_trip;
 use crate::api::{Connection, Context, LocalEndpoint};
 use crate::authentication::{Authenticator, Grant};
 use crate::rejection_log::{self, Kind, Reason};
@@ -46,10 +47,11 @@ impl Port {
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let local = LocalEndpoint { address: tcp.local_addr().ok(), listener: self.index };
+        let round_trip = round_trip::of(&tcp);
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);
         let stream = registered.stream.as_ref();
-        let (context, connection) = (&self.context, &Arc::new(Connection::new(address, local)));
+        let (context, connection) = (&self.context, &Arc::new(Connection::new(address, local, round_trip)));
         let client = Client {
             context,
             listener: &self.authenticator,

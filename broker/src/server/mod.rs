@@ -11,6 +11,7 @@
 //! | `request_metrics` | how many requests there were, how large, how long |
 //! | `window` | the requests in flight on a connection, and their bounds |
 //! | `receive` | frames off the socket |
+//! | `round_trip` | how far away a client is |
 //! | `open_connections` | closing all of them from another thread |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
 
@@ -25,6 +26,7 @@ mod open_connections;
 mod pipeline;
 mod receive;
 mod request_metrics;
+mod round_trip;
 mod send;
 mod window;
 

@@ -57,10 +57,10 @@ pub(super) struct Segment {
     pub erased_before: AtomicI64,
 }
 
-/// Which of the bytes from before this start were checked.
+/// Which of the bytes that come from the disk were checked.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unchecked {
-    /// Bytes from here on were written by this process.
+    /// Bytes from here on were written by this process, through the page cache.
     pub end: u64,
     /// Ranges before `end` that were checked, disjoint and ascending.
     pub checked: Vec<(u64, u64)>,
@@ -71,6 +71,12 @@ impl Unchecked {
     pub(super) fn covers(&self, from: u64, to: u64) -> bool {
         let to = to.min(self.end);
         from >= to || self.checked.iter().any(|(start, end)| *start <= from && to <= *end)
+    }
+
+    /// The first unchecked position from `from` on.
+    pub(super) fn first_from(&self, from: u64) -> Option<u64> {
+        let checked = self.checked.iter().find(|(start, end)| (*start..*end).contains(&from));
+        Some(checked.map_or(from, |(_, end)| *end)).filter(|first| *first < self.end)
     }
 
     /// Marks `from..to` as unchecked.
@@ -205,6 +211,8 @@ impl Segment {
         }
         if piece.is_direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
+            // Readers will get it from the disk, though its first and last page are cached.
+            self.unchecked.lock().end = position + len;
         } else if let Err(error) = self.file.after_direct_write(&file, || {
             file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
         }) {

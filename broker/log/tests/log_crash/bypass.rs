@@ -149,6 +149,38 @@ fn the_journal_takes_over_from_a_sync_that_finds_the_disk_full() {
 }
 
 #[test]
+fn a_direct_write_is_checked_before_it_is_sent() {
+    let world = World::new();
+    assert!(world.produce(0, LARGE));
+    let file = world.disk.open(Path::new(SEGMENT), OpenMode::default()).expect("opens");
+    file.write_all_at(&[std::io::IoSlice::new(b"corrupt")], 200).expect("written");
+    let slice = world.log.read(Offset::ZERO, world.log.log_end(), (usize::MAX, true));
+    let mut slice = slice.expect("read").expect("a slice");
+    assert!(!slice.trim() && matches!(slice.check(), Err(LogError::Corrupt { .. })));
+}
+
+#[test]
+fn a_read_ahead_checks_the_next_slice() {
+    let world = World::new();
+    assert!((0..6).all(|batch| world.produce(batch * LARGE, LARGE)));
+    let read = |batch: u64, bytes| {
+        let slice = world.log.read(Offset::new((batch * LARGE) as i64), world.log.log_end(), (bytes, true));
+        slice.expect("read").expect("a slice")
+    };
+    let bytes = read(0, 1).len() * 3 / 2;
+    let mut slice = read(0, bytes);
+    assert!(!slice.trim());
+    slice.check().expect("intact");
+    for batch in 1..6 {
+        slice.read_ahead(bytes).expect("it is unchecked").run();
+        slice = read(batch, bytes);
+        assert!(slice.trim(), "batch {batch}");
+        assert_eq!(slice.len(), read(batch, 1).len(), "batch {batch} is whole and alone");
+    }
+    assert!(slice.read_ahead(bytes).is_none());
+}
+
+#[test]
 fn a_failed_sync_acknowledges_nothing_and_takes_the_directory_offline() {
     let world = World::new();
     world.log.note_fetch();

@@ -1,0 +1,92 @@
+//! Serves a consumer that is behind: paces its responses, rotates its partitions, and reads ahead
+//! (docs/decisions/0043).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::fetch_pacing::Pacer;
+use super::fetch_session::{PartitionKey, Session};
+use crate::log::ReadAhead;
+
+loggos_metrics::declare! {
+    PACED_FETCHES: Counter(Count) = "loggos_broker_paced_fetches_total",
+        "Fetches that were delayed because their consumer had overfilled its queue and paused";
+}
+
+/// A request costs time for each partition in it, so a response may have at least this much for each.
+const PARTITION_BYTES_MIN: usize = 4 << 10;
+/// The most read-aheads of a connection at once.
+const READ_AHEADS: u32 = 2;
+
+/// The state of one connection.
+pub(super) struct Backlog {
+    pacer: Mutex<Pacer>,
+    /// The partition that filled the last response. Without a session, nothing else remembers it.
+    filled_by: Mutex<Option<PartitionKey>>,
+    read_aheads: Arc<Semaphore>,
+}
+
+impl Backlog {
+    pub(super) fn new(round_trip: Option<Duration>) -> Self {
+        Self {
+            pacer: Mutex::new(Pacer::new(round_trip)),
+            filled_by: Mutex::default(),
+            read_aheads: Arc::new(Semaphore::new(READ_AHEADS as usize)),
+        }
+    }
+
+    /// Waits until the response is due, at most for `wait`. Returns the size at which it takes no further
+    /// partition.
+    pub(super) async fn begin(
+        &self,
+        session: &mut Session,
+        max_bytes: usize,
+        arrived: Instant,
+        wait: Duration,
+    ) -> usize {
+        let requested_bytes = || {
+            let limits = session.partitions.values().map(|cached| cached.requested.max_bytes);
+            limits.fold(0, usize::saturating_add).min(max_bytes)
+        };
+        let due = self.pacer.lock().on_request(arrived.into_std(), requested_bytes);
+        if let Some(due) = due.filter(|_| !wait.is_zero()) {
+            PACED_FETCHES.increment(1);
+            tokio::time::sleep_until(Instant::from_std(due).min(arrived + wait)).await;
+        }
+        if let Some(last) = self.filled_by.lock().take() {
+            session.served_first(last);
+        }
+        self.pacer.lock().enough_bytes().max(session.due.len() * PARTITION_BYTES_MIN)
+    }
+
+    /// Notes a response with so many bytes of records.
+    pub(super) fn finish(&self, session: &mut Session, bytes: usize) {
+        let filled_by = session.filled_by.take();
+        match filled_by {
+            Some(_) => self.pacer.lock().on_backlog(Instant::now().into_std(), bytes),
+            None => self.pacer.lock().on_caught_up(),
+        }
+        *self.filled_by.lock() = filled_by;
+    }
+
+    /// Reads on a blocking thread while the consumer is busy with its response, unless the disk is behind.
+    pub(super) fn read_ahead(&self, reads: Vec<ReadAhead>) {
+        if !reads.is_empty()
+            && let Ok(permit) = Arc::clone(&self.read_aheads).try_acquire_owned()
+        {
+            tokio::task::spawn_blocking(move || {
+                reads.into_iter().for_each(ReadAhead::run);
+                drop(permit);
+            });
+        }
+    }
+
+    /// Waits for the running read-aheads.
+    pub(super) async fn read_aheads_done(&self) {
+        drop(self.read_aheads.acquire_many(READ_AHEADS).await);
+    }
+}
