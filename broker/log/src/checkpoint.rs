@@ -17,7 +17,10 @@ use crate::integrity::Integrity;
 use crate::producers::{FileId, InlineProducer};
 
 pub(super) const FILE: &str = "checkpoint";
+pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
 const VERSION: u32 = 1;
+/// The file is written in pieces of about this size, so that it needs little memory.
+const PIECE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
@@ -114,21 +117,37 @@ mod hex_lsn {
 }
 
 impl Checkpoint {
-    pub(super) fn new(lsn: Lsn, mut logs: Vec<LogRecord>) -> Self {
-        for log in logs.iter_mut().filter(|log| log.since <= lsn) {
-            log.since = Lsn::default();
-        }
-        Self { version: VERSION, lsn, logs }
-    }
-
-    /// Writes it so that a crash leaves either this one or the one before.
-    pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let mut text = serde_json::to_vec(self)?;
-        text.push(b'\n');
-        let crc = format!("{:08x}\n", crc32fast::hash(&text));
-        let temporary = dir.join("checkpoint.new");
+    /// Writes one so that a crash leaves either this one or the one before.
+    pub(super) fn write<'a>(
+        disk: &dyn Disk,
+        dir: &Path,
+        lsn: Lsn,
+        logs: impl IntoIterator<Item = &'a LogRecord>,
+    ) -> io::Result<()> {
+        let temporary = dir.join(TEMPORARY_FILE);
         let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], 0)?;
+        let (mut crc, mut position) = (crc32fast::Hasher::new(), 0);
+        let mut text = serde_json::to_vec(&Self { version: VERSION, lsn, logs: Vec::new() })?;
+        let end = text.split_off(text.len() - "]}".len());
+        for (at, log) in logs.into_iter().enumerate() {
+            text.extend((at > 0).then_some(b','));
+            if log.since <= lsn && !is_unset(&log.since) {
+                serde_json::to_writer(&mut text, &LogRecord { since: Lsn::default(), ..log.clone() })?;
+            } else {
+                serde_json::to_writer(&mut text, log)?;
+            }
+            if text.len() >= PIECE_BYTES {
+                crc.update(&text);
+                file.write_all_at(&[IoSlice::new(&text)], position)?;
+                position += text.len() as u64;
+                text.clear();
+            }
+        }
+        text.extend(end);
+        text.push(b'\n');
+        crc.update(&text);
+        let crc = format!("{:08x}\n", crc.finalize());
+        file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], position)?;
         file.sync_data()?;
         disk.rename(&temporary, &dir.join(FILE))?;
         disk.sync_dir(dir)

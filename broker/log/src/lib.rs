@@ -15,12 +15,12 @@
 //! | `reader` | reads, which return slices of files |
 //! | `times` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
-//! | `open_files` | the segments' files, of which a bounded number is open |
+//! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
 //! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
 //! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
-//! | `recovery`, `restore` | recovery of the directory, and of one log |
+//! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
 //! | `import` | a log directory out of Kafka's partition directories |
 //!
 //! Synchronous: no tokio, no socket.
@@ -35,12 +35,14 @@ mod entry;
 mod epochs;
 mod erasure;
 mod error;
+mod file_system_sync;
 mod flush;
 pub mod import;
 mod index;
 mod integrity;
 mod journal_erasure;
 mod open_files;
+mod parallel;
 mod policy;
 mod producer_files;
 mod producers;

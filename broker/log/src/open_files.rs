@@ -1,11 +1,11 @@
 //! The files of segments, of which a bounded number is open at once: ten thousand partitions need a
 //! descriptor each only while they are written or read, and fewer where the system's limit is low.
 //!
-//! The least recently used file is closed first, with a second chance for one used since the last sweep. A
-//! file with unsynced bytes is synced before it is closed, because the kernel may drop the writeback error of
-//! a file that no process has open; if that sync fails, no later one is trusted (rule 12 of
-//! docs/decisions/0006). So a closed file is synced, and is never opened again for a sync: retention may have
-//! removed it.
+//! The least recently used file is closed first, with a second chance for one used since the last sweep. The
+//! kernel may drop the writeback error of a file that no process has open (rule 12 of docs/decisions/0006).
+//! So a file with unsynced bytes is left to a sync of the file system, which still reports that error; where
+//! there is none, it is synced before it is closed. A closed file is never opened again for a sync: retention
+//! may have removed it.
 //!
 //! A file with a second name, such as a segment that Kafka still has, is opened for reading only. A write
 //! first replaces it by a copy (docs/decisions/0036).
@@ -20,6 +20,8 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descript
 use loggos_storage::write_behind::WriteBehind;
 use parking_lot::Mutex;
 
+use crate::file_system_sync::FileSystemSync;
+
 /// The extension of a shared file's copy, until it replaces that.
 pub(super) const COPY_EXTENSION: &str = "copy";
 const COPY_BYTES: u64 = 1 << 20;
@@ -29,6 +31,7 @@ pub type RunBlocking = fn(&mut dyn FnMut());
 
 pub(super) struct OpenFiles {
     disk: Arc<dyn Disk>,
+    pub file_system: Option<FileSystemSync>,
     limit: AtomicUsize,
     /// In eviction order; some may have been closed or removed meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
@@ -43,8 +46,10 @@ pub(super) struct SegmentFile {
     /// Open, or to be opened at the next use.
     slot: Mutex<Option<Arc<WriteBehind>>>,
     /// Held during a sync. The kernel reports an error to only one of two concurrent syncs, and a truncation
-    /// makes the length that a sync has noted wrong.
-    syncing: Mutex<()>,
+    /// makes the length that a sync has noted wrong. It counts truncations and overwrites.
+    syncing: Mutex<u64>,
+    /// The sync of the file system that has to succeed, because the file was closed with unsynced bytes.
+    awaited_sync: AtomicU64,
     used: AtomicBool,
     /// Whether the open file is read-only, because it has a second name or another owner.
     is_shared: AtomicBool,
@@ -60,10 +65,18 @@ pub(super) struct SegmentFile {
     lost: AtomicBool,
 }
 
+/// What a file held before a sync of the file system began.
+#[derive(Clone, Copy)]
+pub(super) struct Unsynced {
+    len: u64,
+    rewrites: u64,
+}
+
 impl OpenFiles {
     /// Keeps at most `limit` files open, except for those in use.
-    pub(super) fn new(disk: Arc<dyn Disk>, limit: usize) -> Arc<Self> {
+    pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, limit: usize) -> Arc<Self> {
         Arc::new(Self {
+            file_system: disk.file_system(dir).map(FileSystemSync::new),
             disk,
             limit: limit.max(1).into(),
             queue: Mutex::default(),
@@ -145,7 +158,8 @@ impl SegmentFile {
             files,
             path,
             slot: Mutex::new(None),
-            syncing: Mutex::new(()),
+            syncing: Mutex::new(0),
+            awaited_sync: AtomicU64::new(0),
             used: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),
             len: AtomicU64::new(len),
@@ -270,7 +284,25 @@ impl SegmentFile {
         let Some(file) = slot else { return true };
         // The slot is free during the sync, so that no reader or writer waits for it.
         let is_idle = || Arc::strong_count(&file) == 2;
-        if !is_idle() || (self.is_unsynced() && self.files.blocking(|| self.sync_by(&file)).is_err()) {
+        if !is_idle() {
+            return false;
+        }
+        if let Some(file_system) = &self.files.file_system
+            && self.is_unsynced()
+            && !file.has_queued()
+            && file_system.covers(&self.path)
+        {
+            let (Some(_syncing), Some(mut slot)) = (self.syncing.try_lock(), self.slot.try_lock()) else {
+                return false;
+            };
+            let is_closed = is_idle() && !file.has_queued() && self.check().is_ok();
+            if is_closed {
+                self.awaited_sync.store(file_system.next(), Ordering::Release);
+                *slot = None;
+            }
+            return is_closed;
+        }
+        if self.is_unsynced() && self.files.blocking(|| self.sync()).is_err() {
             return false;
         }
         let Some(mut slot) = self.slot.try_lock() else { return false };
@@ -302,6 +334,8 @@ impl SegmentFile {
 
     /// These bytes were written again, or by a replay, and no sync has covered them.
     pub(super) fn written_again(&self, from: u64, end: u64) {
+        let mut rewrites = self.syncing.lock();
+        *rewrites += 1;
         self.len.fetch_max(end, Ordering::AcqRel);
         self.synced.fetch_min(from, Ordering::AcqRel);
         self.rewritten.store(true, Ordering::Release);
@@ -309,7 +343,8 @@ impl SegmentFile {
 
     pub(super) fn truncate(self: &Arc<Self>, len: u64) -> io::Result<()> {
         let file = self.open_unshared(len)?;
-        let _syncing = self.syncing.lock();
+        let mut rewrites = self.syncing.lock();
+        *rewrites += 1;
         self.len.store(len, Ordering::Release);
         file.set_len(len)?;
         // A shorter file is a change to be synced like any other, even an empty one.
@@ -334,27 +369,63 @@ impl SegmentFile {
 
     /// Makes all that is in it now durable.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.if_unsynced().map_or(Ok(()), |file| self.sync_by(&file))
-    }
-
-    fn if_unsynced(&self) -> Option<Arc<WriteBehind>> {
-        let slot = self.slot.lock();
-        let is_unsynced = self.is_unsynced();
-        assert!(slot.is_some() || !is_unsynced, "{} was closed without a sync", self.path.display());
-        slot.clone().filter(|_| is_unsynced)
-    }
-
-    fn sync_by(&self, file: &WriteBehind) -> io::Result<()> {
+        if !self.is_unsynced() {
+            return Ok(());
+        }
+        // It isn't closed while this is held.
         let _syncing = self.syncing.lock();
         self.check()?;
         let len = self.len();
+        self.sync_while_closed()?;
         if !self.rewritten.swap(false, Ordering::AcqRel) && self.synced.load(Ordering::Acquire) >= len {
             return Ok(());
         }
-        file.drain_direct().and_then(|()| file.sync_data()).inspect_err(|error| self.invalidate(error))?;
+        if let Some(file) = self.if_open() {
+            file.drain_direct()
+                .and_then(|()| file.sync_data())
+                .inspect_err(|error| self.invalidate(error))?;
+        }
+        self.note_synced(len);
+        Ok(())
+    }
+
+    /// Makes the bytes durable that it was closed with. If that fails, they have to be written again.
+    pub(super) fn sync_while_closed(&self) -> io::Result<()> {
+        let number = self.awaited_sync.load(Ordering::Acquire);
+        if self.files.file_system.as_ref().is_none_or(|file_system| file_system.complete(number)) {
+            return Ok(());
+        }
+        // Whether this file's write has failed shows when it is synced by itself afterwards.
+        let lost = io::ErrorKind::StorageFull.into();
+        self.invalidate(&lost);
+        Err(lost)
+    }
+
+    fn note_synced(&self, len: u64) {
         self.synced.fetch_max(len, Ordering::AcqRel);
         self.written_back.fetch_max(len, Ordering::AcqRel);
-        Ok(())
+    }
+
+    /// Before a sync of the file system: hands all appends to the kernel. `None` if the file has failed.
+    pub(super) fn begin_shared_sync(&self) -> Option<Unsynced> {
+        let rewrites = self.syncing.lock();
+        self.check().ok()?;
+        let len = self.len();
+        if let Some(file) = self.if_open() {
+            file.drain_direct().inspect_err(|error| self.invalidate(error)).ok()?;
+        }
+        Some(Unsynced { len, rewrites: *rewrites })
+    }
+
+    /// After that sync has succeeded; false if the file needs one of its own nevertheless.
+    pub(super) fn end_shared_sync(&self, before: Unsynced) -> bool {
+        let rewrites = self.syncing.lock();
+        let is_covered = *rewrites == before.rewrites && self.check().is_ok();
+        if is_covered {
+            self.rewritten.store(false, Ordering::Release);
+            self.note_synced(before.len);
+        }
+        is_covered
     }
 
     /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the
@@ -383,13 +454,14 @@ impl SegmentFile {
 
     /// All that was lost has been written again, and waits for a sync.
     pub(super) fn refilled(&self) {
+        self.awaited_sync.store(0, Ordering::Release);
         self.rewritten.store(true, Ordering::Release);
         self.lost.store(false, Ordering::Release);
     }
 
     /// Writes back the unsynced bytes and waits, so that the following sync is short.
     pub(super) fn write_out(&self) -> io::Result<()> {
-        let Some(file) = self.if_unsynced() else { return Ok(()) };
+        let Some(file) = self.if_open().filter(|_| self.is_unsynced()) else { return Ok(()) };
         let _syncing = self.syncing.lock();
         self.check()?;
         file.write_out(self.len()).inspect_err(|error| self.invalidate(error))
@@ -421,7 +493,7 @@ mod tests {
     }
 
     fn files(dir: &Path, limit: usize, count: usize) -> Vec<Arc<SegmentFile>> {
-        let open = OpenFiles::new(Arc::new(FsDisk), limit);
+        let open = OpenFiles::new(Arc::new(FsDisk), &dir.join("no file system"), limit);
         let one = |number| SegmentFile::new(Arc::clone(&open), dir.join(format!("{number}.log")), 0);
         (0..count).map(one).collect()
     }

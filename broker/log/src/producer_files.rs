@@ -97,13 +97,28 @@ impl Log {
 
     /// Makes the snapshot of the running checkpoint durable, with the names of its index files.
     pub(super) fn write_producer_snapshot(&self) -> io::Result<()> {
-        let files = self.producer_files.lock();
-        let Some((id, content)) = files.snapshot.zip(files.unwritten.clone()) else { return Ok(()) };
-        drop(files);
+        let Some((id, content)) = self.unwritten_producer_snapshot() else { return Ok(()) };
         self.write_file(&file_name(id, SNAPSHOT_SUFFIX), &content)?;
         self.files.disk().sync_dir(&self.dir)?;
-        self.producer_files.lock().unwritten = None;
+        self.producer_snapshot_synced();
         Ok(())
+    }
+
+    pub(super) fn unwritten_producer_snapshot(&self) -> Option<(FileId, Bytes)> {
+        let files = self.producer_files.lock();
+        files.snapshot.zip(files.unwritten.clone())
+    }
+
+    /// Writes that snapshot for a sync of the file system, after which it counts as synced.
+    pub(super) fn write_producer_snapshot_unsynced(&self) -> io::Result<()> {
+        let Some((id, content)) = self.unwritten_producer_snapshot() else { return Ok(()) };
+        let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
+        let file = self.files.disk().open(&self.dir.join(file_name(id, SNAPSHOT_SUFFIX)), mode)?;
+        file.write_all_at(&[IoSlice::new(&content)], 0)
+    }
+
+    pub(super) fn producer_snapshot_synced(&self) {
+        self.producer_files.lock().unwritten = None;
     }
 
     /// After a checkpoint: removes the files that it does not need. A later one retries what fails.

@@ -8,7 +8,7 @@
 use std::io;
 use std::path::Path;
 
-use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::disk::{DirEntry, Disk, OpenMode};
 use loggos_storage::journal::Lsn;
 
 const SUFFIX: &str = ".fence";
@@ -18,9 +18,13 @@ fn name(position: Lsn) -> String {
 }
 
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Lsn>> {
+    Ok(find(&disk.list(dir)?))
+}
+
+/// The fence among the entries of a directory.
+pub(super) fn find(entries: &[DirEntry]) -> Option<Lsn> {
     let parse = |name: &str| u128::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok();
-    let found = disk.list(dir)?.into_iter().find_map(|entry| parse(&entry.name));
-    Ok(found.map(|number| Lsn::from_bytes(number.to_be_bytes())))
+    entries.iter().find_map(|entry| parse(&entry.name)).map(|number| Lsn::from_bytes(number.to_be_bytes()))
 }
 
 /// Moves the fence, durably.

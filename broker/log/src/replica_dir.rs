@@ -33,12 +33,12 @@ impl ReplicaFile {
     /// Reads a directory's file; `None` if it is missing or unreadable.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(REPLICA_FILE);
-        match disk.exists(&path) {
-            Ok(true) => {}
-            Err(error) if error.kind() != io::ErrorKind::NotADirectory => return Err(error),
-            _ => return Ok(None),
-        }
-        let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
+        let file = match disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                return Ok(None);
+            }
+            opened => opened?,
+        };
         let mut bytes = vec![0; file.len()? as usize];
         match file.read_exact_at(&mut bytes, 0) {
             Err(error) if is_unreadable(&error) => return Ok(None),

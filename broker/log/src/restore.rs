@@ -11,10 +11,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::disk::DirEntry;
 use loggos_storage::journal::Lsn;
 
 use crate::commit::Commit;
 use crate::compaction::Progress;
+use crate::entry::Change;
 use crate::epochs::Epochs;
 use crate::integrity::{Integrity, log_holes};
 use crate::open_files::OpenFiles;
@@ -53,6 +55,10 @@ pub(super) struct Recovering {
     pub(super) failure: Option<LogError>,
     /// Whether a failure kept some of its journal entries from being replayed.
     pub(super) is_incomplete: bool,
+    /// Whether it has taken batches from its segments that the journal lacks.
+    pub(super) has_scanned: bool,
+    /// Its journal entries that are read and not replayed yet.
+    pub(super) pending: Vec<Change>,
 }
 
 pub(super) struct Missing {
@@ -65,7 +71,10 @@ pub(super) struct Missing {
 
 /// The segments in a replica's directory, by base offset.
 pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Vec<Arc<Segment>>> {
-    let entries = swap::recover(files.disk().as_ref(), dir)?;
+    Ok(segments_among(files, dir, &swap::recover(files.disk().as_ref(), dir)?))
+}
+
+pub(super) fn segments_among(files: &Arc<OpenFiles>, dir: &Path, entries: &[DirEntry]) -> Vec<Arc<Segment>> {
     let mut segments = Vec::new();
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
         let base = entry.name.strip_suffix(LOG_SUFFIX).and_then(|base| base.parse().ok());
@@ -76,7 +85,7 @@ pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Ve
         segments.push(Arc::new(Segment::open(files, dir, base, entry)));
     }
     segments.sort_by_key(|segment| segment.base);
-    Ok(segments)
+    segments
 }
 
 impl Recovering {
@@ -107,6 +116,8 @@ impl Recovering {
             is_adopted: false,
             failure: None,
             is_incomplete: false,
+            has_scanned: false,
+            pending: Vec::new(),
         }
     }
 
@@ -358,6 +369,7 @@ impl Recovering {
                     if position > self.location.1 {
                         self.integrity.reported.insert(base);
                     }
+                    self.has_scanned = true;
                     if !self.is_adopted {
                         // It may be in the page cache alone, and no sync would write it.
                         segment.restore(position, &batch.to_bytes()).map_err(&failed)?;

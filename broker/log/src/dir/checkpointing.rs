@@ -1,7 +1,6 @@
 //! Writing a checkpoint: sync what has changed since the last one, write the file, and release the journal
 //! before it.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,11 +9,23 @@ use loggos_storage::journal::Lsn;
 
 use super::{Inner, JOURNAL};
 use crate::checkpoint::Checkpoint;
+use crate::entry::Replica;
+use crate::file_system_sync::FileSystemSync;
 use crate::segment::Segment;
 use crate::{Log, LogError, Recorded, replay_fence};
 
 /// A checkpoint is due when so many bytes have bypassed the journal: a start has to index them again.
 const BYPASSED_BYTES_MAX: usize = 1 << 30;
+/// From this many logs on, syncing them one by one takes longer than is worth it (docs/decisions/0045).
+const MANY_LOGS: usize = 2000;
+
+/// A log that has changed since the last checkpoint.
+pub(super) struct Changed {
+    log: Arc<Log>,
+    now: Recorded,
+    /// Whether its directory is yet to be synced.
+    is_new: bool,
+}
 
 impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
@@ -31,22 +42,25 @@ impl Inner {
         self.write_checkpoint(lsn, logs).inspect_err(|error| self.commit.note(error))
     }
 
-    /// The current state of every log.
-    pub(super) fn capture(&self) -> Vec<(Arc<Log>, Recorded)> {
-        self.logs.read().values().map(|log| (Arc::clone(log), log.record())).collect()
+    /// The current state of the logs that have changed.
+    pub(super) fn capture(&self) -> Vec<Changed> {
+        let recorded = self.recorded.lock();
+        let changed = |log: &Arc<Log>| {
+            let (now, replica) = (log.record(), log.id().replica());
+            let known = recorded.get(&replica).map(Recorded::version);
+            let is_new = known.is_none() && !self.untouched.contains(&replica);
+            (known != Some(now.version())).then(|| Changed { log: Arc::clone(log), now, is_new })
+        };
+        self.logs.read().values().filter_map(changed).collect()
     }
 
-    /// Syncs what has changed since the last checkpoint, writes one, and releases the journal before `lsn`.
-    pub(super) fn write_checkpoint(&self, lsn: Lsn, logs: Vec<(Arc<Log>, Recorded)>) -> Result<(), LogError> {
-        let changed: Vec<(Arc<Log>, Recorded, bool)> = {
-            let recorded = self.recorded.lock();
-            let due = |(log, now): (Arc<Log>, Recorded)| {
-                let known = recorded.get(&log.id().replica()).map(Recorded::version);
-                let is_new = known.is_none() && !self.untouched.contains(&log.id().replica());
-                (known != Some(now.version())).then_some((log, now, is_new))
-            };
-            logs.into_iter().filter_map(due).collect()
-        };
+    /// Whether so many logs are better not synced one by one.
+    pub(super) fn are_many(&self, logs: usize) -> bool {
+        logs >= MANY_LOGS.min(self.files.limit())
+    }
+
+    /// Syncs the changed logs, writes a checkpoint, and releases the journal before `lsn`.
+    pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
         if changed.is_empty() && self.commit.is_checkpointed(lsn) {
             return Ok(());
         }
@@ -59,21 +73,26 @@ impl Inner {
         let elapsed_ms = began.elapsed().as_millis() as u64;
         tracing::debug!(logs = changed.len(), elapsed_ms, "synced for a checkpoint");
         let failed = |error| LogError::io("write a checkpoint in", &self.path, error);
-        if changed.iter().any(|(_, _, is_new)| *is_new) {
+        if changed.iter().any(|one| one.is_new) {
             self.disk.sync_dir(&self.path).map_err(failed)?;
         }
-        let checkpoint = {
-            let (recorded, logs) = (self.recorded.lock(), self.logs.read());
-            let mut records: BTreeMap<_, _> =
-                recorded.iter().map(|(replica, known)| (*replica, known)).collect();
-            records.extend(changed.iter().map(|(log, now, _)| (log.id().replica(), now)));
-            // Skip logs that were deleted meanwhile.
-            records.retain(|replica, _| logs.contains_key(replica));
-            Checkpoint::new(lsn, records.values().map(|known| known.record.clone()).collect())
-        };
-        checkpoint.write(self.disk.as_ref(), &self.path).map_err(failed)?;
+        {
+            let recorded = self.recorded.lock();
+            let records: Vec<_> = {
+                // Logs that were created meanwhile are skipped, as are deleted ones. Both lists are sorted.
+                let mut rest = changed.iter().peekable();
+                let logs = self.logs.read();
+                let record = |replica: &Replica| {
+                    while rest.next_if(|one| one.log.id().replica() < *replica).is_some() {}
+                    let now = rest.next_if(|one| one.log.id().replica() == *replica).map(|one| &one.now);
+                    now.or_else(|| recorded.get(replica)).map(|known| &known.record)
+                };
+                logs.keys().filter_map(record).collect()
+            };
+            Checkpoint::write(self.disk.as_ref(), &self.path, lsn, records).map_err(failed)?;
+        }
         self.commit.journal().release_before(lsn);
-        for (log, now, _) in changed {
+        for Changed { log, now, .. } in changed {
             log.checkpointed(&now);
             log.release_producer_files();
             log.compaction.checkpointed(&now);
@@ -88,17 +107,40 @@ impl Inner {
         Ok(())
     }
 
-    /// Syncs logs, some of them new. One at a time, because parallel syncs would starve the disk's other
-    /// users.
-    fn sync_all(&self, changed: &[(Arc<Log>, Recorded, bool)]) -> Result<(), LogError> {
+    fn sync_all(&self, changed: &[Changed]) -> Result<(), LogError> {
+        let is_due = |Changed { log, is_new, .. }: &&Changed| {
+            *is_new
+                || !log.dirty_segments().is_empty()
+                || log.has_lost()
+                || log.unwritten_producer_snapshot().is_some()
+        };
+        let mut due: Vec<_> = changed.iter().filter(is_due).collect();
+        if let Some(file_system) = &self.files.file_system {
+            if self.are_many(due.len()) {
+                due = sync_together(file_system, due);
+            }
+            // What is lost must be known before it is written again.
+            due.iter()
+                .flat_map(|one| one.log.dirty_segments())
+                .for_each(|segment| segment.sync_while_closed());
+            if file_system.has_failed() {
+                // A file stays open from its rewrite to its sync.
+                return due.chunks(self.files.limit().div_ceil(2)).try_for_each(|logs| self.sync_each(logs));
+            }
+        }
+        self.sync_each(&due)
+    }
+
+    /// Syncs one log at a time, because parallel syncs would starve the disk's other users.
+    fn sync_each(&self, due: &[&Changed]) -> Result<(), LogError> {
         // Everything is written back before the first sync, which then commits the lengths and names of all
         // files, so that the later ones are short. Written and synced one by one, a thousand logs delayed all
         // journals on the disk ten times as long (docs/decisions/0006).
-        self.refill(changed.iter().map(|(log, ..)| log))?;
-        for (log, ..) in changed {
-            for_each_dirty(log, Segment::write_out)?;
+        self.refill(due.iter().map(|one| &one.log))?;
+        for one in due {
+            for_each_dirty(&one.log, Segment::write_out)?;
         }
-        changed.iter().try_for_each(|(log, _, is_new)| self.sync_log(log, *is_new))
+        due.iter().try_for_each(|one| self.sync_log(&one.log, one.is_new))
     }
 
     /// Whether all logs are durable in their segments.
@@ -135,6 +177,33 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+/// Syncs logs with one sync of their file system. Returns the others, whose own syncs report any error.
+fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec<&'a Changed> {
+    let begin = |log: &Log| {
+        let segments = log.dirty_segments();
+        (!segments.is_empty() || file_system.covers(&log.dir)).then_some(())?;
+        let begun = segments.into_iter().map(|segment| {
+            file_system.covers(segment.path()).then_some(())?;
+            Some((segment.begin_shared_sync()?, segment))
+        });
+        let begun: Vec<_> = begun.collect::<Option<_>>()?;
+        log.write_producer_snapshot_unsynced().ok().map(|()| begun)
+    };
+    let begun: Vec<_> = due.iter().map(|one| begin(&one.log)).collect();
+    if !file_system.complete(file_system.next()) {
+        return due;
+    }
+    let mut rest = Vec::new();
+    for (one, begun) in due.into_iter().zip(begun) {
+        if begun.is_some_and(|begun| begun.iter().all(|(before, segment)| segment.end_shared_sync(*before))) {
+            one.log.producer_snapshot_synced();
+        } else {
+            rest.push(one);
+        }
+    }
+    rest
 }
 
 /// Whether a log needs no sync despite `error`: it has failed, or is being deleted and has no files any more.

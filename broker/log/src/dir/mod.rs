@@ -12,6 +12,7 @@ mod checkpointing;
 mod maintenance;
 mod probing;
 mod replicas;
+mod resumption;
 mod rewrite;
 mod strays;
 mod suspicion;
@@ -150,8 +151,9 @@ impl LogDir {
             Found::Corrupt => None,
         };
         let fence = fence.unwrap_or_default();
-        let files = OpenFiles::new(Arc::clone(&disk), options.open_files);
-        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock())?;
+        let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
+        let mut recovery =
+            Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options.inline)?;
         let journal = match open_journal(&disk, path, options, from, &mut |replayed| {
             recovery.replay(replayed)
         }) {
@@ -172,7 +174,7 @@ impl LogDir {
             // The last process may have ended before an erasure.
             commit.erasure.request();
         }
-        let Recovered { logs, untouched, changed, needs_checkpoint } = recovery.finish(&commit)?;
+        let Recovered { logs, untouched, changed, needs_checkpoint, tails } = recovery.finish(&commit)?;
         let inner = Arc::new(Inner {
             disk,
             files,
@@ -191,7 +193,7 @@ impl LogDir {
             clock,
             _lock: lock,
         });
-        if changed {
+        if changed && !tails.map_or(Ok(false), |tails| inner.resume(&tails))? {
             // Replayed and kept data is made durable before any client is served.
             match inner.checkpoint() {
                 // Without space for a new checkpoint, the last one and the journal still hold: reads are

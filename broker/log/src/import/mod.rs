@@ -122,7 +122,7 @@ fn write(
         let file = disk.open(&dir.join(IDENTITY_FILE), OpenMode { create: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(identity.to_string().as_bytes())], 0)?;
         file.sync_data()?;
-        Checkpoint::new(Lsn::default(), records).write(disk, dir)
+        Checkpoint::write(disk, dir, Lsn::default(), &records)
     };
     finish().map_err(ImportError::io("write a checkpoint in", dir))?;
     Ok(imported)

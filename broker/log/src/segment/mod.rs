@@ -20,7 +20,7 @@ use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descript
 use parking_lot::Mutex;
 
 use crate::index::Index;
-use crate::open_files::{OpenFiles, SegmentFile};
+use crate::open_files::{OpenFiles, SegmentFile, Unsynced};
 use crate::policy::SegmentFacts;
 pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, Scanner};
@@ -312,12 +312,38 @@ impl Segment {
     /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it:
     /// everything but the sync.
     pub(super) fn write_out(&self) -> io::Result<()> {
-        match self.index.lock().index.store(self.disk()) {
-            // The index stays in memory until there is space for it.
-            Err(error) if !is_full(&error) => return Err(error),
-            _ => {}
-        }
+        self.store_index()?;
         self.file.write_out()
+    }
+
+    fn store_index(&self) -> io::Result<()> {
+        let index = &mut self.index.lock().index;
+        // The first entry only points at the start, so a small segment needs no file.
+        if index.count() <= 1 {
+            return Ok(());
+        }
+        match index.store(self.disk()) {
+            // The index stays in memory until there is space for it.
+            Err(error) if !is_full(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Before a sync of the file system: what that will cover. `None` if it needs a sync of its own.
+    pub(super) fn begin_shared_sync(&self) -> Option<(Unsynced, u32)> {
+        self.store_index().ok()?;
+        Some((self.file.begin_shared_sync()?, self.name_changes.load(Ordering::Acquire)))
+    }
+
+    /// After that sync has succeeded; false if it needs one of its own nevertheless.
+    pub(super) fn end_shared_sync(&self, (bytes, name_changes): (Unsynced, u32)) -> bool {
+        self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
+        self.file.end_shared_sync(bytes)
+    }
+
+    /// Makes the bytes durable that its file was closed with, or else marks them as lost.
+    pub(super) fn sync_while_closed(&self) {
+        let _ = self.file.sync_while_closed();
     }
 
     fn is_named(&self) -> bool {

@@ -11,6 +11,7 @@ mod bypass;
 mod compaction;
 mod copies;
 mod corruption;
+mod many_logs;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -383,6 +384,10 @@ fn history(seed: u64, crash_at: u64) -> Result<(), Violation> {
 
 #[test]
 fn a_crash_at_any_step_loses_nothing_flushed_and_brings_nothing_back() {
+    for_each_seed_and_step(history);
+}
+
+fn for_each_seed_and_step(history: fn(u64, u64) -> Result<(), Violation>) {
     let seeds: Vec<u64> = match std::env::var("LOGGOS_LOG_SEED") {
         Ok(seed) => vec![seed.parse().expect("LOGGOS_LOG_SEED is a number")],
         Err(_) => {

@@ -1,6 +1,8 @@
 //! Recovery at start, from the checkpoint, the journal after it, and segments that may hold more or less than
 //! both (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
 
+mod one_log;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,20 +12,20 @@ use loggos_protocol::ids::{Offset, Timestamp, TopicName};
 use loggos_storage::disk::OpenMode;
 use loggos_storage::journal::{Lsn, Replayed};
 
-use crate::checkpoint::{Checkpoint, LogRecord};
+use crate::checkpoint::Checkpoint;
 use crate::commit::Commit;
 use crate::entry::{self, Change, Replica};
-use crate::epochs::Epochs;
 use crate::open_files::OpenFiles;
-use crate::producer_files;
-use crate::producers::Producers;
 use crate::replica_dir::{self, DELETED_SUFFIX, ReplicaFile};
-use crate::restore::{Missing, Recovering, open_segments};
-use crate::{Log, LogError, LogId, replay_fence};
+use crate::restore::{Recovering, open_segments};
+use crate::{Log, LogError, LogId, parallel, replay_fence};
+use one_log::Listed;
 
 /// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before
 /// recovery changes anything that shows this, and stays until the broker has left the ISRs.
 pub(super) const SUSPECT_FILE: &str = "suspect";
+/// So many bytes of journal entries are sorted by log, and then replayed together.
+const PENDING_BYTES_MAX: usize = 8 << 20;
 
 pub(super) enum Found {
     /// There has never been one.
@@ -36,7 +38,13 @@ pub(super) enum Found {
 pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
-    logs: BTreeMap<Replica, Recovering>,
+    /// Whether everything happens in the caller's thread.
+    inline: bool,
+    logs: BTreeMap<Replica, Box<Recovering>>,
+    /// The bytes of the journal that were read since the pending entries were last replayed.
+    pending_bytes: usize,
+    /// Whether the logs were all found as the checkpoint and the journal describe them, or longer.
+    is_plain: bool,
     /// The last replica to own each directory.
     owners: HashMap<PathBuf, Replica>,
     /// The logs that are as the checkpoint describes them.
@@ -52,6 +60,8 @@ pub(super) struct Recovery {
     has_checkpoint: bool,
     /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
+    /// Those of them that are listed ahead of the journal entry that creates them.
+    listed: HashMap<PathBuf, Listed>,
     /// The segments have the effect of all journal entries before it.
     fence: Lsn,
     now: Timestamp,
@@ -65,6 +75,15 @@ pub(super) struct Recovered {
     pub(super) changed: bool,
     /// Whether that needs a new checkpoint, because the last one and the journal don't cover all of it.
     pub(super) needs_checkpoint: bool,
+    /// All that they don't cover; `None` if recovery has also repaired or truncated something.
+    pub(super) tails: Option<Vec<Tail>>,
+}
+
+/// The intact batches that a log's segments had after its last journal entry.
+pub(super) struct Tail {
+    pub(super) log: Arc<Log>,
+    /// The segment and position of the first.
+    pub(super) from: (Offset, u64),
 }
 
 impl Recovery {
@@ -76,12 +95,17 @@ impl Recovery {
         checkpoint: Found,
         fence: Lsn,
         now: Timestamp,
+        inline: bool,
     ) -> Result<Self, LogError> {
         let failed = |error| LogError::io("list", path, error);
         let mut recovery = Self {
             files,
             path: path.to_owned(),
+            inline,
             logs: BTreeMap::new(),
+            pending_bytes: 0,
+            is_plain: true,
+            listed: HashMap::new(),
             owners: HashMap::new(),
             untouched: BTreeSet::new(),
             changed: false,
@@ -97,8 +121,13 @@ impl Recovery {
         let is_corrupt = matches!(checkpoint, Found::Corrupt);
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Intact(checkpoint) = checkpoint {
-            for record in checkpoint.logs {
-                recovery.load(record)?;
+            let files = Arc::clone(&recovery.files);
+            for loaded in parallel::map(checkpoint.logs, inline, |record| one_log::load(&files, path, record))
+            {
+                let Some((log, was_there)) = loaded? else { continue };
+                recovery.untouched.extend(was_there.then(|| log.id.replica()));
+                recovery.is_plain &= was_there;
+                recovery.insert(log);
             }
         }
         for entry in
@@ -118,7 +147,15 @@ impl Recovery {
         } else if is_corrupt {
             recovery.suspect()?;
         }
-        Ok(recovery)
+        // An error is met again by the replay, if the directory is needed.
+        let listed = parallel::map(&recovery.undescribed, inline, |dir| {
+            let is_here = |identity: &ReplicaFile| {
+                replica_dir::path_of(path, &identity.topic, identity.partition) == *dir
+            };
+            Some((dir.clone(), one_log::list(&recovery.files, dir, is_here).ok()??))
+        });
+        let listed = listed.flatten().collect();
+        Ok(Self { listed, ..recovery })
     }
 
     /// Marks the log directory as suspect, and scans the directories that nothing describes.
@@ -143,76 +180,17 @@ impl Recovery {
 
     /// Notes that the journal may lack entries here, of any log.
     pub(super) fn lose_entries(&mut self) -> Result<(), LogError> {
+        self.redo_pending();
         self.suspect()?;
         self.has_lost_entries = true;
-        self.logs.values_mut().for_each(Recovering::suspect);
-        Ok(())
-    }
-
-    /// A log that the checkpoint describes.
-    fn load(&mut self, record: LogRecord) -> Result<(), LogError> {
-        let Some(id) = record.id() else { return Ok(()) };
-        let dir = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        let segments = match open_segments(&self.files, &dir) {
-            Ok(segments) => {
-                self.untouched.insert(id.replica());
-                segments
-            }
-            // Its deletion was in progress. If not, the journal has its content, or it is reported missing in
-            // the end.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let made = replica_dir::create(self.files.disk().as_ref(), &self.path, &id);
-                made.map_err(|error| LogError::io("make", &dir, error))?;
-                Vec::new()
-            }
-            Err(error) => return Err(LogError::io("open", &dir, error)),
-        };
-        for (at, segment) in segments.iter().enumerate() {
-            let end = segments.get(at + 1).map_or(Offset::new(i64::MAX), |next| next.base);
-            let (first, max, is_timed) = record.times_of(segment.base..end);
-            segment.set_times(first, max, is_timed);
-        }
-        let len =
-            segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
-        let missing = Missing { segment: record.active, from: len, upto: record.end };
-        let producers = match record.producer_snapshot {
-            Some(snapshot) => producer_files::load(self.files.disk().as_ref(), &dir, snapshot)?,
-            None => Producers::from_inline(record.producers),
-        };
-        let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
-        let closed = record
-            .times
-            .iter()
-            .map(|(base, ..)| *base)
-            .zip(lengths)
-            .filter(|(base, _)| *base < record.active);
-        let mut compaction = record.compaction;
-        if record.exact_epochs_from.is_none() {
-            // An earlier version wrote the checkpoint, and kept neither offset.
-            (compaction.cleaned_before, compaction.removed_before) =
-                (compaction.first_dirty, compaction.first_dirty);
-        }
-        let mut epochs = Epochs::new(record.epochs);
-        epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
-        let log = Recovering {
-            end: record.end,
-            compaction,
-            location: (record.active, record.active_len),
-            epochs,
-            producers,
-            producer_snapshot: record.producer_snapshot,
-            missing: Vec::from_iter((len < record.active_len).then_some(missing)),
-            closed: closed.collect(),
-            integrity: record.integrity,
-            ..Recovering::new(id, dir, segments, record.start, record.since)
-        };
-        self.insert(log);
+        self.logs.values_mut().for_each(|log| log.suspect());
         Ok(())
     }
 
     /// Scans a directory that only its `replica.json` describes, as all are when the checkpoint is corrupt.
     fn adopt(&mut self, log_path: &Path) -> Result<(), LogError> {
         let failed = |error| LogError::io("read", log_path, error);
+        self.listed.remove(log_path);
         let identity = match ReplicaFile::read(self.files.disk().as_ref(), log_path) {
             // It isn't ours, like the `lost+found` of a file system.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
@@ -245,7 +223,7 @@ impl Recovery {
         let mut log = Recovering::new(id, log_path.to_owned(), segments, start, since);
         log.adopt(self.now)?;
         self.kept = true;
-        self.insert(log);
+        self.insert(Box::new(log));
         Ok(())
     }
 
@@ -285,8 +263,12 @@ impl Recovery {
                         continue;
                     };
                     if !self.is_applied(replica, &change, end) {
+                        self.pending_bytes += bytes.len();
                         self.redo(replica, change);
                     }
+                }
+                if self.pending_bytes >= PENDING_BYTES_MAX {
+                    self.redo_pending();
                 }
             }
         }
@@ -323,34 +305,17 @@ impl Recovery {
             }
             return;
         }
-        let now = self.now;
-        let files = Arc::clone(&self.files);
         // An unknown log was deleted later, or its directory was lost with its creation.
-        let Some(log) = self.logs.get_mut(&replica) else { return };
-        if log.failure.is_some() {
-            log.is_incomplete = true;
-            return;
+        if let Some(log) = self.logs.get_mut(&replica) {
+            log.pending.reserve_exact(usize::from(log.pending.is_empty()));
+            log.pending.push(change);
         }
-        if log.has_diverged && !matches!(change, Change::LogStart(_)) {
-            return;
-        }
-        let done = match change {
-            Change::Append { segment, position, batch } => {
-                log.append(&files, (segment, position), &batch, now)
-            }
-            Change::Reference { segment, position, header, time } => {
-                log.reference((segment, position), header, time, now)
-            }
-            Change::Fragment { segment, position, bytes } => {
-                log.fragment(&files, (segment, position), &bytes)
-            }
-            Change::Truncate { end, segment, position } => log.truncate(end, (segment, position), now),
-            Change::LogStart(offset) => log.start_at(offset, now),
-            Change::Create(_) | Change::Delete => Ok(()),
-        };
-        if let Err(error) = done {
-            tracing::error!(%error, log = %log.id, "journal replay failed for a log; skipping its remaining entries");
-            (log.failure, log.is_incomplete) = (Some(error), true);
+    }
+
+    fn redo_pending(&mut self) {
+        if std::mem::take(&mut self.pending_bytes) > 0 {
+            let mut logs: Vec<_> = self.logs.values_mut().filter(|log| !log.pending.is_empty()).collect();
+            parallel::for_each(&mut logs, self.inline, |log| one_log::redo(&self.files, log, self.now));
         }
     }
 
@@ -369,23 +334,30 @@ impl Recovery {
         if let Some(older) = self.owners.get(&dir) {
             self.logs.remove(older);
         }
-        let mut segments = Vec::new();
         let disk = self.files.disk().as_ref();
-        let found = ReplicaFile::read(disk, &dir).ok().flatten();
-        let is_mine = found.and_then(|identity| identity.replica()) == Some(replica);
-        let made = if is_mine {
-            open_segments(&self.files, &dir).map(|found| segments = found)
-        } else {
-            replica_dir::clear(disk, &dir, |other| self.logs.contains_key(other))
-                .and_then(|_| replica_dir::create(disk, &self.path, &id).map(|_| ()))
+        let listed = match self.listed.remove(&dir).filter(|listed| listed.replica == replica) {
+            Some(listed) => Ok(Some(listed)),
+            None => one_log::list(&self.files, &dir, |identity| identity.replica() == Some(replica)),
         };
-        // Only where the checkpoint was removed by hand.
-        let since = replay_fence::read(disk, &dir).ok().flatten().unwrap_or_default();
-        let failure = made.err().map(|error| LogError::io("make", &dir, error));
-        self.insert(Recovering { failure, ..Recovering::new(id, dir, segments, Offset::ZERO, since) });
+        let made = listed.and_then(|listed| {
+            if listed.is_none() {
+                replica_dir::clear(disk, &dir, |other| self.logs.contains_key(other))?;
+                replica_dir::create(disk, &self.path, &id)?;
+            }
+            Ok(listed)
+        });
+        let (listed, failure) = match made {
+            Ok(listed) => (listed, None),
+            Err(error) => (None, Some(LogError::io("make", &dir, error))),
+        };
+        let (segments, since) = listed.map(|listed| (listed.segments, listed.since)).unwrap_or_default();
+        self.insert(Box::new(Recovering {
+            failure,
+            ..Recovering::new(id, dir, segments, Offset::ZERO, since)
+        }));
     }
 
-    fn insert(&mut self, log: Recovering) {
+    fn insert(&mut self, log: Box<Recovering>) {
         self.owners.insert(log.dir.clone(), log.id.replica());
         self.logs.insert(log.id.replica(), log);
     }
@@ -396,6 +368,7 @@ impl Recovery {
     /// The disk's, including `Full` if it couldn't take the journal's entries, which must not be released
     /// then.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
+        self.redo_pending();
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
@@ -411,14 +384,17 @@ impl Recovery {
                 self.lose_entries()?;
             }
         }
-        let mut logs = BTreeMap::new();
+        let mut found = Vec::with_capacity(self.logs.len());
         for (replica, mut log) in std::mem::take(&mut self.logs) {
             match log.failure.take() {
                 Some(error @ (LogError::Full { .. } | LogError::Io { .. })) if log.is_incomplete => {
                     return Err(error);
                 }
                 // Its directory can't be created, and it had no records: it is created again on demand.
-                Some(LogError::Full { .. } | LogError::Io { .. }) => continue,
+                Some(LogError::Full { .. } | LogError::Io { .. }) => {
+                    self.is_plain = false;
+                    continue;
+                }
                 Some(error) => return Err(error),
                 None => {}
             }
@@ -430,22 +406,41 @@ impl Recovery {
             {
                 self.untouched.remove(&replica);
             }
-            let end = log.end;
-            if log.finish(&self.files, self.now)? {
+            self.is_plain &= !log.has_scanned;
+            found.push(log);
+        }
+        let finished = parallel::map(found, self.inline, |mut log| {
+            let before = (log.end, log.location);
+            log.finish(&self.files, self.now).map(|has_changed| (log, before, has_changed))
+        });
+        let finished: Vec<_> = finished.collect::<Result<_, _>>()?;
+        let (mut logs, mut tails) = (Vec::with_capacity(finished.len()), Vec::new());
+        for (log, (end, location), has_changed) in finished {
+            let (replica, has_tail) = (log.id.replica(), log.end != end);
+            if has_changed {
                 self.changed = true;
                 self.untouched.remove(&replica);
             }
-            self.kept |= log.end != end || log.integrity.certain_end.is_some();
+            self.is_plain &= !has_changed && log.integrity.is_sound();
+            self.kept |= has_tail || log.integrity.certain_end.is_some();
             if let Some(segment) = log.segments.iter().find(|segment| segment.lost_from().is_some()) {
                 return Err(LogError::Full { path: segment.path().to_owned() });
             }
-            logs.insert(replica, log.into_log(&self.files, commit));
+            let log = log.into_log(&self.files, commit);
+            tails.extend(has_tail.then(|| Tail { log: Arc::clone(&log), from: location }));
+            logs.push((replica, log));
         }
         if self.has_lost_entries {
             // The next checkpoint must name a position that the journal has.
             commit.changes(Vec::new())?;
         }
-        let Self { untouched, changed, kept, .. } = self;
-        Ok(Recovered { logs, untouched, changed: changed || kept, needs_checkpoint: kept })
+        let Self { untouched, changed, kept, is_plain, is_suspect, .. } = self;
+        Ok(Recovered {
+            logs: logs.into_iter().collect(),
+            untouched,
+            changed: changed || kept,
+            needs_checkpoint: kept,
+            tails: (is_plain && !is_suspect).then_some(tails),
+        })
     }
 }

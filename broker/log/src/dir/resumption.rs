@@ -1,0 +1,94 @@
+//! Lets a start that has replayed many logs serve without a checkpoint (docs/decisions/0045). The journal gets
+//! the batches that only the segments had, and then covers the logs as it did before the process ended.
+
+use std::io;
+use std::sync::Arc;
+
+use loggos_protocol::ids::Timestamp;
+use loggos_storage::disk::OpenMode;
+
+use super::{Inner, JOURNAL};
+use crate::entry::Written;
+use crate::recovery::Tail;
+use crate::segment::Segment;
+use crate::{LogError, checkpoint};
+
+/// The most bytes of tails that are copied into the journal.
+const TAIL_BYTES_MAX: u64 = 16 << 20;
+
+impl Inner {
+    /// Makes `tails` durable in the journal. False if the start has to write a checkpoint instead.
+    pub(super) fn resume(&self, tails: &[Tail]) -> Result<bool, LogError> {
+        let bytes: u64 = tails.iter().map(Tail::bytes).sum();
+        let replayed = self.logs.read().len().saturating_sub(self.untouched.len());
+        // No checkpoint would free space for an append that waits.
+        let fits = bytes <= TAIL_BYTES_MAX.min(self.options.journal_bytes / 16) && self.journal_used() < 0.6;
+        if !fits || !self.are_many(replayed) || self.sync_journal().is_err() {
+            return Ok(false);
+        }
+        if !tails.is_empty() && self.check_space().is_err() {
+            return Ok(false);
+        }
+        let Ok(batches) = tails.iter().map(Tail::read).collect::<io::Result<Vec<_>>>() else {
+            return Ok(false);
+        };
+        for (Tail { log, .. }, batches) in tails.iter().zip(batches) {
+            self.commit.journal_batches(&log.core, batches);
+        }
+        if !tails.is_empty() {
+            self.commit.changes(Vec::new())?;
+        }
+        Ok(tails.iter().all(|tail| tail.log.failure().is_none()))
+    }
+
+    /// On a full disk the journal would wait for space, and the start with it.
+    fn check_space(&self) -> io::Result<()> {
+        let path = self.path.join(checkpoint::TEMPORARY_FILE);
+        let file = self.disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        let reserved = file.reserve(0, (self.options.journal_bytes / 4).min(4 * TAIL_BYTES_MAX));
+        self.disk.remove_file(&path).and(reserved)
+    }
+
+    /// A killed process may have left the last group, or the checkpoint's name, in the page cache.
+    fn sync_journal(&self) -> io::Result<()> {
+        let journal = self.path.join(JOURNAL);
+        for file in self.disk.list(&journal)?.into_iter().filter(|entry| entry.len > 0) {
+            self.disk.open(&journal.join(file.name), OpenMode::default())?.sync_data()?;
+        }
+        self.disk.sync_dir(&journal).and_then(|()| self.disk.sync_dir(&self.path))
+    }
+}
+
+impl Tail {
+    /// Each of its segments, with the position at which it begins there.
+    fn parts(&self) -> Vec<(Arc<Segment>, u64)> {
+        let (base, position) = self.from;
+        let segments = self.log.segments.read();
+        let later = segments.iter().filter(|segment| segment.base >= base);
+        later.map(|segment| (Arc::clone(segment), if segment.base == base { position } else { 0 })).collect()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.parts().iter().map(|(segment, from)| segment.len().saturating_sub(*from)).sum()
+    }
+
+    fn read(&self) -> io::Result<Vec<Written>> {
+        let mut batches = Vec::new();
+        for (segment, from) in self.parts() {
+            let mut found = Vec::new();
+            let end = segment.walk(from, segment.len(), &mut |located| {
+                found.push(located);
+                true
+            })?;
+            if end != segment.len() {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            for located in found {
+                let batch = segment.batch_at(&located)?;
+                let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+                batches.push(Written { segment: segment.base, position: located.position, batch, time });
+            }
+        }
+        Ok(batches)
+    }
+}

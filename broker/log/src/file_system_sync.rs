@@ -1,0 +1,65 @@
+//! Syncs of the log directory's whole file system, which replace those of thousands of files
+//! (docs/decisions/0045). They are numbered, so that one serves all who wait for it.
+//!
+//! The kernel reports a failed write once, and not of which file. So after a failure none is trusted again,
+//! and files are synced one by one.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use loggos_storage::disk::FileSystem;
+use parking_lot::Mutex;
+
+pub(super) struct FileSystemSync {
+    file_system: Box<dyn FileSystem>,
+    begun: AtomicU64,
+    completed: AtomicU64,
+    has_failed: AtomicBool,
+    running: Mutex<()>,
+}
+
+impl FileSystemSync {
+    pub(super) fn new(file_system: Box<dyn FileSystem>) -> Self {
+        Self {
+            file_system,
+            begun: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
+            has_failed: AtomicBool::new(false),
+            running: Mutex::new(()),
+        }
+    }
+
+    /// Whether a sync can make the file or directory at `path` durable.
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        !self.has_failed() && self.file_system.contains(path)
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::SeqCst)
+    }
+
+    /// The number of the first sync that covers all that is written by now.
+    pub(super) fn next(&self) -> u64 {
+        self.begun.load(Ordering::SeqCst) + 1
+    }
+
+    /// Runs the sync of this number, unless it is complete. False if the writes before it may be lost.
+    pub(super) fn complete(&self, number: u64) -> bool {
+        let is_complete = || self.completed.load(Ordering::SeqCst) >= number;
+        if is_complete() {
+            return true;
+        }
+        let _running = self.running.lock();
+        if !is_complete() && !self.has_failed() {
+            let begun = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            match self.file_system.sync() {
+                Ok(()) => self.completed.store(begun, Ordering::SeqCst),
+                Err(error) => {
+                    tracing::error!(%error, "a write to the log directory's file system failed; rewriting recent records and syncing each file by itself; check the disk");
+                    self.has_failed.store(true, Ordering::SeqCst);
+                }
+            }
+        }
+        is_complete()
+    }
+}

@@ -1,0 +1,124 @@
+//! The steps of recovery that concern one log alone, so that threads can take them for many logs at once.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::journal::Lsn;
+
+use crate::checkpoint::LogRecord;
+use crate::entry::{Change, Replica};
+use crate::epochs::Epochs;
+use crate::open_files::OpenFiles;
+use crate::producers::Producers;
+use crate::replica_dir::{self, ReplicaFile};
+use crate::restore::{Missing, Recovering, open_segments, segments_among};
+use crate::segment::Segment;
+use crate::{LogError, producer_files, replay_fence, swap};
+
+/// The directory of a replica that no checkpoint describes.
+pub(super) struct Listed {
+    pub replica: Replica,
+    pub segments: Vec<Arc<Segment>>,
+    /// Its replay fence, which it has only where the checkpoint was removed by hand.
+    pub since: Lsn,
+}
+
+/// Lists `dir` if its `replica.json` is `wanted`.
+pub(super) fn list(
+    files: &Arc<OpenFiles>,
+    dir: &Path,
+    wanted: impl Fn(&ReplicaFile) -> bool,
+) -> io::Result<Option<Listed>> {
+    let identity = ReplicaFile::read(files.disk().as_ref(), dir).ok().flatten().filter(wanted);
+    let Some(replica) = identity.and_then(|identity| identity.replica()) else { return Ok(None) };
+    let entries = swap::recover(files.disk().as_ref(), dir)?;
+    let since = replay_fence::find(&entries).unwrap_or_default();
+    Ok(Some(Listed { replica, segments: segments_among(files, dir, &entries), since }))
+}
+
+/// A log of the checkpoint of the log directory at `path`, and whether its directory was there.
+pub(super) fn load(
+    files: &Arc<OpenFiles>,
+    path: &Path,
+    record: LogRecord,
+) -> Result<Option<(Box<Recovering>, bool)>, LogError> {
+    let Some(id) = record.id() else { return Ok(None) };
+    let dir = replica_dir::path_of(path, id.topic.as_str(), id.partition);
+    let (segments, was_there) = match open_segments(files, &dir) {
+        Ok(segments) => (segments, true),
+        // Its deletion was in progress. If not, the journal has its content, or it is reported missing in the
+        // end.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let made = replica_dir::create(files.disk().as_ref(), path, &id);
+            made.map_err(|error| LogError::io("make", &dir, error))?;
+            (Vec::new(), false)
+        }
+        Err(error) => return Err(LogError::io("open", &dir, error)),
+    };
+    for (at, segment) in segments.iter().enumerate() {
+        let end = segments.get(at + 1).map_or(Offset::new(i64::MAX), |next| next.base);
+        let (first, max, is_timed) = record.times_of(segment.base..end);
+        segment.set_times(first, max, is_timed);
+    }
+    let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
+    let missing = Missing { segment: record.active, from: len, upto: record.end };
+    let producers = match record.producer_snapshot {
+        Some(snapshot) => producer_files::load(files.disk().as_ref(), &dir, snapshot)?,
+        None => Producers::from_inline(record.producers),
+    };
+    let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
+    let closed =
+        record.times.iter().map(|(base, ..)| *base).zip(lengths).filter(|(base, _)| *base < record.active);
+    let mut compaction = record.compaction;
+    if record.exact_epochs_from.is_none() {
+        // An earlier version wrote the checkpoint, and kept neither offset.
+        (compaction.cleaned_before, compaction.removed_before) =
+            (compaction.first_dirty, compaction.first_dirty);
+    }
+    let mut epochs = Epochs::new(record.epochs);
+    epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
+    let log = Recovering {
+        end: record.end,
+        compaction,
+        location: (record.active, record.active_len),
+        epochs,
+        producers,
+        producer_snapshot: record.producer_snapshot,
+        missing: Vec::from_iter((len < record.active_len).then_some(missing)),
+        closed: closed.collect(),
+        integrity: record.integrity,
+        ..Recovering::new(id, dir, segments, record.start, record.since)
+    };
+    Ok(Some((Box::new(log), was_there)))
+}
+
+/// Replays a log's pending journal entries.
+pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp) {
+    for change in std::mem::take(&mut log.pending) {
+        if log.failure.is_some() {
+            log.is_incomplete = true;
+            return;
+        }
+        if log.has_diverged && !matches!(change, Change::LogStart(_)) {
+            continue;
+        }
+        let done = match change {
+            Change::Append { segment, position, batch } => {
+                log.append(files, (segment, position), &batch, now)
+            }
+            Change::Reference { segment, position, header, time } => {
+                log.reference((segment, position), header, time, now)
+            }
+            Change::Fragment { segment, position, bytes } => log.fragment(files, (segment, position), &bytes),
+            Change::Truncate { end, segment, position } => log.truncate(end, (segment, position), now),
+            Change::LogStart(offset) => log.start_at(offset, now),
+            Change::Create(_) | Change::Delete => Ok(()),
+        };
+        if let Err(error) = done {
+            tracing::error!(%error, log = %log.id, "journal replay failed for a log; skipping its remaining entries");
+            (log.failure, log.is_incomplete) = (Some(error), true);
+        }
+    }
+}
