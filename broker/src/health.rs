@@ -269,7 +269,8 @@ pub(crate) mod tests {
         ];
         let mut view = view(&[1, 2], &partitions);
         let topic = Arc::make_mut(view.topics.values_mut().next().expect("a topic"));
-        topic.partitions.values_mut().next_back().expect("a partition").adding = ids(&[1]);
+        let last = *topic.partitions.keys().next_back().expect("a partition");
+        topic.partitions[&last].adding = ids(&[1]);
         assert_eq!(list(states(&view, BrokerId::new(1), |_| 2).out_of_sync.iter()), "pay-0");
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
+use imbl::ordmap::DiffItem;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::path::{self, Subject};
@@ -22,8 +23,8 @@ const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 const CHANGES_MAX: usize = 8192;
 /// This many changes at once are likely to be followed by more, as when a broker joins or leaves.
 const BURST_CHANGES: usize = 100;
-/// Each view costs its readers time per partition, so a burst is collected for one millisecond per this many.
-const BURST_PARTITIONS_PER_MS: usize = 2000;
+/// Some readers of a view visit all partitions, so a burst is collected for one millisecond per this many.
+const BURST_PARTITIONS_PER_MS: usize = 5000;
 /// Topics that are read at the same time.
 const TOPIC_READS: usize = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -45,12 +46,15 @@ pub struct BrokerView {
     pub incarnations: Vec<String>,
 }
 
+/// A topic's partitions. A clone shares its structure, so a new view costs only its changes.
+pub type Partitions = imbl::OrdMap<PartitionId, PartitionView>;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicView {
     pub name: TopicName,
     pub id: TopicId,
     pub configs: Configs,
-    pub partitions: BTreeMap<PartitionId, PartitionView>,
+    pub partitions: Partitions,
     /// The version of its node.
     pub version: i32,
 }
@@ -148,6 +152,19 @@ impl PartitionView {
     }
 }
 
+impl TopicView {
+    /// The partitions that `other` lacks, or has differently.
+    pub fn partitions_unlike<'a>(&'a self, other: &Self) -> Vec<(&'a PartitionId, &'a PartitionView)> {
+        let unlike = other.partitions.diff(&self.partitions).filter_map(|difference| match difference {
+            DiffItem::Add(id, partition) | DiffItem::Update { new: (id, partition), .. } => {
+                Some((id, partition))
+            }
+            DiffItem::Remove(..) => None,
+        });
+        unlike.collect()
+    }
+}
+
 impl View {
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
@@ -191,7 +208,6 @@ impl View {
         for ((name, partition), stored) in read {
             let Some(stored) = stored else { continue };
             let Some(topic) = self.topics.get_mut(&name) else { continue };
-            // Earlier views keep the old topic, so it is copied once for all of its states.
             let known = Arc::make_mut(topic).partitions.get_mut(&partition);
             let Some(known) = known else { continue };
             if known.state_version.is_none_or(|version| version < stored.version) {
@@ -495,6 +511,39 @@ impl Watcher {
                     failures.log(&error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn partitions_unlike_finds_what_a_comparison_of_all_finds(
+            count in 0..3000,
+            edits in proptest::collection::vec((0..3100, proptest::option::of(0..3)), 0..40),
+        ) {
+            let before = TopicView {
+                name: TopicName::new("t"),
+                id: TopicId::NONE,
+                configs: Configs::new(),
+                partitions: (0..count).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
+                version: 0,
+            };
+            let mut after = before.clone();
+            for (id, state_version) in edits {
+                let partition = PartitionView { state_version, ..PartitionView::default() };
+                after.partitions.insert(PartitionId::new(id), partition);
+            }
+            for (one, other) in [(&after, &before), (&before, &after)] {
+                let all = one.partitions.iter().filter(|(id, known)| other.partitions.get(*id) != Some(*known));
+                prop_assert_eq!(one.partitions_unlike(other), all.collect::<Vec<_>>());
             }
         }
     }

@@ -36,9 +36,7 @@ pub(super) fn changed_topics<'a>(other: &View, view: &'a View) -> Vec<ChangedTop
     let changed = view.topics.values().filter_map(|topic| match other.topics.get(&topic.name) {
         Some(known) if Arc::ptr_eq(known, topic) => None,
         Some(known) if known.id == topic.id && known.configs == topic.configs => {
-            let mut known = known.partitions.iter();
-            let partitions = topic.partitions.iter().filter(|partition| known.next() != Some(*partition));
-            Some(ChangedTopic { topic, partitions: partitions.collect() })
+            Some(ChangedTopic { topic, partitions: topic.partitions_unlike(known) })
         }
         _ => Some(ChangedTopic::whole(topic)),
     });

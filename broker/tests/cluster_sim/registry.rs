@@ -58,7 +58,7 @@ impl Registry {
             name: name.clone(),
             id: TOPIC_ID,
             configs,
-            partitions: partitions.clone(),
+            partitions: partitions.clone().into(),
             version: 0,
         };
         let (names, topics) = ([(TOPIC_ID, name.clone())].into(), [(name, Arc::new(topic))].into());

@@ -12,7 +12,7 @@ use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryE
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::states::{Due, due_elections, new_state};
+use super::states::{Due, due_elections, new_state, unsettled};
 use super::{balance, reassignment};
 use crate::metadata::{Metadata, TopicView, View};
 use loggos_config::{BrokerConfig, Configs};
@@ -27,9 +27,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often an unchanged view is processed again, to retry failed writes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most states in one registry write.
-const STATES_MAX: usize = 400;
+pub(super) const STATES_MAX: usize = 400;
 /// The most concurrent writes.
-const CHANGES_MAX: usize = 4;
+pub(super) const CHANGES_MAX: usize = 4;
 
 /// Runs for election, and does the controller's work while elected.
 pub struct Controller {
@@ -77,14 +77,14 @@ impl Controller {
         if seen.is_none() {
             return;
         }
-        let mut balanced = Instant::now();
+        let (mut balanced, mut settled) = (Instant::now(), None);
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if view.controller != Some(self.me) {
                 return;
             }
             let configs = view.broker_config(self.me, &self.start);
-            let mut done = self.process(&view, &configs, fence).await;
+            let mut done = self.process(&view, &mut settled, &configs, fence).await;
             let interval = configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
                 balanced = Instant::now();
@@ -108,25 +108,39 @@ impl Controller {
         }
     }
 
-    async fn process(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
+    /// Does the work that `view` calls for. `settled` is the last view that called for none: only the
+    /// partitions that differ from it are examined.
+    async fn process(
+        &self,
+        view: &Arc<View>,
+        settled: &mut Option<Arc<View>>,
+        configs: &BrokerConfig,
+        fence: &Fence,
+    ) -> Result<(), Interrupted> {
+        let topics = unsettled(view, settled.as_deref());
         // Elections go first, because clients wait for them.
-        let topics = || view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
         let due: Vec<Due> =
-            topics().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
+            topics.iter().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
+        let mut is_settled = due.is_empty();
         if !due.is_empty() {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
             let without = due.len() - partitions;
             let unclean = due.iter().filter(|one| is_unclean(view, &one.state)).count();
+            let began = Instant::now();
             self.set_states(due, fence).await?;
             for (outcome, count) in
                 [("clean", partitions - unclean), ("unclean", unclean), ("none_left", without)]
             {
                 ELECTIONS_TOTAL.with([("outcome", outcome)]).increment(count as u64);
             }
-            tracing::info!(partitions, without, "leaders elected");
+            let elapsed_ms = began.elapsed().as_millis() as u64;
+            tracing::info!(partitions, without, elapsed_ms, "leaders elected");
         }
-        for topic in topics() {
-            self.complete_reassignments(view, topic, fence).await?;
+        for topic in &topics {
+            is_settled &= !self.complete_reassignments(view, topic, fence).await?;
+        }
+        if is_settled {
+            *settled = Some(Arc::clone(view));
         }
         for name in &view.deletions {
             match self.registry.delete_topic(name, fence).await {
@@ -182,12 +196,13 @@ impl Controller {
         Ok(())
     }
 
+    /// Returns whether any was ready to be completed.
     async fn complete_reassignments(
         &self,
         view: &View,
         topic: &TopicView,
         fence: &Fence,
-    ) -> Result<(), Interrupted> {
+    ) -> Result<bool, Interrupted> {
         let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
         let (mut changed, mut states): (BTreeMap<PartitionId, Assignment>, Vec<NewState>) =
             Default::default();
@@ -197,16 +212,16 @@ impl Controller {
             states.extend(step.state.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
         }
         if changed.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         match self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, fence).await {
             Ok(()) => {
                 tracing::info!(topic = %topic.name, partitions = changed.len(), "reassignments are complete");
-                Ok(())
+                Ok(true)
             }
             Err(RegistryError::Refused { part: 0, .. }) => Err(Interrupted::Deposed),
             // The topic changed concurrently, and the next view has the result.
-            Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(()),
+            Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(true),
             Err(error) => Err(error.into()),
         }
     }

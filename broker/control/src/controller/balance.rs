@@ -67,7 +67,7 @@ mod tests {
             name: TopicName::new("t"),
             id: TopicId::NONE,
             configs: BTreeMap::new(),
-            partitions: BTreeMap::new(),
+            partitions: Default::default(),
             version: 0,
         };
         for number in 0..10 {

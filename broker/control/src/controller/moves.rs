@@ -3,20 +3,18 @@
 
 use std::collections::BTreeMap;
 
+use futures::{FutureExt, StreamExt};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
 use tokio::time::Instant;
 
-use super::active::shows;
+use super::active::{CHANGES_MAX, STATES_MAX, shows};
 use super::election::{self, Elected, NotElected};
 use super::reassignment::{self, Step};
 use super::states::new_state;
 use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size};
 use crate::metadata::{PartitionView, TopicView, View};
-
-/// The most states in one registry write.
-const STATES_MAX: usize = 400;
 
 pub type TopicPartition = (TopicName, PartitionId);
 
@@ -185,8 +183,14 @@ impl Admin {
         let (fence, view) = (self.registry.current_fence().await?, self.metadata.view());
         let due = self.departures(&view, &fence, |_, partition| partition.leader == self.me);
         let (mut count, mut last) = (0, None);
-        for chunk in due.chunks(STATES_MAX) {
-            match self.registry.set_states(chunk, &[fence.check()]).await {
+        let checks = [fence.check()];
+        let writes: Vec<_> = due
+            .chunks(STATES_MAX)
+            .map(|chunk| self.registry.set_states(chunk, &checks).map(move |done| (chunk, done)).boxed())
+            .collect();
+        let mut writes = futures::stream::iter(writes).buffered(CHANGES_MAX);
+        while let Some((chunk, done)) = writes.next().await {
+            match done {
                 Ok(()) => written(chunk),
                 Err(RegistryError::Refused { .. }) => continue,
                 Err(error) => return Err(error.into()),

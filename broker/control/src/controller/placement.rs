@@ -318,7 +318,7 @@ mod tests {
             name: TopicName::new("seen"),
             id: TopicId::NONE,
             configs: BTreeMap::new(),
-            partitions: BTreeMap::from([(PartitionId::new(0), partition)]),
+            partitions: vec![(PartitionId::new(0), partition)].into(),
             version: 1,
         };
         view.topics.insert(topic.name.clone(), Arc::new(topic));

@@ -1,5 +1,7 @@
 //! Turns elections into the partition states that are written to the registry. Pure.
 
+use std::sync::Arc;
+
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{NewState, Op, Registry};
@@ -33,6 +35,28 @@ pub fn new_state(
     Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
 }
 
+/// The topics that may need the controller, each with only those partitions that may. `settled` is an earlier
+/// view in which none did.
+pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
+    let settled = settled
+        .filter(|settled| settled.brokers == view.brokers && settled.broker_configs == view.broker_configs);
+    let topics = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
+    let unsettled = topics.filter_map(|topic| {
+        let known = settled.filter(|settled| !settled.deletions.contains(&topic.name));
+        match known.and_then(|settled| settled.topics.get(&topic.name)) {
+            Some(known) if Arc::ptr_eq(known, topic) => None,
+            Some(known) if known.id == topic.id && known.configs == topic.configs => {
+                let changed = topic.partitions_unlike(known).into_iter();
+                let changed = changed.filter(|(_, one)| one.is_reassigning() || needs_election(view, one));
+                let partitions = changed.map(|(id, partition)| (*id, partition.clone())).collect();
+                Some(TopicView { partitions, ..TopicView::clone(topic) })
+            }
+            _ => Some(TopicView::clone(topic)),
+        }
+    });
+    unsettled.collect()
+}
+
 /// The elections that a topic's partitions need.
 pub fn due_elections(
     view: &View,
@@ -40,12 +64,9 @@ pub fn due_elections(
     configs: &BrokerConfig,
     controller_epoch: i32,
 ) -> Vec<Due> {
-    let needs = |partition: &PartitionView| {
-        let leader = view.brokers.get(&partition.leader);
-        leader.is_none_or(|leader| partition.is_older_than(leader.epoch))
-    };
     // Most need nothing, so the configs are resolved only if some do.
-    let due: Vec<_> = topic.partitions.iter().filter(|(_, partition)| needs(partition)).collect();
+    let due: Vec<_> =
+        topic.partitions.iter().filter(|(_, partition)| needs_election(view, partition)).collect();
     if due.is_empty() {
         return Vec::new();
     }
@@ -55,6 +76,10 @@ pub fn due_elections(
         Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
     });
     elected.collect()
+}
+
+fn needs_election(view: &View, partition: &PartitionView) -> bool {
+    view.brokers.get(&partition.leader).is_none_or(|leader| partition.is_older_than(leader.epoch))
 }
 
 fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elected, Vec<Op>)> {
@@ -80,4 +105,39 @@ fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elect
         has_changed.then(|| Elected { leader, leader_epoch: leader_epoch.next(), isr, elr })
     });
     Some((elected?, checks))
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{TopicId, TopicName};
+
+    use super::*;
+
+    #[test]
+    fn only_what_has_changed_since_a_settled_view_is_examined() {
+        let name = TopicName::new("t");
+        let topic = TopicView {
+            name: name.clone(),
+            id: TopicId::NONE,
+            configs: Default::default(),
+            partitions: (0..100).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
+            version: 0,
+        };
+        let settled = View { topics: [(name.clone(), Arc::new(topic))].into(), ..View::default() };
+        let examined = |change: &dyn Fn(&mut View)| {
+            let mut view = settled.clone();
+            change(&mut view);
+            unsettled(&view, Some(&settled)).iter().map(|topic| topic.partitions.len()).sum::<usize>()
+        };
+        let edit = |view: &mut View, change: fn(&mut TopicView)| {
+            change(Arc::make_mut(view.topics.get_mut(&name).expect("the topic")));
+        };
+        assert_eq!(examined(&|_| {}), 0);
+        assert_eq!(
+            examined(&|view| edit(view, |one| one.partitions[&PartitionId::new(7)].controller_epoch = 1)),
+            1
+        );
+        assert_eq!(examined(&|view| edit(view, |one| drop(one.configs.insert("a".into(), "b".into())))), 100);
+        assert_eq!(examined(&|view| drop(view.broker_configs.insert(None, Default::default()))), 100);
+    }
 }

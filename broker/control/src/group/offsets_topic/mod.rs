@@ -47,7 +47,7 @@ pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
         name: NAME.clone(),
         id: ID,
         configs: CONFIGS.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
-        partitions: [(PARTITION, partition)].into(),
+        partitions: vec![(PARTITION, partition)].into(),
         version: 0,
     }))
 }

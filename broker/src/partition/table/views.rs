@@ -1,235 +1,23 @@
-//! All partitions of this broker, kept in line with the metadata: it adds the replicas that are assigned
-//! here, applies roles and configs, and deletes the replicas that no longer are.
+//! Keeps the table in line with the metadata: adds the replicas that are assigned here, applies roles and
+//! configs, and deletes the replicas that no longer are. The work follows the difference between two views.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use loggos_limits::TokenBucket;
-use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
-use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
-use loggos_registry::NewState;
-use loggos_registry::clock;
-use loggos_registry::lease::Lease;
-use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
-use super::Partition;
-use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
-use super::creation::open_or_create;
-use super::fencing::Fencing;
-use super::replication::Role;
-use crate::config::{BrokerConfig, TopicConfig};
-use crate::log::{Log, LogDir, LogError};
+use super::Table;
+use crate::config::TopicConfig;
+use crate::log::{Log, LogError};
 use crate::metadata::{PartitionView, View};
-
-/// A timestamp further ahead than this is a mistake of its producer.
-const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
-
-type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
-
-/// This broker's replicas, as in Kafka's `ReplicaManager`.
-pub struct Table {
-    me: BrokerId,
-    dir: Arc<LogDir>,
-    topics: RwLock<HashMap<TopicId, OfTopic>>,
-    names: RwLock<HashMap<TopicName, TopicId>>,
-    configs: RwLock<Arc<BrokerConfig>>,
-    epoch: Mutex<BrokerEpoch>,
-    fencing: Arc<Fencing>,
-    /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
-    /// shrinks no ISR.
-    given: Mutex<TokenBucket>,
-    copied: Mutex<TokenBucket>,
-    applying: Mutex<Arc<View>>,
-    /// Topics with a log that could not be created yet.
-    uncreated: Mutex<BTreeSet<TopicId>>,
-    /// Stray replicas that could not be set aside yet.
-    strays: Mutex<Vec<Arc<Log>>>,
-    applied: watch::Sender<u64>,
-    /// Whether the last view was applied only in part, so that the next can't be applied as a difference.
-    is_interrupted: AtomicBool,
-    is_retiring: AtomicBool,
-    disk_health: watch::Sender<DiskHealth>,
-    leaders: Mutex<BTreeSet<BrokerId>>,
-    subscribers: Subscribers,
-}
+use crate::partition::Partition;
+use crate::partition::changes::{ChangedTopic, changed_topics};
+use crate::partition::creation::open_or_create;
+use crate::partition::replication::Role;
 
 impl Table {
-    pub fn new(me: BrokerId, dir: Arc<LogDir>, configs: BrokerConfig, epoch: BrokerEpoch) -> Self {
-        Self {
-            me,
-            dir,
-            topics: RwLock::new(HashMap::new()),
-            names: RwLock::new(HashMap::new()),
-            configs: RwLock::new(Arc::new(configs)),
-            epoch: Mutex::new(epoch),
-            fencing: Arc::default(),
-            given: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
-            copied: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
-            applying: Mutex::new(Arc::new(View::default())),
-            uncreated: Mutex::default(),
-            strays: Mutex::default(),
-            applied: watch::Sender::new(0),
-            is_interrupted: AtomicBool::new(false),
-            is_retiring: AtomicBool::new(false),
-            disk_health: watch::Sender::default(),
-            leaders: Mutex::default(),
-            subscribers: Subscribers::default(),
-        }
-    }
-
-    pub fn get(&self, topic: &TopicName, partition: PartitionId) -> Option<Arc<Partition>> {
-        self.get_by_id(self.topic_id(topic)?, partition)
-    }
-
-    /// The same by topic id.
-    pub fn get_by_id(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
-        self.topics.read().get(&topic)?.get(&partition).cloned()
-    }
-
-    pub(crate) fn topic_id(&self, topic: &TopicName) -> Option<TopicId> {
-        self.names.read().get(topic).copied()
-    }
-
-    /// Those of these partitions that another broker leads, with this one in the ISR.
-    pub(crate) fn in_sync_followers(
-        &self,
-        topic: TopicId,
-        ids: impl Iterator<Item = PartitionId>,
-    ) -> Vec<Arc<Partition>> {
-        let topics = self.topics.read();
-        let Some(partitions) = topics.get(&topic) else { return Vec::new() };
-        ids.filter_map(|id| partitions.get(&id))
-            .filter(|found| !found.leads() && found.is_in_sync())
-            .cloned()
-            .collect()
-    }
-
-    /// All partitions of which this broker has a replica.
-    pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
-    }
-
-    pub fn configs(&self) -> Arc<BrokerConfig> {
-        Arc::clone(&self.configs.read())
-    }
-
-    pub fn dir(&self) -> &LogDir {
-        &self.dir
-    }
-
-    /// The version of the view that was applied last.
-    pub fn applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
-    }
-
-    /// All partitions, and afterwards those that change. [`Table::applied`] signals the changes.
-    pub fn subscribe(&self) -> Subscription {
-        self.subscribers.subscribe(|| {
-            let topics = self.topics.read();
-            let all = topics.iter().flat_map(|(topic, partitions)| {
-                partitions.iter().map(|(id, partition)| ((*topic, *id), Arc::clone(partition)))
-            });
-            all.collect()
-        })
-    }
-
-    /// Notifies the subscribers of a change that no view shows.
-    pub fn notify_all(&self) {
-        self.notify(&self.all());
-    }
-
-    /// The same for some partitions.
-    pub(crate) fn notify(&self, partitions: &[Arc<Partition>]) {
-        self.subscribers.publish(partitions);
-        self.applied.send_modify(|_| ());
-    }
-
-    /// Begins a shutdown, during which this broker follows only where it is in the ISR.
-    pub(crate) fn retire(&self) {
-        self.is_retiring.store(true, Ordering::Release);
-    }
-
-    /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk
-    /// doesn't catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
-    pub fn follows(&self, partition: &Partition) -> bool {
-        let disk = self.disk_health.borrow().state;
-        let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.has_enough_in_sync());
-        (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.is_in_sync()
-    }
-
-    pub const fn me(&self) -> BrokerId {
-        self.me
-    }
-
-    pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
-        self.disk_health.subscribe()
-    }
-
-    /// Sets the disk's health and returns the previous one. Never waits for the disk.
-    pub fn set_disk_health(&self, health: DiskHealth) -> DiskHealth {
-        let (before, state) = (self.disk_health.borrow().clone(), health.state);
-        if before != health {
-            self.disk_health.send_replace(health);
-        }
-        if before.state != state && (before.state.is_sick() || state.is_sick()) {
-            self.notify_all();
-        }
-        before
-    }
-
-    /// Begins a new broker epoch, in which the leaderships of the previous one are void.
-    pub fn set_epoch(&self, epoch: BrokerEpoch) {
-        *self.epoch.lock() = epoch;
-        // The next view re-evaluates every role.
-        let mut last = self.applying.lock();
-        let version = last.version;
-        *last = Arc::new(View { version, ..View::default() });
-    }
-
-    pub fn epoch(&self) -> BrokerEpoch {
-        *self.epoch.lock()
-    }
-
-    /// The lease under which this broker acts as a leader.
-    pub fn lease(&self) -> &Arc<Lease> {
-        self.fencing.lease()
-    }
-
-    /// The evidence that this broker still leads, the lease among it.
-    pub fn fencing(&self) -> &Fencing {
-        &self.fencing
-    }
-
-    /// Whether `leader.replication.throttled.rate` allows sending more to throttled followers.
-    pub fn may_send_throttled(&self) -> bool {
-        self.given.lock().has_token(self.configs().leader_replication_throttled_rate as f64, Instant::now())
-    }
-
-    /// Counts bytes sent to throttled followers.
-    pub fn sent_throttled(&self, bytes: usize) {
-        self.given.lock().take(bytes as f64, Instant::now());
-    }
-
-    /// Whether `follower.replication.throttled.rate` allows fetching more for throttled replicas.
-    pub fn may_fetch_throttled(&self) -> bool {
-        self.copied
-            .lock()
-            .has_token(self.configs().follower_replication_throttled_rate as f64, Instant::now())
-    }
-
-    /// Counts bytes fetched for throttled replicas.
-    pub fn copied(&self, bytes: usize) {
-        self.copied.lock().take(bytes as f64, Instant::now());
-    }
-
-    /// The brokers that lead a partition of which this one has a replica.
-    pub fn leaders(&self) -> BTreeSet<BrokerId> {
-        self.leaders.lock().clone()
-    }
-
     /// Applies `view` to this broker's partitions. A replica whose directory can't be created blocks no
     /// other, and is left to [`Table::retry`]. Waits for the disk.
     ///
@@ -245,13 +33,13 @@ impl Table {
         let began = Instant::now();
         let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
         let is_whole = self.take_configs(view) || was_interrupted || !is_continuous(&last, view);
-        let changed = if is_whole {
-            view.topics.values().map(ChangedTopic::whole).collect()
+        let (replaced, changed) = if is_whole {
+            (Vec::new(), view.topics.values().map(ChangedTopic::whole).collect())
         } else {
-            changed_topics(&last, view)
+            (changed_topics(view, &last), changed_topics(&last, view))
         };
         // Deletions go first, because a new topic of the same name uses the same directories.
-        if is_whole || self.loses_replicas(&last, view) {
+        if is_whole || self.loses_replicas(&replaced, view) {
             self.drop_unassigned(&last, view)?;
         }
         self.dir.set_aside(&mut self.strays.lock())?;
@@ -261,7 +49,7 @@ impl Table {
             let led = self.update(topic);
             (taken, given) = (taken + led.0, given + led.1);
         }
-        self.note_leaders(view);
+        self.count_leaders(is_whole, &replaced, &changed);
         *last = Arc::clone(view);
         self.is_interrupted.store(false, Ordering::Release);
         drop(last);
@@ -294,33 +82,19 @@ impl Table {
         self.applied.send_modify(|_| ());
     }
 
-    /// Applies states that this broker has written to the registry, before a view shows them.
-    pub fn learn(&self, states: &[NewState]) {
-        for new in states {
-            let Some(partition) = self.get_by_id(new.topic_id, new.partition) else { continue };
-            // They are void once the leadership has ended, as it does with a broker epoch.
-            partition.change_role(|replication| {
-                replication.leads().then(|| Role {
-                    leader: new.state.leader,
-                    leader_epoch: new.state.leader_epoch,
-                    isr: new.state.isr.iter().copied().collect(),
-                    elr: new.state.elr.clone(),
-                    replicas: replication.role().replicas.clone(),
-                    version: new.version.saturating_add(1),
-                })
-            });
+    fn count_leaders(&self, is_whole: bool, replaced: &[ChangedTopic<'_>], changed: &[ChangedTopic<'_>]) {
+        let mut leaders = self.leaders.lock();
+        if is_whole {
+            leaders.clear();
         }
-    }
-
-    fn note_leaders(&self, view: &View) {
-        let mut leaders = BTreeSet::from([BrokerId::NONE]);
-        for partition in view.topics.values().flat_map(|topic| topic.partitions.values()) {
-            if !leaders.contains(&partition.leader) && self.is_mine(partition) {
-                leaders.insert(partition.leader);
+        for (topics, step) in [(changed, 1), (replaced, -1)] {
+            let partitions = topics.iter().flat_map(|topic| &topic.partitions);
+            for (_, partition) in partitions.filter(|(_, partition)| self.is_mine(partition)) {
+                let count = leaders.entry(partition.leader).or_default();
+                *count = count.checked_add_signed(step).expect("the last view was counted");
             }
         }
-        leaders.remove(&BrokerId::NONE);
-        *self.leaders.lock() = leaders;
+        leaders.retain(|_, count| *count > 0);
     }
 
     fn take_configs(&self, view: &View) -> bool {
@@ -342,8 +116,8 @@ impl Table {
         found.is_some_and(|found| self.is_mine(found))
     }
 
-    fn loses_replicas(&self, last: &View, view: &View) -> bool {
-        changed_topics(view, last).iter().any(|ChangedTopic { topic, partitions }| {
+    fn loses_replicas(&self, replaced: &[ChangedTopic<'_>], view: &View) -> bool {
+        replaced.iter().any(|ChangedTopic { topic, partitions }| {
             partitions
                 .iter()
                 .any(|(id, before)| self.is_mine(before) && !self.is_assigned(view, topic.id, **id))
@@ -445,25 +219,6 @@ impl Table {
         }
         taken
     }
-
-    /// Applies retention to all partitions. Waits for the disk.
-    pub fn expire(&self) {
-        let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
-        self.dir.expire_strays();
-        let mut blocked = Vec::new();
-        for partition in self.all() {
-            partition.log().learn_times();
-            partition.expire(clock::now());
-            blocked.extend(partition.log().retention_blocked_by(horizon).map(|time| (partition, time)));
-        }
-        if let Some((first, time)) = blocked.first() {
-            tracing::warn!(
-                topic = %first.topic(), partition = %first.id(), timestamp = time.raw(), partitions = blocked.len(),
-                "a timestamp in the future blocks retention by time: delete those records or set retention.bytes, and bound \
-                 message.timestamp.after.max.ms"
-            );
-        }
-    }
 }
 
 /// Whether two views are of one session.
@@ -473,12 +228,16 @@ fn is_continuous(last: &View, view: &View) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::path::Path;
 
+    use loggos_protocol::ids::{BrokerEpoch, TopicName};
+    use loggos_registry::clock;
     use loggos_storage::disk::{Disk, FsDisk};
 
     use super::*;
-    use crate::log::LogDirOptions;
+    use crate::config::BrokerConfig;
+    use crate::log::{LogDir, LogDirOptions};
     use crate::metadata::TopicView;
 
     const ME: BrokerId = BrokerId::new(1);
@@ -499,7 +258,7 @@ mod tests {
                 name: name.clone(),
                 id,
                 configs: BTreeMap::new(),
-                partitions: [(PartitionId::new(0), partition)].into(),
+                partitions: vec![(PartitionId::new(0), partition)].into(),
                 version: 0,
             };
             view.names.insert(id, name.clone());
@@ -526,11 +285,14 @@ mod tests {
         assert_eq!(changed_by(view(3, &[("a", 1), ("c", 3)])), ["b", "c"]);
         let mut elected = View::clone(&view(4, &[("a", 1), ("c", 3)]));
         let topic = Arc::make_mut(elected.topics.values_mut().next().expect("a topic"));
-        topic.partitions.values_mut().for_each(|partition| partition.leader = BrokerId::new(2));
+        topic.partitions[&PartitionId::new(0)].leader = BrokerId::new(2);
         assert_eq!(changed_by(Arc::new(elected.clone())), ["a"]);
         assert_eq!(table.leaders(), [ME, BrokerId::new(2)].into());
+        elected.topics.pop_last();
+        assert_eq!(changed_by(Arc::new(elected.clone())), ["c"]);
+        assert_eq!(table.leaders(), [BrokerId::new(2)].into());
         table.set_epoch(BrokerEpoch::new(2));
-        assert_eq!(changed_by(Arc::new(elected)), ["a", "c"], "a new broker epoch rechecks every role");
+        assert_eq!(changed_by(Arc::new(elected)), ["a"], "a new broker epoch rechecks every role");
     }
 
     #[test]
