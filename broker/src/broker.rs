@@ -123,7 +123,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     // Recovery and the connection to the ensemble run concurrently.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
     let connecting = cluster_policy::connect(&options, &trust);
-    let (dir, registry) = tokio::join!(opening, connecting);
+    let (dir, registry) = join::connect_during(opening, connecting).await;
     let (dir, registry) = (Arc::new(dir?), registry?);
     let startup = Startup {
         options: &options,

@@ -11,6 +11,7 @@ use loggos_registry::Registry;
 use loggos_registry::stalls;
 use loggos_trust::Trust;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::duplicate_id;
 use super::identity::{Found, Identity, IdentityFiles, Rejection};
@@ -27,6 +28,7 @@ use crate::options::BrokerOptions;
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RENEW_PAUSE: Duration = Duration::from_millis(100);
 /// Nodes that Kafka makes, and Loggos doesn't.
 const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/migration"];
 
@@ -46,6 +48,34 @@ pub struct Startup<'a> {
     pub trust: &'a Trust,
     /// Its logs, recovered.
     pub dir: &'a LogDir,
+}
+
+/// Connects while the logs are recovered, and keeps the session until then: a broker's lasts for less than a
+/// second, and nothing renews it before the registration.
+pub async fn connect_during<T, E>(
+    recovering: impl Future<Output = T>,
+    connecting: impl Future<Output = Result<Registry, E>>,
+) -> (T, Result<Registry, E>) {
+    let (done, recovered) = oneshot::channel::<()>();
+    let recovering = async {
+        let _done = done;
+        recovering.await
+    };
+    let connecting = async {
+        let registry = connecting.await?;
+        let renewing = async {
+            loop {
+                tokio::time::sleep(RENEW_PAUSE).await;
+                let _ = registry.session().touch().await;
+            }
+        };
+        tokio::select! {
+            _ = recovered => {}
+            () = renewing => {}
+        }
+        Ok(registry)
+    };
+    tokio::join!(recovering, connecting)
 }
 
 /// Joins the cluster. Retries while the ensemble forms, elects a leader or expires the session of a stalled
