@@ -129,7 +129,8 @@ async fn run(
     figures: &mut Figures,
 ) -> Result<(), Failure> {
     let addresses: Vec<String> = ensemble.addresses().split(',').map(str::to_owned).collect();
-    let first = ensemble.leader().ok_or("there is no leader")? + offset;
+    let leader = ensemble.leader().ok_or("there is no leader")?;
+    let first = leader + offset;
     let from = Instant::now() + time.warm;
     let to = from + time.counts;
     let running: Vec<_> = (0..load.connections)
@@ -141,9 +142,10 @@ async fn run(
         })
         .collect();
     tokio::time::sleep_until(from.into()).await;
-    let before = ensemble.cpu_time();
+    let (before, loop_before) = (ensemble.cpu_time(), ensemble.loop_cpu_time(leader));
     tokio::time::sleep_until(to.into()).await;
     let used = (ensemble.cpu_time() - before).as_secs_f64();
+    let loop_used = (ensemble.loop_cpu_time(leader) - loop_before).as_secs_f64();
     let mut all = latencies();
     for one in running {
         all.add(&one.await??)?;
@@ -154,6 +156,10 @@ async fn run(
         figures.note(format!("{name}: {label} ms"), all.value_at_quantile(quantile) as f64 / 1e3);
     }
     figures.note(format!("{name}: CPU µs of all servers"), used * 1e6 / count);
+    // A JVM's first thread is idle.
+    if loop_used > 0.0 {
+        figures.note(format!("{name}: operations per CPU second of the leader's loop"), count / loop_used);
+    }
     Ok(())
 }
 

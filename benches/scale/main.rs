@@ -55,6 +55,9 @@ struct Options {
     /// Topics that they are in
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     topics: u32,
+    /// Fill the partitions in large requests, and measure only the kill and the start
+    #[arg(long)]
+    only_failover: bool,
     /// Partitions that move
     #[arg(long, default_value_t = 100)]
     moving: i32,

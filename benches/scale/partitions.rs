@@ -29,6 +29,11 @@ fn fill(run: &mut Run<'_>, cluster: &Cluster, topics: &[Shape]) -> Outcome {
         topics.iter().try_for_each(|topic| load::create_replicated(&bootstrap, topic, SERVERS as i32))?;
         wait(cluster, 0, topics, TopicState::is_healthy)
     })?;
+    if run.options.only_failover {
+        return run.time("a first record in each, thousands in a request", || {
+            block_on(produce_to_all(&bootstrap, topics))
+        });
+    }
     run.time("a record in each, a request each (librdkafka)", || {
         Ok(topics
             .iter()
@@ -46,7 +51,13 @@ fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> O
         cluster.kill(victim);
         wait(cluster, survivor, topics, is_led_without(victim))
     })?;
+    run.time("from then until it is in no ISR", || {
+        wait(cluster, survivor, topics, |topic_state| topic_state.most_in_sync < SERVERS)
+    })?;
     run.time("started again, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;
+    if run.options.only_failover {
+        return Ok(());
+    }
     run.time("from then to all in sync", || wait(cluster, survivor, topics, TopicState::is_healthy))?;
     run.time("a server stopped, to its exit and all led by others", || {
         cluster.stop(stopped)?;

@@ -40,6 +40,8 @@ pub struct TopicState {
     pub led: std::collections::BTreeMap<i32, usize>,
     /// The size of the smallest ISR.
     pub in_sync: usize,
+    /// The size of the largest.
+    pub most_in_sync: usize,
     /// The leader of each partition.
     pub leaders: Vec<i32>,
 }
@@ -194,6 +196,7 @@ impl Cluster {
             let leader = partition.leader().max(0);
             *topic_state.led.entry(leader).or_default() += 1;
             topic_state.in_sync = topic_state.in_sync.min(partition.isr().len());
+            topic_state.most_in_sync = topic_state.most_in_sync.max(partition.isr().len());
             if let Some(known) = topic_state.leaders.get_mut(partition.id() as usize) {
                 *known = leader;
             }

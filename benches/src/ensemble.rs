@@ -105,6 +105,11 @@ impl Ensemble {
         self.pids().map(kernel::cpu_time).sum()
     }
 
+    /// CPU time of the thread that runs a Loggos server's loop and sockets.
+    pub fn loop_cpu_time(&self, server: usize) -> Duration {
+        self.servers[server].pid().map(kernel::main_thread_cpu_time).unwrap_or_default()
+    }
+
     /// Resident memory of each that runs, in MiB.
     pub fn memory_mib(&self) -> Vec<f64> {
         self.pids().map(|pid| kernel::memory_mib(pid).0).collect()

@@ -7,7 +7,16 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU time that process `pid` and its threads have used so far, user and system.
 pub fn cpu_time(pid: u32) -> Duration {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    cpu_time_in(&format!("/proc/{pid}/stat"))
+}
+
+/// The same for its first thread alone.
+pub fn main_thread_cpu_time(pid: u32) -> Duration {
+    cpu_time_in(&format!("/proc/{pid}/task/{pid}/stat"))
+}
+
+fn cpu_time_in(stat: &str) -> Duration {
+    let text = std::fs::read_to_string(stat).unwrap_or_default();
     // The second field is the name in parentheses and may hold anything, so count from after it.
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
