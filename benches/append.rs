@@ -1,6 +1,6 @@
 //! The journal and the log against raw durable writes of the same disk: the same bytes, 64 KiB at a time,
-//! first while the ring lasts, then over many rings, when each byte is written twice. Prints a Markdown
-//! table.
+//! first while the ring lasts, then over many rings, when each byte is written twice. Then small
+//! appends, for the ceilings of what is serial: the journal, and one partition. Prints a Markdown table.
 //!
 //! `cargo bench -p loggos-benches --bench append -- --runs 5 --dir .`
 
@@ -20,10 +20,15 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId,
 use loggos_storage::disk::FsDisk;
 use loggos_storage::journal::{Entry, Journal, JournalOptions, Space};
 
-/// Bytes of one append.
-const CHUNK: usize = 64 << 10;
-/// Appends in flight at once, as on a busy broker.
-const OUTSTANDING: usize = 16;
+/// The bytes of each append, and how many are in flight at once, as on a busy broker.
+#[derive(Clone, Copy)]
+struct Load {
+    chunk: usize,
+    outstanding: usize,
+}
+
+const LARGE: Load = Load { chunk: 64 << 10, outstanding: 16 };
+const SMALL: Load = Load { chunk: 200, outstanding: 1024 };
 
 #[derive(Parser)]
 struct Options {
@@ -51,18 +56,22 @@ fn main() -> io::Result<()> {
     // Slightly less than the ring, so that no append waits for space.
     let (short, long) = (ring / 4, ring * options.rings);
     let names = [
-        "raw, one write after the other",
-        "journal, while the ring lasts",
-        "log, while the ring lasts",
-        "log, sustained",
+        "64 KiB, MB/s: raw, one write after the other",
+        "64 KiB, MB/s: journal, while the ring lasts",
+        "64 KiB, MB/s: log, while the ring lasts",
+        "64 KiB, MB/s: log, sustained",
+        "200 B, appends/s: journal",
+        "200 B, appends/s: one log",
     ];
     let mut figures: Vec<Runs> = names.iter().map(|_| Runs::default()).collect();
     for _ in 0..options.runs {
         let measured = [
             raw(&options.dir, short)?,
-            journal(&options.dir, ring, short)?,
-            log(&options.dir, ring, short)?,
-            log(&options.dir, ring, long)?,
+            journal(&options.dir, ring, short, LARGE)?,
+            log(&options.dir, ring, short, LARGE)?,
+            log(&options.dir, ring, long, LARGE)?,
+            journal(&options.dir, ring, short, SMALL)? * 1e6 / SMALL.chunk as f64,
+            log(&options.dir, ring, short, SMALL)? * 1e6 / SMALL.chunk as f64,
         ];
         for (figure, runs) in measured.into_iter().zip(&mut figures) {
             runs.push(figure);
@@ -70,7 +79,7 @@ fn main() -> io::Result<()> {
     }
     let rows: Vec<(String, Vec<String>)> =
         names.iter().zip(&figures).map(|(name, runs)| ((*name).to_owned(), vec![runs.show()])).collect();
-    println!("{}", markdown(&["MB/s of 64 KiB appends"], &rows));
+    println!("{}", markdown(&["one thread appends"], &rows));
     Ok(())
 }
 
@@ -91,22 +100,22 @@ fn raw(dir: &Path, bytes: u64) -> io::Result<f64> {
     let flags = rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC;
     let flags = i32::try_from(flags.bits()).unwrap_or(0);
     let file = OpenOptions::new().write(true).custom_flags(flags).open(&path)?;
-    let memory = vec![7u8; CHUNK + 4096];
-    let aligned = &memory[memory.as_ptr().align_offset(4096)..][..CHUNK];
+    let memory = vec![7u8; LARGE.chunk + 4096];
+    let aligned = &memory[memory.as_ptr().align_offset(4096)..][..LARGE.chunk];
     let began = Instant::now();
-    for at in (0..bytes).step_by(CHUNK) {
+    for at in (0..bytes).step_by(LARGE.chunk) {
         file.write_all_at(aligned, at)?;
     }
     Ok(rate(bytes, began.elapsed()))
 }
 
-fn journal(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
+fn journal(dir: &Path, ring: u64, bytes: u64, Load { chunk, outstanding }: Load) -> io::Result<f64> {
     let directory = tempfile::tempdir_in(dir)?;
     let options = JournalOptions { space: Space::Ring { bytes: ring }, ..JournalOptions::default() };
     let journal = Journal::open(Arc::new(FsDisk), directory.path(), options, None, &mut |_| ())
         .map_err(io::Error::other)?;
-    let body = bytes::Bytes::from(vec![7u8; CHUNK]);
-    let (sender, receiver) = mpsc::sync_channel(OUTSTANDING);
+    let body = bytes::Bytes::from(vec![7u8; chunk]);
+    let (sender, receiver) = mpsc::sync_channel(outstanding);
     let append = |_| {
         let sender = sender.clone();
         let done = Box::new(move |result: Result<_, _>| {
@@ -116,15 +125,16 @@ fn journal(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
         journal.append(vec![Entry { head: Vec::new(), body: body.clone() }], done).map_err(io::Error::other)
     };
     // The first file grows as it is written; what is measured is what follows.
-    window((4 << 20) / CHUNK as u64, append, &receiver)?;
+    window((4 << 20) / chunk as u64, outstanding, append, &receiver)?;
     let began = Instant::now();
-    window(bytes / CHUNK as u64, append, &receiver)?;
+    window(bytes / chunk as u64, outstanding, append, &receiver)?;
     Ok(rate(bytes, began.elapsed()))
 }
 
 /// Runs `count` appends with a bounded number in flight.
 fn window(
     count: u64,
+    outstanding: usize,
     mut append: impl FnMut(u64) -> io::Result<()>,
     receiver: &mpsc::Receiver<bool>,
 ) -> io::Result<()> {
@@ -132,7 +142,7 @@ fn window(
     for number in 0..count {
         append(number)?;
         waiting += 1;
-        if waiting == OUTSTANDING {
+        if waiting == outstanding {
             assert!(receiver.recv().map_err(io::Error::other)?, "an append failed");
             waiting -= 1;
         }
@@ -159,7 +169,7 @@ fn now() -> Timestamp {
     Timestamp::new(1_700_000_000_000)
 }
 
-fn log(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
+fn log(dir: &Path, ring: u64, bytes: u64, Load { chunk, outstanding }: Load) -> io::Result<f64> {
     let directory = tempfile::tempdir_in(dir)?;
     let options = LogDirOptions { journal_bytes: ring, ..LogDirOptions::default() };
     let logs = LogDir::open(Arc::new(FsDisk), directory.path(), options, now).map_err(io::Error::other)?;
@@ -167,12 +177,12 @@ fn log(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
     let log = logs.create(&partitions, &TopicConfig::default()).map_err(io::Error::other)?.remove(0);
     let (sender, receiver) = mpsc::channel();
     log.listen(Arc::new(Flushed(sender)));
-    let batch = batch();
+    let batch = batch(chunk);
     let run = |count: u64| -> io::Result<()> {
         let goal = log.log_end().raw() + i64::try_from(count).unwrap_or(i64::MAX);
         let mut flushed = log.flushed_end().raw();
         while log.log_end().raw() < goal {
-            while log.log_end().raw() - flushed >= OUTSTANDING as i64 {
+            while log.log_end().raw() - flushed >= outstanding as i64 {
                 flushed = receiver.recv().map_err(io::Error::other)?.raw();
             }
             log.append_as_leader(batch.clone(), LeaderEpoch::new(0), now()).map_err(io::Error::other)?;
@@ -182,17 +192,17 @@ fn log(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
         }
         Ok(())
     };
-    run((4 << 20) / CHUNK as u64)?;
-    let count = bytes / CHUNK as u64;
+    run((4 << 20) / chunk as u64)?;
+    let count = bytes / chunk as u64;
     let began = Instant::now();
     run(count)?;
-    Ok(rate(count * batch.len() as u64, began.elapsed()))
+    Ok(rate(count * chunk as u64, began.elapsed()))
 }
 
-/// One record of nearly 64 KiB.
-fn batch() -> Batch {
+/// A batch of one record, and of about `chunk` bytes.
+fn batch(chunk: usize) -> Batch {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    let value = vec![7u8; CHUNK - 100];
+    let value = vec![7u8; chunk - 70];
     builder.push(&RecordView { key: None, value: Some(&value), headers: &[], timestamp: now() });
     builder.build()
 }
