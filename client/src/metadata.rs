@@ -132,7 +132,7 @@ impl Metadata {
 /// Whether it is the `__consumer_offsets` that a Loggos broker lists before anybody has read it. It has no
 /// replicas to count or move, and a request for its offsets would create it.
 fn is_placeholder(topic: &MetadataResponseTopic) -> bool {
-    topic.name.as_ref().is_some_and(|name| name.as_str() == "__consumer_offsets")
+    topic.name.as_ref().is_some_and(|name| name.as_str() == loggos_protocol::kafka::OFFSETS_TOPIC)
         && topic.topic_id.as_bytes() == b"consumer_offsets"
         && topic.partitions.iter().all(|partition| partition.leader_epoch == LeaderEpoch::NONE.raw())
 }

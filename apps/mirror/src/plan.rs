@@ -6,7 +6,7 @@ use regex::Regex;
 
 /// The topics in which brokers keep their own state.
 const INTERNAL: [&str; 5] = [
-    "__consumer_offsets",
+    loggos_protocol::kafka::OFFSETS_TOPIC,
     "__transaction_state",
     "__share_group_state",
     "__cluster_metadata",

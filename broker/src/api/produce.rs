@@ -57,6 +57,8 @@ struct Appended {
     index: i32,
     result: Result<Accepted, ErrorCode>,
     message: Option<String>,
+    /// Whether it was rejected because the topic is a mirror's copy.
+    is_fenced: bool,
     record_errors: Vec<BatchIndexAndErrorMessage>,
     /// For the leader hint.
     partition: Option<Arc<Partition>>,
@@ -126,6 +128,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
                         index: data.index,
                         result: Err(code),
                         message: None,
+                        is_fenced: false,
                         record_errors: Vec::new(),
                         partition: None,
                     },
@@ -133,11 +136,10 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
                 };
                 if let Err(code) = appended.result {
                     let what = fmt::from_fn(|f| appended.describe(f));
-                    match appended.message.as_deref() {
-                        Some(FENCED) => {
-                            context.log_error_with(code, what, "the producer waits for the cut-over")
-                        }
-                        _ => context.log_error(code, what),
+                    if appended.is_fenced {
+                        context.log_error_with(code, what, "the producer waits for the cut-over");
+                    } else {
+                        context.log_error(code, what);
                     }
                 }
                 appended.record_errors.truncate(nameable);
@@ -209,6 +211,7 @@ fn append(
         index: data.index,
         result: Err(result),
         message,
+        is_fenced: false,
         record_errors: Vec::new(),
         partition: found.clone().ok(),
     };
@@ -271,7 +274,7 @@ fn append(
     let result = match transaction {
         _ if !batch.header.is_transactional() => match partition.append(batch, acks, now) {
             Err(code @ ErrorCode::NOT_ENOUGH_REPLICAS) if config.offsets_given() && !is_given => {
-                return rejected(code, FENCED);
+                return Appended { is_fenced: true, ..rejected(code, FENCED) };
             }
             appended => appended.map(Accepted::Plain),
         },
@@ -295,7 +298,14 @@ fn append(
     if result.is_ok() {
         partition.traffic.produced(records, bytes);
     }
-    Appended { index: data.index, result, message: None, record_errors: Vec::new(), partition: found.ok() }
+    Appended {
+        index: data.index,
+        result,
+        message: None,
+        is_fenced: false,
+        record_errors: Vec::new(),
+        partition: found.ok(),
+    }
 }
 
 /// Ordinary producers send the base offset 0, so any other is given. So is a 0 from Loggos' client 0.1.0,

@@ -41,3 +41,6 @@ pub use error_code::ErrorCode;
 
 pub use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
 pub use unsupported_version::refuse;
+
+/// The internal topic that shows the groups' committed offsets.
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_config::Configs;
 use loggos_protocol::acl::AclEntry;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
+pub use loggos_protocol::kafka::OFFSETS_TOPIC;
 use serde::{Deserialize, Serialize};
 
-pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use crate::metadata::{PartitionView, TopicView, View};
 
 pub use changes::{Changes, Written};
 
-pub const TOPIC: &str = "__consumer_offsets";
+pub const TOPIC: &str = loggos_protocol::kafka::OFFSETS_TOPIC;
 pub static NAME: LazyLock<TopicName> = LazyLock::new(|| TopicName::new(TOPIC));
 /// A constant, because clients learn it from the placeholder.
 pub const ID: TopicId = TopicId::from_bytes(*b"consumer_offsets");
