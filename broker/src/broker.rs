@@ -236,7 +236,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
     let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
-    tasks.push(tokio::spawn(health::run(id, metadata.clone(), Arc::clone(&table), sync)));
+    tasks.push(tokio::spawn(health::run(id, metadata.clone(), Arc::clone(&table), Arc::clone(&facts), sync)));
     tracing::info!(broker = %id, %address, "broker started");
     Ok(BrokerHandle {
         id,

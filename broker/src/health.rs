@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::config::TopicConfig;
+use crate::facts::Collector;
 use crate::metadata::{Metadata, PartitionView, TopicView, View};
 use crate::partition::Table;
 
@@ -18,6 +19,10 @@ loggos_metrics::declare! {
     PARTITIONS: Gauge(Count) = "loggos_partitions",
         "Partitions by state: those that this broker leads, to be summed; no_leader are the cluster's, of \
          which each broker reports";
+    QUORUM: Gauge(Number) = "loggos_broker_quorum",
+        "1 while this broker reaches a quorum of the coordination servers";
+    BROKERS_LIVE: Gauge(Count) = "loggos_brokers_live", "Brokers that are registered in the cluster";
+    BROKERS_EXPECTED: Gauge(Count) = "loggos_brokers_expected", "Brokers that are registered or hold replicas";
 }
 
 /// How often the gauges are set when the view doesn't change.
@@ -47,6 +52,8 @@ struct States {
     /// This broker's replicas outside the ISR. Those that a reassignment adds never were in it, and those
     /// without a leader can't join it.
     out_of_sync: Vec<TopicPartition>,
+    /// The brokers that hold replicas and are not registered.
+    absent: BTreeSet<BrokerId>,
     /// Over the whole cluster, each with the brokers that would have to return.
     no_leader: BTreeMap<TopicPartition, BTreeSet<BrokerId>>,
 }
@@ -58,6 +65,7 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
         let required = min_isr(topic);
         for (id, partition) in &topic.partitions {
             states.hosted += usize::from(partition.replicas.contains(&me));
+            states.absent.extend(partition.replicas.iter().filter(|id| !view.brokers.contains_key(id)));
             let key = || TopicPartition { topic: topic.name.clone(), partition: *id };
             if !view.brokers.contains_key(&partition.leader) {
                 states.no_leader.insert(key(), awaited(view, partition));
@@ -139,7 +147,13 @@ pub enum ReplicaSync {
 }
 
 /// Sets the gauges and `sync`, and logs partitions without a leader, until the broker stops.
-pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, sync: watch::Sender<ReplicaSync>) {
+pub async fn run(
+    me: BrokerId,
+    metadata: Metadata,
+    table: Arc<Table>,
+    facts: Arc<Collector>,
+    sync: watch::Sender<ReplicaSync>,
+) {
     let mut views = metadata.changes();
     let (mut logged, mut before): (Option<String>, Option<String>) = (None, None);
     loop {
@@ -147,7 +161,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, sync: watc
         let configs = table.configs();
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let states = states(&view, me, min_isr);
-        set_gauges(&states);
+        set_gauges(&states, view.brokers.len(), facts.has_quorum());
         sync.send_replace(match states.out_of_sync.len() {
             _ if !view.brokers.contains_key(&me) => ReplicaSync::Unknown,
             0 => ReplicaSync::InSync,
@@ -185,18 +199,23 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, sync: watc
     }
 }
 
-fn set_gauges(states: &States) {
+fn set_gauges(states: &States, live: usize, has_quorum: bool) {
+    // Without a quorum the view is stale, and would report health. A gauge that is NaN has no sample.
+    let if_current = |count: usize| if has_quorum { count as f64 } else { f64::NAN };
     for (state, count) in [
-        ("led", states.led),
-        ("kept", states.hosted),
-        ("under_replicated", states.under_replicated),
-        ("under_min_isr", states.under_min_isr),
-        ("moving", states.reassigning),
-        ("not_preferred", states.not_preferred),
-        ("no_leader", states.no_leader.len()),
+        ("led", states.led as f64),
+        ("kept", states.hosted as f64),
+        ("under_replicated", if_current(states.under_replicated)),
+        ("under_min_isr", if_current(states.under_min_isr)),
+        ("moving", states.reassigning as f64),
+        ("not_preferred", states.not_preferred as f64),
+        ("no_leader", if_current(states.no_leader.len())),
     ] {
-        PARTITIONS.with([("state", state)]).set(count as f64);
+        PARTITIONS.with([("state", state)]).set(count);
     }
+    QUORUM.set(f64::from(u8::from(has_quorum)));
+    BROKERS_LIVE.set(if_current(live));
+    BROKERS_EXPECTED.set(if_current(live + states.absent.len()));
 }
 
 #[cfg(test)]
@@ -280,6 +299,7 @@ pub(crate) mod tests {
             [(-1, &[2], &[2]), (1, &[1], &[1]), (1, &[2, 1], &[1]), (2, &[2, 1], &[2])];
         let states = states(&view(&[1], &partitions), BrokerId::new(1), |_| 2);
         assert_eq!((states.led, states.hosted, states.under_replicated), (2, 3, 1));
+        assert_eq!(Vec::from_iter(states.absent.clone()), ids(&[2]));
         assert_eq!((states.under_min_isr, states.not_preferred), (1, 1));
         let message = leaderless_message(&states.no_leader).expect("two have none");
         assert_eq!(

@@ -2,6 +2,20 @@
 groups:
   - name: loggos
     rules:
+      - alert: LoggosNoQuorum
+        expr: max by (job) (loggos_broker_quorum) == 0
+        for: 15s
+        labels: {severity: page}
+        annotations:
+          summary: 'No broker reaches a quorum of the coordination servers: writes stop, and groups cannot commit. Start a majority of them.'
+          console: 'http://127.0.0.1:9644/ui/'
+      - alert: LoggosNoServers
+        expr: count by (job) (last_over_time(up{job=~".*loggos.*"}[1d])) unless count by (job) (up)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: 'No server of {{ $labels.job }} is a target any more, so no other alert can fire.'
+          console: 'http://127.0.0.1:9644/ui/'
       - alert: LoggosNoLeader
         expr: max by (job) (loggos_partitions{state="no_leader"}) > 0
         for: 30s
@@ -43,6 +57,20 @@ groups:
         labels: {severity: page}
         annotations:
           summary: 'The disk of {{ $labels.instance }} will be full within a day. Lower the retention or add space.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosDiskAlmostFull
+        expr: loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.02
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is at least 98% full. Lower the retention or add space.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosDiskLow
+        expr: loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is at least 90% full. Lower the retention or add space.'
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosLogDirOffline
         expr: loggos_broker_log_dir_offline > 0
@@ -91,6 +119,20 @@ groups:
         labels: {severity: page}
         annotations:
           summary: 'Server {{ $labels.instance }} does not answer.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosBrokerMissing
+        expr: max by (job) (loggos_brokers_expected - loggos_brokers_live) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $value }} brokers that hold replicas are not in the cluster. Start them, or drain them.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosBrokerCutOff
+        expr: loggos_broker_quorum == 0 and on (job) max by (job) (loggos_broker_quorum) == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach the coordination servers, although other brokers can.'
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosCompactionFailed
         expr: sum by (job) (loggos_compaction_failed_partitions) > 0

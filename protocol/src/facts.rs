@@ -17,6 +17,8 @@ pub const TAG: i32 = 9644;
 /// An empty tagged field of a DescribeCluster request. A broker repeats it if it runs with `--secure` in an
 /// open cluster.
 pub const UNSECURED_TAG: i32 = 9645;
+/// A tagged field that carries a [`Query`] in a request, and its [`ExtraFacts`] in the response.
+pub const EXTRA_TAG: i32 = 9650;
 /// The most probes, and the most groups, of one query. Further ones are ignored.
 pub const ITEMS_MAX: usize = 20_000;
 
@@ -81,6 +83,63 @@ impl Facts {
     /// Reads the tagged field; `None` if it is malformed.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
+    }
+}
+
+/// More facts for a [`Query`]. They stand apart because a new field in [`Facts`] would break its users.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtraFacts {
+    /// Whether the broker can't reach a quorum of the coordination servers.
+    pub lacks_quorum: bool,
+    /// Whether it has yet to measure its traffic for the first time.
+    pub lacks_rates: bool,
+    /// How the requested groups commit, in the partitions where it has seen an offset move.
+    pub paces: BTreeMap<GroupId, Vec<(TopicPartition, Pace)>>,
+}
+
+impl ExtraFacts {
+    /// The value of the tagged field.
+    pub fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// Reads the tagged field; `None` if it is malformed.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+/// How a group has been committing in a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Pace {
+    /// By how much the last commit moved the offset; 0 if that is unknown.
+    pub step: i64,
+    /// The longest recent pause between two commits.
+    pub pause_ms: i64,
+    #[serde(skip)]
+    pause_ended: Timestamp,
+}
+
+impl Pace {
+    /// A longer pause was idleness or downtime: it exceeds the default `max.poll.interval.ms`.
+    const PAUSE_MAX_MS: i64 = 330_000;
+    /// How long a pause is remembered.
+    const MEMORY_MS: i64 = 900_000;
+
+    /// Notes that `after` has followed `before`.
+    pub fn update(&mut self, before: Commit, after: Commit) {
+        if after.offset == before.offset {
+            return;
+        }
+        self.step = after.offset.raw().saturating_sub(before.offset.raw());
+        let is_forgotten = after.since.raw().saturating_sub(self.pause_ended.raw()) > Self::MEMORY_MS;
+        if after.interval_ms <= Self::PAUSE_MAX_MS && (after.interval_ms >= self.pause_ms || is_forgotten) {
+            (self.pause_ms, self.pause_ended) = (after.interval_ms, after.since);
+        }
     }
 }
 
@@ -326,3 +385,21 @@ pub enum Series {
 
 /// Values over time, oldest first.
 pub type Points = Vec<(Timestamp, f64)>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pace_remembers_long_pauses_for_a_while_and_idleness_not_at_all() {
+        let (mut pace, mut commit) = (Pace::default(), Commit::default());
+        for (offset, second, step, pause) in
+            [(5, 40, 5, 40), (6, 41, 1, 40), (6, 99, 1, 40), (9, 2000, 3, 40), (4, 2001, -5, 1)]
+        {
+            let before = commit;
+            commit.update(Offset::new(offset), Timestamp::new(second * 1000));
+            pace.update(before, commit);
+            assert_eq!((pace.step, pace.pause_ms), (step, pause * 1000), "at {second}");
+        }
+    }
+}

@@ -69,16 +69,10 @@ impl Sampler {
         let mut out = Exposition::default();
         families::add_groups(&mut out, &mut groups);
         *self.group_metrics.lock() = out.finish();
-        // A chart with the lag of the available partitions is better than one that drops to zero.
-        let lag = |group: Group| {
-            let rows = group.partitions.iter().filter(|row| row.committed.is_some());
-            let seconds = rows.clone().filter_map(|row| row.lag_seconds).max().unwrap_or(0) as f64;
-            Lag {
-                group: group.summary.group,
-                records: rows.filter_map(|row| Some(row.lag? as f64)).sum(),
-                seconds,
-            }
+        let lag = |Group { summary, .. }: Group| {
+            let seconds = summary.lag_seconds.map(|seconds| seconds as f64);
+            Some(Lag { records: summary.lag? as f64, seconds, group: summary.group })
         };
-        groups.into_iter().map(lag).collect()
+        groups.into_iter().filter_map(lag).collect()
     }
 }

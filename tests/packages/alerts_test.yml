@@ -134,3 +134,65 @@ tests:
             exp_annotations:
               summary: A certificate of a expires within a week. Replace its files.
               console: http://127.0.0.1:9644/ui/brokers
+  # What shows in no trend and no failed scrape: a pod that is no target, and a disk that has stopped filling.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="loggos",instance="a"}', values: 1x59 stale}
+      - {series: 'up{job="loggos",instance="c"}', values: 1x9 stale}
+      - {series: 'loggos_brokers_expected{job="loggos",instance="a"}', values: 3x39 stale}
+      - {series: 'loggos_brokers_live{job="loggos",instance="a"}', values: 3x9 2x29 stale}
+      - {series: 'loggos_broker_quorum{job="loggos",instance="a"}', values: 1x39 0x19 stale}
+      - {series: 'loggos_broker_quorum{job="loggos",instance="b"}', values: 1x19 0x39 stale}
+      - {series: 'loggos_disk_bytes{kind="total",job="loggos",instance="a"}', values: 1000x60}
+      - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: _x10 10x50}
+      - {series: 'loggos_disk_bytes{kind="total",job="loggos",instance="b"}', values: 1000x60}
+      - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="b"}', values: 110x60}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+    alert_rule_test:
+      - {alertname: LoggosNoQuorum, eval_time: 30m}
+      - {alertname: LoggosBrokerAway, eval_time: 30m}
+      - {alertname: LoggosNoServers, eval_time: 30m}
+      - {alertname: LoggosBrokerCutOff, eval_time: 50m}
+      - alertname: LoggosBrokerMissing
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: '1 brokers that hold replicas are not in the cluster. Start them, or drain them.'
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosBrokerCutOff
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: b}
+            exp_annotations:
+              summary: 'b cannot reach the coordination servers, although other brokers can.'
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosDiskAlmostFull
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: a}
+            exp_annotations:
+              summary: 'The disk of a is at least 98% full. Lower the retention or add space.'
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosDiskLow
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: 'The disk of a is at least 90% full. Lower the retention or add space.'
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosNoQuorum
+        eval_time: 42m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: 'No broker reaches a quorum of the coordination servers: writes stop, and groups cannot commit. Start a majority of them.'
+              console: http://127.0.0.1:9644/ui/
+      - alertname: LoggosNoServers
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: 'No server of loggos is a target any more, so no other alert can fire.'
+              console: http://127.0.0.1:9644/ui/

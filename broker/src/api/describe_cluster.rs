@@ -11,6 +11,7 @@ use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterRe
 
 use super::guard::{Check, Verdict, restrict};
 use super::{RequestContext, names, operations};
+use crate::facts::query::MayDescribe;
 
 /// The endpoint type of brokers. That of controllers (2) is not supported.
 const BROKERS: i8 = 1;
@@ -25,14 +26,20 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    let query = request.unknown_tagged_fields.get(&facts::TAG).and_then(|bytes| Query::from_bytes(bytes));
+    let [query, extra_query] = [facts::TAG, facts::EXTRA_TAG]
+        .map(|tag| request.unknown_tagged_fields.get(&tag).and_then(|bytes| Query::from_bytes(bytes)));
     let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
         && context.trust.is_open_despite_flag();
     let mut response = describe(context, request);
     response.unknown_tagged_fields.extend(is_unsecured.then(|| (facts::UNSECURED_TAG, bytes::Bytes::new())));
-    let Some(query) = query else { return response };
     let access = context.access.clone();
-    let may_describe = Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
+    let may_describe: MayDescribe =
+        Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
+    if let Some(query) = extra_query {
+        let extra = context.facts.query_extra_facts(&query, &may_describe).await;
+        response.unknown_tagged_fields.insert(facts::EXTRA_TAG, extra.to_bytes());
+    }
+    let Some(query) = query else { return response };
     let facts = Arc::clone(&context.facts).query_facts(query, may_describe).await;
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
 }

@@ -1,8 +1,8 @@
 //! The history of traffic, lag and disk use, in text files with one line per sample.
 //!
-//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`, and a series that it lacks is zero. Nothing is synced: a
-//! line that a crash has torn lacks the final dot and is skipped. Each of the two resolutions keeps its
-//! current file and the one before.
+//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`. Traffic that it lacks is zero, and any other series is
+//! unknown. Nothing is synced: a line that a crash has torn lacks the final dot and is skipped. Each of the
+//! two resolutions keeps its current file and the one before.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -29,9 +29,10 @@ pub(super) type Sample = BTreeMap<Series, f64>;
 /// Appends samples to the files of a directory.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
-    /// The start of the coarse step that `sum` and `count` belong to.
+    /// The start of the coarse step that `sums` and `count` belong to.
     step: i64,
-    sum: Sample,
+    /// Each series' sum, and the number of samples that had it.
+    sums: BTreeMap<Series, (f64, u32)>,
     count: u32,
 }
 
@@ -39,19 +40,27 @@ impl Writer {
     pub(super) fn append(&mut self, dir: &Path, at: Timestamp, sample: Sample) -> io::Result<()> {
         let step = at.raw() - at.raw() % COARSE_STEP_MS;
         if step != self.step {
-            let mut ended = std::mem::replace(self, Self { step, ..Self::default() });
+            let ended = std::mem::replace(self, Self { step, ..Self::default() });
             if ended.count > 0 {
-                ended.sum.values_mut().for_each(|sum| *sum /= f64::from(ended.count));
-                COARSE.append(dir, ended.step, &ended.sum)?;
+                let average = |(series, (sum, known)): (Series, (f64, u32))| {
+                    let count = if is_traffic(&series) { ended.count } else { known };
+                    (series, sum / f64::from(count))
+                };
+                COARSE.append(dir, ended.step, &ended.sums.into_iter().map(average).collect())?;
             }
         }
         FINE.append(dir, at.raw(), &sample)?;
         self.count += 1;
         for (series, value) in sample {
-            *self.sum.entry(series).or_default() += value;
+            let (sum, known) = self.sums.entry(series).or_default();
+            (*sum, *known) = (*sum + value, *known + 1);
         }
         Ok(())
     }
+}
+
+const fn is_traffic(series: &Series) -> bool {
+    matches!(series, Series::BytesIn(_) | Series::BytesOut(_))
 }
 
 /// The points of each series in the last `hours`.
@@ -64,11 +73,12 @@ pub(super) fn read(dir: &Path, series: &[Series], hours: u32, now: Timestamp) ->
     for line in files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok)) {
         let Some(line) = str::from_utf8(&line).ok().filter(|line| line.ends_with(END)) else { continue };
         let Some(at) = first_field::<i64>(line).filter(|at| period.contains(at)) else { continue };
-        for (label, points) in labels.iter().zip(&mut found) {
+        for ((label, points), series) in labels.iter().zip(&mut found).zip(series) {
             let value = line.split_once(label).and_then(|(_, rest)| first_field::<f64>(rest));
+            let value = value.filter(|value| value.is_finite()).or(is_traffic(series).then_some(0.0));
             // The clock may have been set back.
             if points.last().is_none_or(|(last, _)| last.raw() < at) {
-                points.push((Timestamp::new(at), value.filter(|value| value.is_finite()).unwrap_or(0.0)));
+                points.extend(value.map(|value| (Timestamp::new(at), value)));
             }
         }
     }
@@ -111,7 +121,7 @@ impl Resolution {
         }
         // The line end comes first, so that a torn line doesn't spoil the next.
         let mut line = format!("\n{at}");
-        for (series, value) in sample.iter().filter(|(_, value)| **value > 0.0) {
+        for (series, value) in sample.iter().filter(|(series, value)| **value > 0.0 || !is_traffic(series)) {
             let _ = write!(line, "{}{}", label(series), value.ceil());
         }
         File::options().create(true).append(true).open(&kept[1])?.write_all((line + END).as_bytes())
@@ -145,6 +155,17 @@ mod tests {
             append(3, 30.0);
             assert_eq!(values(dir, name, 1, 3), [10.0, 30.0]);
         }
+    }
+
+    #[test]
+    fn an_unknown_lag_is_a_gap_and_not_zero() {
+        let (dir, mut writer) = (tempfile::tempdir().unwrap(), Writer::default());
+        for (at, value) in [(1, Some(8.0)), (2, None), (3, Some(0.0)), (COARSE_STEP_MS, None)] {
+            let sample = Sample::from_iter(value.map(|value| (lag("g"), value)));
+            writer.append(dir.path(), Timestamp::new(at), sample).unwrap();
+        }
+        assert_eq!(values(dir.path(), "g", 1, COARSE_STEP_MS), [8.0, 0.0]);
+        assert_eq!(values(dir.path(), "g", 24, COARSE_STEP_MS), [4.0]);
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(super) struct Meter {
     pub totals: Totals,
     /// The rates of the last complete interval.
     pub rates: BTreeMap<TopicName, BTreeMap<PartitionId, Rates>>,
+    /// Whether an interval is complete.
+    pub has_rates: bool,
     interval: BTreeMap<(TopicName, PartitionId), Traffic>,
     began: Instant,
 }
@@ -40,6 +42,7 @@ impl Meter {
         Self {
             totals: Totals::default(),
             rates: BTreeMap::new(),
+            has_rates: false,
             interval: BTreeMap::new(),
             began: Instant::now(),
         }
@@ -66,6 +69,7 @@ impl Meter {
         self.drain(table);
         let seconds = std::mem::replace(&mut self.began, Instant::now()).elapsed().as_secs_f64().max(0.001);
         self.rates.clear();
+        self.has_rates = true;
         for ((topic, partition), traffic) in std::mem::take(&mut self.interval) {
             let rates = Rates {
                 records_in: traffic.records_in as f64 / seconds,

@@ -47,14 +47,15 @@ pub struct Lag {
     pub group: GroupId,
     /// The sum over its partitions.
     pub records: f64,
-    /// The maximum over its partitions.
-    pub seconds: f64,
+    /// The maximum over its partitions, if all are known.
+    pub seconds: Option<f64>,
 }
 
 pub struct Collector {
     pub(crate) clients: Clients,
     /// The metrics that clients push.
     pub pushed: ClientMetrics,
+    registry: Registry,
     metadata: Metadata,
     table: Arc<Table>,
     groups: Arc<Groups>,
@@ -75,7 +76,8 @@ impl Collector {
     ) -> Self {
         Self {
             clients: Clients::default(),
-            pushed: ClientMetrics::new(registry),
+            pushed: ClientMetrics::new(registry.clone()),
+            registry,
             metadata,
             table,
             groups,
@@ -95,6 +97,11 @@ impl Collector {
 
     pub fn interval(&self) -> Duration {
         self.table.configs().loggos_facts_interval
+    }
+
+    /// Whether the broker reaches a quorum of the coordination servers. Its lease outlasts their elections.
+    pub fn has_quorum(&self) -> bool {
+        self.table.lease().holds(clock::moment()) || self.registry.session().is_connected()
     }
 
     pub async fn has_groups(&self) -> bool {
@@ -168,10 +175,8 @@ impl Collector {
         }
         lags.sort_by(|a, b| b.records.total_cmp(&a.records));
         let values = |lag: Lag| {
-            [
-                (Series::LagRecords(lag.group.clone()), lag.records),
-                (Series::LagSeconds(lag.group), lag.seconds),
-            ]
+            let seconds = lag.seconds.map(|seconds| (Series::LagSeconds(lag.group.clone()), seconds));
+            seconds.into_iter().chain([(Series::LagRecords(lag.group), lag.records)])
         };
         lags.into_iter().take(HISTORY_ITEMS_MAX).flat_map(values).collect()
     }

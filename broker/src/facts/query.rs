@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use loggos_protocol::acl::Resource;
 use loggos_protocol::facts::{
-    BrokerFacts, Facts, GroupFacts, ITEMS_MAX, Points, Probe, ProbeResult, Query, Series,
+    BrokerFacts, ExtraFacts, Facts, GroupFacts, ITEMS_MAX, Points, Probe, ProbeResult, Query, Series,
 };
 use loggos_protocol::ids::GroupId;
 use loggos_registry::clock;
@@ -30,6 +30,18 @@ impl Collector {
             (facts.probes, facts.history) = tokio::task::spawn_blocking(from_disk).await.unwrap_or_default();
         }
         facts
+    }
+
+    pub(crate) async fn query_extra_facts(&self, query: &Query, may: &MayDescribe) -> ExtraFacts {
+        let mut extra = ExtraFacts::default();
+        (extra.lacks_quorum, extra.lacks_rates) = (!self.has_quorum(), !self.meter.lock().has_rates);
+        for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {
+            if let Some(mut paces) = self.groups.paces(id).await {
+                paces.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
+                extra.paces.insert(id.clone(), paces);
+            }
+        }
+        extra
     }
 
     fn shows_clients(&self) -> bool {

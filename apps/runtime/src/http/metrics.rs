@@ -58,7 +58,10 @@ pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
         record_disk(dir);
     }
     recorder.run_upkeep();
-    suffix_counters(&recorder.render()) + &processor_time()
+    // A gauge can't be removed, so NaN stands for a value that is unknown.
+    let known: String =
+        recorder.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect();
+    suffix_counters(&known) + &processor_time()
 }
 
 /// Gives counters the suffix `_total`. A released name without it stays too, as an untyped metric.

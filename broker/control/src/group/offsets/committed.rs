@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use loggos_protocol::facts::Commit;
+use loggos_protocol::facts::{Commit, Pace};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::GroupFence;
@@ -36,7 +36,7 @@ struct Cache {
     offsets: Offsets,
     /// When each offset last moved. A record's own time is also renewed when the same offset is written
     /// again.
-    progress: BTreeMap<TopicNamePartition, Commit>,
+    progress: BTreeMap<TopicNamePartition, (Commit, Pace)>,
     topics: BTreeSet<TopicName>,
     /// The latest accepted changes that aren't written yet; `None` for a deletion.
     accepted: BTreeMap<TopicNamePartition, Option<OffsetRecord>>,
@@ -54,16 +54,20 @@ pub(crate) struct InFlightGuard(Arc<Committed>);
 
 impl Cache {
     fn commit(&self, partition: &TopicNamePartition, record: &OffsetRecord) -> Commit {
-        self.progress.get(partition).copied().unwrap_or(Commit::new(record.offset, record.timestamp))
+        self.progress
+            .get(partition)
+            .map_or(Commit::new(record.offset, record.timestamp), |(commit, _)| *commit)
     }
 
     /// Returns whether it is the partition's first record.
     fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) -> bool {
         let (offset, timestamp) = (new.offset, new.timestamp);
         let Some(old) = self.offsets.insert(partition.clone(), new) else { return true };
-        let progress =
-            self.progress.entry(partition.clone()).or_insert(Commit::new(old.offset, old.timestamp));
-        progress.update(offset, timestamp);
+        let first = (Commit::new(old.offset, old.timestamp), Pace::default());
+        let (commit, pace) = self.progress.entry(partition.clone()).or_insert(first);
+        let before = *commit;
+        commit.update(offset, timestamp);
+        pace.update(before, *commit);
         false
     }
 }
@@ -129,6 +133,11 @@ impl Committed {
             .iter()
             .filter(|(partition, record)| record.is_committed() && filter(partition, record));
         offsets.map(|(partition, record)| (partition.clone(), cache.commit(partition, record))).collect()
+    }
+
+    /// How the offsets have moved since the group was loaded.
+    pub fn paces(&self) -> Vec<(TopicNamePartition, Pace)> {
+        self.cache.lock().progress.iter().map(|(partition, (_, pace))| (partition.clone(), *pace)).collect()
     }
 
     /// The number of durable records.

@@ -3,8 +3,8 @@
 
 use std::time::Instant;
 
-use loggos_protocol::facts::GroupFacts;
-use loggos_protocol::ids::GroupId;
+use loggos_protocol::facts::{GroupFacts, Pace};
+use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
 
 use super::table::Groups;
@@ -25,6 +25,13 @@ impl Groups {
             facts.commits.entry(topic).or_default().insert(partition, commit);
         }
         Some(facts)
+    }
+
+    /// How a group has been committing; `None` if it isn't claimed here.
+    pub async fn paces(&self, id: &GroupId) -> Option<Vec<(TopicPartition, Pace)>> {
+        let slot = self.slots.lock().get(id).cloned()?;
+        let paces = slot.lock().await.as_ref()?.committed.paces().into_iter();
+        Some(paces.map(|((topic, partition), pace)| (TopicPartition::new(topic, partition), pace)).collect())
     }
 
     /// Keeps the reason that a member gave for leaving (KIP-800).
