@@ -8,6 +8,7 @@ use loggos_protocol::ids::Timestamp;
 use maud::{Markup, html};
 
 use crate::request::Request;
+use crate::widgets::time_as;
 
 /// The size of the drawing's coordinate system.
 const WIDTH: i64 = 600;
@@ -76,14 +77,15 @@ pub fn chart(title: &str, points: &Points, show: fn(f64) -> String) -> Markup {
                     @for column in points.chunks(points.len().div_ceil(TOOLTIPS)) {
                         @let (at, peak) = (column[0].0, column.iter().map(|(_, value)| *value).fold(0.0, f64::max));
                         rect x=(scale.x(at)) width=(WIDTH - scale.x(at)) height=(HEIGHT) {
-                            title { (humanize::time(at, format)) ": " (show(peak)) }
+                            @let format = format!("{format} UTC");
+                            title data-at=(at) data-format=(format) data-suffix={ ": " (show(peak)) } {
+                                (humanize::time(at, &format)) ": " (show(peak))
+                            }
                         }
                     }
                 }
                 .x {
-                    span { (humanize::time(scale.start, format)) } span {
-                        (humanize::time(scale.end, format)) " UTC"
-                    }
+                    (time_as(scale.start, format)) (time_as(scale.end, &format!("{format} UTC")))
                 }
             }
         }

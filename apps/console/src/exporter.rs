@@ -44,7 +44,7 @@ pub struct Selection {
 /// The body of a scrape. A value that is unknown has no sample.
 pub async fn render(inspector: &Inspector, selection: &Selection) -> String {
     let mut out = Exposition::default();
-    out.add(&BROKERS, &[], inspector.metadata.brokers.len());
+    out.add_known(&BROKERS, &[], (!inspector.lacks_quorum()).then_some(inspector.metadata.brokers.len()));
     for (id, address) in &inspector.advertised {
         out.add(&BROKER_INFO, &[("address", address), ("id", &id.to_string())], 1);
     }
@@ -66,14 +66,18 @@ async fn add_topics(out: &mut Exposition, inspector: &Inspector, selected: &Rege
         .filter(|(id, _)| selected.is_match(id.topic.as_str()))
         .unzip();
     let (firsts, ends) = tokio::join!(inspector.offsets(&ids, EARLIEST), inspector.offsets(&ids, LATEST));
+    let is_stale = inspector.lacks_quorum();
     for (id, partition) in ids.iter().zip(partitions) {
         let labels = [("partition", &*id.partition.to_string()), ("topic", id.topic.as_str())];
         let (leader, replicas) = (partition.leader.unwrap_or(BrokerId::NONE), &partition.replicas);
         out.add_known(&PARTITION_OLDEST_OFFSET, &labels, firsts.get(id));
         out.add_known(&PARTITION_CURRENT_OFFSET, &labels, ends.get(id));
+        out.add(&PARTITION_REPLICAS, &labels, replicas.len());
+        if is_stale {
+            continue;
+        }
         out.add(&PARTITION_LEADER, &labels, leader);
         out.add(&PARTITION_LEADER_IS_PREFERRED, &labels, u8::from(replicas.first() == Some(&leader)));
-        out.add(&PARTITION_REPLICAS, &labels, replicas.len());
         out.add(&PARTITION_IN_SYNC_REPLICA, &labels, partition.isr.len());
         out.add(&PARTITION_UNDER_REPLICATED, &labels, u8::from(partition.isr.len() < replicas.len()));
     }

@@ -8,13 +8,14 @@ use serde_json::{Value, json};
 use crate::request::{Error, Request};
 
 /// The paths, names and shortcut keys of the sections.
-const SECTIONS: [(&str, &str, &str); 6] = [
+const SECTIONS: [(&str, &str, &str); 7] = [
     ("", "Now", "n"),
     ("topics", "Topics", "t"),
     ("groups", "Groups", "g"),
     ("brokers", "Brokers", "b"),
     ("cell", "Ensemble", "c"),
     ("clients", "Clients", "l"),
+    ("users", "Users", "u"),
 ];
 
 /// A model as JSON, limited to the top-level `fields` that the request names.
@@ -81,11 +82,12 @@ pub fn opening(request: &Request, title: &str) -> String {
 
 fn navigation(request: &Request) -> Markup {
     let current = request.link.path.split('/').next().map(|first| if first == "now" { "" } else { first });
+    let sections = SECTIONS.iter().filter(|(path, ..)| *path != "users" || request.user.may_describe_cluster);
     html! {
         header {
             span.brand { img src="icon.svg" alt="" width="22" height="22"; "Loggos" }
             nav {
-                @for (path, name, key) in SECTIONS {
+                @for &(path, name, key) in sections.clone() {
                     a href={ "./" (path) } data-key=(key) aria-current=[(current == Some(path)).then_some("page")] {
                         (name)
                     }
@@ -101,7 +103,7 @@ fn navigation(request: &Request) -> Markup {
         #keys popover {
             h2 { "Keyboard" }
             dl {
-                @for (_, name, key) in SECTIONS { dt { kbd { "g" } " " kbd { (key) } } dd { (name) } }
+                @for &(_, name, key) in sections { dt { kbd { "g" } " " kbd { (key) } } dd { (name) } }
                 dt { kbd { "/" } } dd { "Search" }
                 dt { kbd { "j" } " " kbd { "k" } } dd { "Next and previous row" }
                 dt { kbd { "e" } } dd { "Export records" }

@@ -43,8 +43,14 @@ pub fn ago(at: Option<Timestamp>, now: Timestamp) -> String {
     known(at.map(|at| humanize::elapsed(at, now) + " ago"))
 }
 
-pub fn timestamp(at: Timestamp) -> String {
-    humanize::time(at, "%Y-%m-%d %H:%M:%S%.3f")
+/// A time in UTC, which the script turns into local time.
+pub fn time(at: Timestamp) -> Markup {
+    time_as(at, "%Y-%m-%d %H:%M:%S%.3f UTC")
+}
+
+/// The same in a `strftime` format whose fields `console.js` knows.
+pub fn time_as(at: Timestamp, format: &str) -> Markup {
+    html! { time data-at=(at) data-format=(format) { (humanize::time(at, format)) } }
 }
 
 /// The beginning of a key or a value, as text, an integer or hex.
@@ -93,7 +99,7 @@ pub enum Column {
     Sortable(&'static str, &'static str),
 }
 
-/// A table that scrolls sideways on a narrow screen.
+/// A table that scrolls sideways on a narrow screen, so the columns that matter most come first.
 pub fn table(request: &Request, columns: &[Column], rows: Markup) -> Markup {
     let heading = |column: &Column| match *column {
         Column::Text(name) => html! { th { (name) } },
@@ -148,8 +154,17 @@ impl Paging {
 }
 
 /// A list's title, with a field that filters it by name.
-pub fn list_heading(request: &Request, title: &str, total: usize) -> Markup {
-    html! { .heading { h1 { (title) " " small { (humanize::number(total as i64)) } } (filter(request)) } }
+pub fn list_heading(request: &Request, title: &str, total: Option<usize>) -> Markup {
+    html! { .heading { h1 { (title) " " small { (number(total.map(|total| total as i64))) } } (filter(request)) } }
+}
+
+/// A list's table. One that is empty because its items are unknown must not say that there are none.
+pub fn list(is_known: bool, table: Markup) -> Markup {
+    if is_known {
+        table
+    } else {
+        html! { p.card.muted { "Unknown." } }
+    }
 }
 
 /// The field for the parameter `q`.

@@ -40,7 +40,8 @@ impl Inspector {
                 broker.disk_health.clone_from(&dirs.health);
             }
             let Some(facts) = facts.remove(&broker.broker) else { continue };
-            broker.rates = Some(facts.traffic.values().flat_map(|partitions| partitions.values()).sum());
+            let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
+            broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
             broker.process = facts.broker;
             if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
                 disk.forecast(used, self.now);
@@ -84,14 +85,15 @@ impl Inspector {
                 sizes.entry(partition).or_default().insert(broker, size);
             }
         }
-        let mut moves = Moves::default();
+        let mut moves = Moves { bytes: Some(0), missing_bytes: Some(0), ..Moves::default() };
         for (partition, reassignment) in moving {
             let sizes = sizes.remove(&partition).unwrap_or_default();
-            let full = sizes.values().copied().max().unwrap_or(0);
+            let full = sizes.values().copied().max();
             moves.partitions += 1;
             for broker in &reassignment.adding {
-                moves.bytes += full;
-                moves.missing_bytes += full - sizes.get(broker).unwrap_or(&0);
+                let copied = sizes.get(broker).unwrap_or(&0);
+                moves.bytes = moves.bytes.zip(full).map(|(sum, full)| sum + full);
+                moves.missing_bytes = moves.missing_bytes.zip(full).map(|(sum, full)| sum + full - copied);
             }
         }
         Some(moves)

@@ -1,6 +1,7 @@
 //! Collects consumer groups with their lag. The number of requests depends on the brokers, not on the groups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use futures::future::{BoxFuture, join_all};
 use loggos_client::ClientError;
@@ -32,6 +33,11 @@ impl Inspector {
     pub fn groups<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Vec<Group>> {
         // Boxed, so that the crates that await it don't compile it again.
         Box::pin(self.collect_groups(scope))
+    }
+
+    /// Whether the groups that were collected are all that the user may see.
+    pub fn knows_all_groups(&self) -> bool {
+        self.responsive.len() == self.metadata.brokers.len() && !self.lacks_groups.load(Ordering::Relaxed)
     }
 
     async fn collect_groups(&self, scope: Scope<'_>) -> Vec<Group> {
@@ -68,9 +74,14 @@ impl Inspector {
 
     async fn groups_of(&self, broker: BrokerId) -> Vec<Group> {
         let listed = self.try_call(broker, BrokerAdmin::list_groups).await;
-        let listed = listed.and_then(|listed| self.accept(listed, "groups")).unwrap_or_default();
-        let ids: Vec<GroupId> = listed.into_iter().map(|(group, _)| group.id).collect();
-        if ids.is_empty() { Vec::new() } else { self.load(broker, &ids).await }
+        let listed = listed.and_then(|listed| self.accept(listed, "groups"));
+        let is_listed = listed.is_some();
+        let ids: Vec<GroupId> = listed.into_iter().flatten().map(|(group, _)| group.id).collect();
+        let groups = if ids.is_empty() { Vec::new() } else { self.load(broker, &ids).await };
+        // A group may also have been deleted in between, which leaves no note.
+        let is_partial = groups.len() < ids.len() && !self.missing().is_empty();
+        self.lacks_groups.fetch_or(!is_listed || is_partial, Ordering::Relaxed);
+        groups
     }
 
     /// Members and committed offsets, from the coordinator.
@@ -138,6 +149,7 @@ impl Inspector {
         }
         self.probe_records(groups).await;
         self.probe_transactions(groups).await;
+        self.probe_progress(groups).await;
         for group in groups {
             group.sum_up();
             stuck::diagnose(group, self.now);

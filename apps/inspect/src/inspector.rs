@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -11,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
 use loggos_client::{ClientError, Cluster, Isolation, Lane};
-use loggos_protocol::facts::{self, Commit, Facts, Points, Query, Series};
+use loggos_protocol::facts::{self, Commit, ExtraFacts, Facts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
@@ -42,6 +43,10 @@ pub struct Inspector {
     pub now: Timestamp,
     /// The brokers that respond, with their basic facts.
     pub(super) responsive: BTreeMap<BrokerId, Option<Facts>>,
+    /// The extra facts of those that have them.
+    pub(super) extra: BTreeMap<BrokerId, ExtraFacts>,
+    /// Whether a broker has failed to list or describe its groups.
+    pub(super) lacks_groups: AtomicBool,
     /// The addresses that clients are given. Those in `metadata` may be redirected.
     pub advertised: BTreeMap<BrokerId, String>,
     pub(super) seen: SeenCommits,
@@ -70,6 +75,8 @@ impl Inspector {
             metadata: cluster.refresh_all().await?,
             now: clock::now(),
             responsive: BTreeMap::new(),
+            extra: BTreeMap::new(),
+            lacks_groups: AtomicBool::new(false),
             advertised: BTreeMap::new(),
             seen,
             missing: Mutex::default(),
@@ -89,6 +96,11 @@ impl Inspector {
             inspector.metadata.brokers.values().filter(|node| !inspector.responsive.contains_key(&node.id))
         {
             inspector.note_missing(format!("broker {} doesn't respond at {}", node.id, node.address()));
+        }
+        if inspector.lacks_quorum() {
+            let message =
+                "the coordination servers have no quorum, so leaders and replicas are as last known";
+            inspector.note_missing(message.to_owned());
         }
         Ok(inspector)
     }
@@ -114,6 +126,7 @@ impl Inspector {
         let facts = facts_of(response);
         self.now = facts.as_ref().map_or(self.now, |facts| facts.now);
         self.responsive.insert(id, facts);
+        self.extra.extend(extra_facts_of(response).map(|extra| (id, extra)));
         for broker in &response.brokers {
             let (id, host) = (BrokerId::new(broker.broker_id.0), broker.host.to_string());
             self.advertised.insert(id, Node { id, host, port: broker.port, rack: None }.address());
@@ -152,6 +165,22 @@ impl Inspector {
 
     pub fn has_facts(&self) -> bool {
         self.responsive.values().any(Option::is_some)
+    }
+
+    /// The brokers that respond, but reach no quorum of the coordination servers.
+    pub(super) fn cut_off(&self) -> Vec<BrokerId> {
+        self.extra.iter().filter(|(_, extra)| extra.lacks_quorum).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether that is true of all that respond.
+    pub fn lacks_quorum(&self) -> bool {
+        !self.responsive.is_empty() && self.cut_off().len() == self.responsive.len()
+    }
+
+    /// Whether a broker responds, and has measured its traffic.
+    pub(super) fn has_rates(&self, broker: BrokerId) -> bool {
+        matches!(self.responsive.get(&broker), Some(Some(_)))
+            && self.extra.get(&broker).is_none_or(|extra| !extra.lacks_rates)
     }
 
     /// Since when partitions have no leader, as far as brokers know.
@@ -208,18 +237,28 @@ impl Inspector {
         facts_of(&self.send(broker, &facts_request(query)).await?)
     }
 
+    pub(super) async fn extra_facts(&self, broker: BrokerId, query: &Query) -> Option<ExtraFacts> {
+        self.extra.get(&broker)?;
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
+        extra_facts_of(&self.send(broker, &request).await?)
+    }
+
     pub(super) async fn all_facts(&self, query: Query) -> BTreeMap<BrokerId, Facts> {
         let responses = self.send_to_all(&facts_request(&query)).await;
         responses.iter().filter_map(|(id, response)| Some((*id, facts_of(response)?))).collect()
     }
 
-    /// The history of two series, summed over the brokers.
+    /// The history of two series, over all brokers.
     pub async fn history(&self, series: [Series; 2], hours: u32) -> [Points; 2] {
+        // Two brokers may have sampled a group around its move.
+        let is_lag = matches!(series[0], Series::LagRecords(_) | Series::LagSeconds(_));
         let facts = self.all_facts(Query { series: series.into(), hours, ..Query::default() }).await;
         [0, 1].map(|index| {
             let mut sums: BTreeMap<Timestamp, f64> = BTreeMap::new();
             for (at, value) in facts.values().filter_map(|facts| facts.history.get(index)).flatten() {
-                *sums.entry(*at).or_default() += value;
+                let sum = sums.entry(*at).or_default();
+                *sum = if is_lag { value.max(*sum) } else { *sum + value };
             }
             sums.into_iter().collect()
         })
@@ -291,7 +330,9 @@ pub fn wire_text<T: From<StrBytes>>(text: &str) -> T {
 async fn ping(cluster: Cluster, broker: BrokerId) -> Option<(BrokerId, DescribeClusterResponse)> {
     // Inspections don't produce, so on this lane the ping doesn't queue behind another one's large request.
     let connection = cluster.connection(broker, Lane::Produce).await.ok()?;
-    Some((broker, connection.call(&facts_request(&Query::default()), REQUEST_TIMEOUT).await.ok()?))
+    let query = Query::default();
+    let request = facts_request(&query).with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
+    Some((broker, connection.call(&request, REQUEST_TIMEOUT).await.ok()?))
 }
 
 fn facts_request(query: &Query) -> DescribeClusterRequest {
@@ -300,4 +341,8 @@ fn facts_request(query: &Query) -> DescribeClusterRequest {
 
 fn facts_of(response: &DescribeClusterResponse) -> Option<Facts> {
     Facts::from_bytes(response.unknown_tagged_fields.get(&facts::TAG)?)
+}
+
+fn extra_facts_of(response: &DescribeClusterResponse) -> Option<ExtraFacts> {
+    ExtraFacts::from_bytes(response.unknown_tagged_fields.get(&facts::EXTRA_TAG)?)
 }

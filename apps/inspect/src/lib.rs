@@ -8,6 +8,7 @@
 //! | `inspector` | queries the brokers that respond, and notes what is missing |
 //! | `topics`, `groups`, `brokers`, `overview` | collect the models |
 //! | `probes` | the records and transactions at which groups stand |
+//! | `previews` | what a change would delete, skip or replay |
 //! | `model` | the models, and the rules that find problems in them (pure) |
 //! | `records` | record search, for the console |
 //! | `reassignment`, `placement` | the plans of `reassign` and `drain`; their choice of brokers (pure) |
@@ -18,6 +19,7 @@ mod inspector;
 pub mod model;
 mod overview;
 pub mod placement;
+mod previews;
 mod probes;
 pub mod reassignment;
 pub mod records;
@@ -27,3 +29,4 @@ pub use groups::Scope;
 pub use inspector::{Inspector, SeenCommits, wire_text};
 pub use loggos_client::admin::{EARLIEST, LATEST};
 pub use model::finding::{Finding, Severity};
+pub use previews::{ConfigPreview, OffsetRange};

@@ -4,12 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use loggos_client::admin::ConfigOwner;
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{GroupId, TopicName};
 
 use crate::groups::Scope;
 use crate::inspector::Inspector;
-use crate::model::finding::Severity;
+use crate::model::finding::{Finding, Fix, Severity};
+use crate::model::group::GroupSummary;
 use crate::model::health::{self, Overview};
+use crate::model::humanize::some_of;
+use crate::model::stuck;
 
 /// The most lagging groups that the overview lists.
 const LAGGING_MAX: usize = 8;
@@ -18,32 +21,37 @@ impl Inspector {
     pub async fn overview(&self) -> Overview {
         let (brokers, groups, min_isr) =
             tokio::join!(self.brokers(), self.groups(Scope::All), self.min_isr());
+        let responding = self.responsive.keys().copied().collect();
         let mut findings =
-            health::outage_findings(&health::outages(&self.metadata, &self.leaderless_since()), self.now);
+            Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
+        findings.extend(health::outage_findings(
+            &health::outages(&self.metadata, &self.leaderless_since()),
+            self.now,
+        ));
         findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
         findings.extend(health::replication_findings(&self.metadata, &min_isr));
 
         let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
         // A group that runs and is stuck matters more than one that was abandoned long ago.
         groups.sort_by_key(|group| (group.member_count == 0, Reverse((group.lag_seconds, group.lag))));
-        // A partition without a leader is listed once, not for each group that reads it.
-        findings.extend(groups.iter().filter_map(|group| {
-            group
-                .findings
-                .iter()
-                .find(|one| one.severity != Severity::Info && one.reason != "no_leader")
-                .cloned()
-        }));
-        findings.sort_by_key(|finding| finding.severity);
+        findings.extend(group_findings(&groups));
+        findings.sort_by_key(Finding::rank);
+        let unsure =
+            groups.iter().flat_map(|group| &group.findings).filter(|one| one.reason == stuck::UNSURE);
 
         let topics = self.metadata.topics.values().filter(|topic| !topic.internal);
         Overview {
             cluster_id: self.metadata.cluster_id.clone(),
             findings,
+            unsure: unsure.cloned().collect(),
             topics: topics.clone().count(),
             partitions: topics.map(|topic| topic.partitions.len()).sum(),
-            groups: groups.len(),
-            rates: self.has_facts().then(|| brokers.iter().filter_map(|broker| broker.rates.as_ref()).sum()),
+            groups: self.knows_all_groups().then_some(groups.len()),
+            rates: brokers
+                .iter()
+                .filter(|broker| broker.address.is_some())
+                .map(|broker| broker.rates.as_ref())
+                .sum(),
             lagging: groups.into_iter().filter(|group| group.lag > Some(0)).take(LAGGING_MAX).collect(),
             brokers,
         }
@@ -60,4 +68,25 @@ impl Inspector {
             .filter_map(|(name, configs)| Some((TopicName::new(name), configs.first()?.number()?)))
             .collect()
     }
+}
+
+/// The worst finding of each group. A partition without a leader and a transaction are listed once, not for
+/// each group that they hold up.
+fn group_findings(groups: &[GroupSummary]) -> Vec<Finding> {
+    let is_listed = |one: &&Finding| one.severity != Severity::Info && one.reason != "no_leader";
+    let mut listed: Vec<(Finding, Vec<&GroupId>)> = Vec::new();
+    for finding in groups.iter().filter_map(|group| group.findings.iter().find(is_listed)) {
+        let is_transaction = matches!(finding.fixes[..], [Fix::AbortTransaction { .. }]);
+        match listed.iter().position(|(other, _)| is_transaction && other.fixes == finding.fixes) {
+            Some(index) => listed[index].1.extend(&finding.group),
+            None => listed.push((finding.clone(), Vec::new())),
+        }
+    }
+    let complete = |(mut finding, others): (Finding, Vec<&GroupId>)| {
+        if !others.is_empty() {
+            finding.message += &format!(" It also holds up group {}.", some_of(&others));
+        }
+        finding
+    };
+    listed.into_iter().map(complete).collect()
 }

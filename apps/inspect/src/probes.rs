@@ -8,11 +8,11 @@ use loggos_client::admin::BrokerAdmin;
 use loggos_client::simple::FetchFrom;
 use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_protocol::facts::{ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
-use loggos_protocol::ids::{BrokerId, ProducerId, Timestamp, TopicPartition};
+use loggos_protocol::ids::{BrokerId, Offset, ProducerId, Timestamp, TopicPartition};
 
 use crate::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::model::group::{Group, OpenTransaction};
-use crate::model::stuck;
+use crate::model::progress;
 
 /// Probes of a broker without facts. Each fetches a whole batch.
 const FETCHED_PROBES_MAX: usize = 32;
@@ -22,19 +22,62 @@ const FETCHES_MAX: usize = 8;
 impl Inspector {
     /// Finds the next record of each lagging partition, and where its member fetches.
     pub(super) async fn probe_records(&self, groups: &mut [Group]) {
-        let mut by_leader: BTreeMap<BrokerId, BTreeSet<Probe>> = BTreeMap::new();
-        for probe in groups.iter().flat_map(|group| &group.partitions).filter_map(|row| row.probe()) {
-            if let Some(leader) = self.metadata.leader(&probe.partition.topic, probe.partition.partition) {
-                by_leader.entry(leader).or_default().insert(probe);
-            }
-        }
-        let each = by_leader.into_iter().map(|(leader, probes)| self.probe(leader, Vec::from_iter(probes)));
-        let results: BTreeMap<Probe, ProbeResult> = join_all(each).await.into_iter().flatten().collect();
+        let probes =
+            groups.iter().flat_map(|group| &group.partitions).filter_map(|row| row.probe()).collect();
+        let results = self.probe_all(probes).await;
         for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
             if let Some(result) = row.probe().and_then(|probe| results.get(&probe)) {
                 row.set_probed(result, self.now);
             }
         }
+    }
+
+    /// Finds out how the groups that stand still in some partition have been working.
+    pub(super) async fn probe_progress(&self, groups: &mut [Group]) {
+        let is_stalled = |group: &Group| {
+            group.partitions.iter().any(|row| progress::stalled_ms(group, row, self.now).is_some())
+        };
+        let mut groups = Vec::from_iter(groups.iter_mut().filter(|group| is_stalled(group)));
+        let mut queries: BTreeMap<BrokerId, Query> = BTreeMap::new();
+        for group in groups.iter().filter(|group| !group.members.is_empty()) {
+            queries.entry(group.summary.broker).or_default().groups.push(group.summary.group.clone());
+        }
+        let extra = join_all(queries.iter().map(|(broker, query)| self.extra_facts(*broker, query))).await;
+        let mut paces: BTreeMap<_, _> = extra.into_iter().flatten().flat_map(|extra| extra.paces).collect();
+        let mut finished = Vec::new();
+        for (index, group) in groups.iter_mut().enumerate() {
+            let paces = paces.remove(&group.summary.group).map(BTreeMap::from_iter);
+            for row in &mut group.partitions {
+                row.pace = paces.as_ref().map(|paces| paces.get(&row.id).copied().unwrap_or_default());
+            }
+            // The age of the last record tells a finished backlog from traffic that the group keeps up with.
+            for (number, row) in group.partitions.iter().enumerate() {
+                let end =
+                    row.committed.filter(|_| row.lag == Some(0) && progress::is_recent(group, row, self.now));
+                let probe =
+                    |end: Offset| Probe { partition: row.id.clone(), offset: end.plus(-1), client: None };
+                finished
+                    .extend(end.filter(|end| Some(*end) > row.first).map(|end| (index, number, probe(end))));
+            }
+        }
+        let results = self.probe_all(finished.iter().map(|(.., probe)| probe.clone()).collect()).await;
+        for (index, number, probe) in finished {
+            if let Some(NextRecord::Found { timestamp, .. }) = results.get(&probe).map(|result| result.next) {
+                groups[index].partitions[number].last_written = Some(timestamp);
+            }
+        }
+    }
+
+    /// Sends each probe to its partition's leader.
+    pub(super) async fn probe_all(&self, probes: BTreeSet<Probe>) -> BTreeMap<Probe, ProbeResult> {
+        let mut by_leader: BTreeMap<BrokerId, Vec<Probe>> = BTreeMap::new();
+        for probe in probes {
+            if let Some(leader) = self.metadata.leader(&probe.partition.topic, probe.partition.partition) {
+                by_leader.entry(leader).or_default().push(probe);
+            }
+        }
+        let each = by_leader.into_iter().map(|(leader, probes)| self.probe(leader, probes));
+        join_all(each).await.into_iter().flatten().collect()
     }
 
     async fn probe(&self, leader: BrokerId, probes: Vec<Probe>) -> Vec<(Probe, ProbeResult)> {
@@ -79,7 +122,8 @@ impl Inspector {
     pub(super) async fn probe_transactions(&self, groups: &mut [Group]) {
         let mut by_leader: BTreeMap<BrokerId, BTreeSet<TopicPartition>> = BTreeMap::new();
         for group in groups.iter().filter(|group| !group.members.is_empty()) {
-            for row in group.partitions.iter().filter(|row| stuck::stalled_ms(group, row, self.now).is_some())
+            for row in
+                group.partitions.iter().filter(|row| progress::stalled_ms(group, row, self.now).is_some())
             {
                 let leader = self.metadata.leader(&row.id.topic, row.id.partition).unwrap_or(BrokerId::NONE);
                 by_leader.entry(leader).or_default().insert(row.id.clone());

@@ -30,9 +30,23 @@ impl Inspector {
         }
     }
 
-    /// Adds the most lagging group to some topics.
+    /// Adds the estimated record count to some topics.
+    pub async fn add_records(&self, topics: &mut [TopicSummary]) {
+        let ids = |topic: &TopicSummary| self.partitions(&topic.topic).unwrap_or_default();
+        let all: Vec<TopicPartition> = topics.iter().flat_map(ids).collect();
+        let (firsts, nexts) = tokio::join!(self.offsets(&all, EARLIEST), self.offsets(&all, LATEST));
+        for summary in topics {
+            let records = |id| topic::records(firsts.get(&id).copied(), nexts.get(&id).copied());
+            summary.records = ids(summary).into_iter().map(records).sum();
+        }
+    }
+
+    /// Adds the most lagging group to some topics, unless a group that is unknown could lag more.
     pub async fn add_lag(&self, topics: &mut [TopicSummary]) {
         let groups = self.groups(Scope::All).await;
+        if !self.knows_all_groups() {
+            return;
+        }
         let mut by_name: BTreeMap<_, _> =
             topics.iter_mut().map(|topic| (topic.topic.clone(), topic)).collect();
         for group in groups {
@@ -74,12 +88,13 @@ impl Inspector {
             first: firsts.get(id).copied(),
             next: nexts.get(id).copied(),
             bytes: usage.bytes.get(id).copied(),
-            rates: usage.rates_of(id),
+            rates: usage.rates_of(id, known.leader),
         });
         let TopicSummary { bytes, rates, marks, .. } = TopicSummary::new(name, metadata, &usage);
         Ok(Topic {
             topic: name.clone(),
             id: metadata.id.to_string(),
+            records: partitions.clone().map(|partition| partition.records()).sum(),
             partitions: partitions.collect(),
             configs: config::changed(&configs),
             retention,
@@ -109,7 +124,7 @@ impl Inspector {
         self.configs(&[owner], &[]).await.into_values().next().unwrap_or_default()
     }
 
-    async fn usage(&self) -> Usage {
+    pub(super) async fn usage(&self) -> Usage {
         let (dirs, facts) =
             tokio::join!(self.log_dirs(), self.all_facts(Query { traffic: true, ..Query::default() }));
         let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
@@ -123,6 +138,10 @@ impl Inspector {
                 rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
             }
         }
-        Usage { bytes, rates: self.has_facts().then_some(rates) }
+        Usage {
+            bytes,
+            rates,
+            metered: self.responsive.keys().copied().filter(|id| self.has_rates(*id)).collect(),
+        }
     }
 }

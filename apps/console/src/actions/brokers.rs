@@ -80,7 +80,7 @@ fn elect(request: &Request, ids: Vec<TopicPartition>, election: Election) -> Res
         return Err(Error::conflict(format_args!("no partition needs {kind} leader election")));
     }
     let title = format!("Hold {kind} leader election for {}", count(ids.len(), "partition"));
-    let steps = ids.iter().map(ToString::to_string).collect();
+    let steps: Vec<String> = ids.iter().map(ToString::to_string).collect();
     let run = async move { Ok(reassignment::elect(&admin, &ids, election).await?) };
-    Ok(Plan::new(title, Link::to("brokers"), run).steps(steps))
+    Ok(Plan::new(title, Link::to("brokers"), run).covering(steps.concat()).steps(steps))
 }

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use loggos_client::OffsetSpec;
 use loggos_inspect::model::group::Group;
-use loggos_inspect::model::humanize::count;
+use loggos_inspect::model::humanize::{self, count, some_of};
 use loggos_inspect::{EARLIEST, Inspector, LATEST};
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
+use loggos_runtime::instant;
 
-use super::plan::Plan;
+use super::plan::{self, Plan};
 use crate::link::Link;
+use crate::record_query;
 use crate::request::{Error, Request, Result};
-use crate::{record_query, widgets};
+
+type Offsets = BTreeMap<TopicPartition, Offset>;
 
 /// Running members would overwrite new offsets, so brokers reject them.
 fn active_members_obstacle(group: &Group) -> Option<String> {
@@ -20,21 +24,20 @@ fn active_members_obstacle(group: &Group) -> Option<String> {
         .then(|| format!("The group still has {members}. Stop its consumers, and then confirm."))
 }
 
-fn commit(
-    request: &Request,
-    group: &Group,
-    title: String,
-    offsets: BTreeMap<TopicPartition, Offset>,
-) -> Result<Plan> {
-    let before: BTreeMap<_, _> =
-        group.partitions.iter().filter_map(|row| Some((&row.id, row.committed?))).collect();
+fn committed(group: &Group) -> Offsets {
+    group.partitions.iter().filter_map(|row| Some((row.id.clone(), row.committed?))).collect()
+}
+
+fn commit(request: &Request, group: &Group, title: String, offsets: Offsets) -> Result<Plan> {
+    let before = committed(group);
     let step = |(id, after)| {
         format!("{id}: {} → {after}", before.get(id).map_or("none".to_owned(), Offset::to_string))
     };
-    let steps = offsets.iter().map(step).collect();
+    let steps: Vec<String> = offsets.iter().map(step).collect();
     let (admin, id) = (request.admin()?, group.summary.group.clone());
     let run = async move { Ok(admin.set_group_offsets(&id, &offsets).await?) };
     Ok(Plan::new(title, Link::group(&group.summary.group), run)
+        .covering(steps.concat())
         .steps(steps)
         .obstacle(active_members_obstacle(group)))
 }
@@ -53,39 +56,65 @@ pub async fn set_offsets(request: &Request, id: GroupId) -> Result<Plan> {
     if ids.is_empty() {
         return Err(Error::invalid("topic", "the group has committed nothing, so name one"));
     }
-    let offsets = targets(request, &inspector, &ids).await?;
-    commit(request, &group, format!("Set the offsets of group {id} to {}", request.text("to")), offsets)
+    ids.sort();
+    ids.dedup();
+    let (mut offsets, caveat) = targets(request, &inspector, &ids).await?;
+    if let Some(pins) = plan::carried(request, offsets.len()) {
+        offsets.values_mut().zip(pins).for_each(|(offset, pin)| *offset = Offset::new(pin));
+    }
+    let mut sentences = Vec::from_iter(caveat);
+    sentences.extend(inspector.preview_offsets(&committed(&group), &offsets).await);
+    let pins = offsets.values().map(|offset| offset.raw()).collect();
+    let title = format!("Set the offsets of group {id} to {}", request.text("to"));
+    Ok(commit(request, &group, title, offsets)?.carrying(pins).warning(sentences.join(" ")))
 }
 
-/// The offset that the parameter `to` means in each partition, or the nearest that exists.
+/// The offset that the parameter `to` means in each partition or the nearest that exists, and a sentence if
+/// `to` may not be what the user meant.
 async fn targets(
     request: &Request,
     inspector: &Inspector,
     ids: &[TopicPartition],
-) -> Result<BTreeMap<TopicPartition, Offset>> {
-    let (at, least) = match request.required("to")?.trim().to_ascii_lowercase().as_str() {
-        "earliest" | "beginning" => (EARLIEST, 0),
-        "latest" | "end" => (LATEST, 0),
-        digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
-            (EARLIEST, request.required_number("to")?)
-        }
-        _ => (request.time("to")?.unwrap_or(LATEST), 0),
+) -> Result<(Offsets, Option<String>)> {
+    let invalid = |why| Error::invalid("to", why);
+    let position = instant::position(request.required("to")?, inspector.now).map_err(invalid)?;
+    let (at, least) = match position {
+        OffsetSpec::Earliest => (EARLIEST, Offset::ZERO),
+        OffsetSpec::Latest => (LATEST, Offset::ZERO),
+        OffsetSpec::Exactly(offset) => (EARLIEST, offset),
+        OffsetSpec::At(time) => (time, Offset::ZERO),
     };
     // The ends first: a record that arrives in between must not be skipped.
     let (ends, found) = (inspector.offsets(ids, LATEST).await, inspector.offsets(ids, at).await);
     let target = |id: &TopicPartition| match found.get(id).zip(ends.get(id)) {
         Some((found, end)) if found.raw() < 0 => Ok((id.clone(), *end)),
-        Some((found, end)) => Ok((id.clone(), Offset::new(least).max(*found).min(*end))),
+        Some((found, end)) => Ok((id.clone(), least.max(*found).min(*end))),
         None => Err(Error::unavailable(format_args!("no leader responds for {id}"))),
     };
-    ids.iter().map(target).collect()
+    let offsets = ids.iter().map(target).collect::<Result<Offsets>>()?;
+    instant::check_offset(least, ends.values().copied().max().unwrap_or_default(), inspector.now)
+        .map_err(invalid)?;
+    let short = ends.iter().filter(|(_, end)| least > **end).map(|(id, end)| format!("{id} ({end})"));
+    let caveat = match (position, &Vec::from_iter(short)[..]) {
+        (OffsetSpec::At(time), _) => {
+            let future = if time > inspector.now { ", which is in the future" } else { "" };
+            Some(format!("That is {}{future}.", humanize::time(time, "%Y-%m-%d %H:%M:%S UTC")))
+        }
+        (_, []) => None,
+        (_, short) => Some(format!(
+            "Offset {least} is beyond the end of {}, so the group goes to the end.",
+            some_of(short)
+        )),
+    };
+    Ok((offsets, caveat))
 }
 
 pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
     let partition =
         TopicPartition::new(request.topic("topic")?, PartitionId::new(request.required_number("partition")?));
     let offset = Offset::new(request.required_number("offset")?);
-    let group = request.inspect().await?.group(&id).await?;
+    let inspector = request.inspect().await?;
+    let group = inspector.group(&id).await?;
     let row = group.partitions.iter().find(|row| row.id == partition && row.lag > Some(0));
     if row.and_then(|row| row.next_offset()) != Some(offset) {
         return Err(Error::conflict(format_args!(
@@ -93,8 +122,9 @@ pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
         )));
     }
     let title = format!("Skip record {offset} of {partition} for group {id}");
+    let skipped = inspector.span(&[(partition.clone(), offset..offset.next())]).await.text(inspector.now);
     let plan = commit(request, &group, title, [(partition, offset.next())].into())?;
-    Ok(plan.warning("The group won't process this record. It stays in the topic."))
+    Ok(plan.warning(format!("Skips {skipped}. The group won't process it, and it stays in the topic.")))
 }
 
 pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
@@ -117,12 +147,31 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
 }
 
 pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
-    let (admin, group) = (request.admin()?, request.inspect().await?.group(&id).await?);
-    let steps =
-        group.partitions.iter().filter_map(|row| Some(format!("{}: {}", row.id, row.committed?))).collect();
+    let (admin, inspector) = (request.admin()?, request.inspect().await?);
+    let group = inspector.group(&id).await?;
+    let steps: Vec<String> = committed(&group).iter().map(|(id, offset)| format!("{id}: {offset}")).collect();
+    let ranges = group.partitions.iter().filter(|row| row.committed.is_some()).map(|row| {
+        let (first, end) = row.first.zip(row.end)?;
+        let committed = row.committed?.min(end).max(first);
+        Some(((row.id.clone(), first..committed), (row.id.clone(), committed..end)))
+    });
+    let outcome = match ranges.collect::<Option<(Vec<_>, Vec<_>)>>() {
+        Some((read, unread)) => format!(
+            "with earliest it replays {}; with latest it skips {}",
+            inspector.span(&read).await.text(inspector.now),
+            inspector.span(&unread).await.text(inspector.now)
+        ),
+        None => "how many records it then replays or skips is unknown".to_owned(),
+    };
     let title = format!("Delete group {id} with its committed offsets");
     let plan = Plan::new(title, Link::to("groups"), async move { Ok(admin.delete_group(&id).await?) });
-    Ok(plan.steps(steps).obstacle(active_members_obstacle(&group)).confirmed_by(group.summary.group.as_str()))
+    let plan =
+        plan.warning(format!("A consumer that comes back starts by its auto.offset.reset: {outcome}."));
+    Ok(plan
+        .covering(steps.concat())
+        .steps(steps)
+        .obstacle(active_members_obstacle(&group))
+        .confirmed_by(group.summary.group.as_str()))
 }
 
 pub async fn abort_transaction(request: &Request) -> Result<Plan> {
@@ -130,7 +179,8 @@ pub async fn abort_transaction(request: &Request) -> Result<Plan> {
     let transaction = admin.describe_transaction(&id).await?;
     let started = transaction.started.filter(|_| transaction.listing.state == "Ongoing");
     let started = started.ok_or_else(|| Error::conflict(format_args!("{id} has no open transaction")))?;
-    let title = format!("Abort transaction {id}, which began at {} UTC", widgets::timestamp(started));
+    let started = humanize::time(started, "%Y-%m-%d %H:%M:%S%.3f UTC");
+    let title = format!("Abort transaction {id}, which began at {started}");
     let plan = Plan::new(title, Link::to(""), async move { Ok(admin.fence_producer(&id).await.map(drop)?) });
     let steps = transaction.partitions.iter().map(ToString::to_string).collect();
     Ok(plan

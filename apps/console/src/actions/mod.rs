@@ -30,7 +30,16 @@ pub async fn perform(request: &Request, path: &[&str]) -> Result<Response> {
         _ => {}
     }
     request.accept_only(&known)?;
-    planning.await?.respond(request).await
+    let plan = planning.await?;
+    if request.is_api || !plan.is_outdated(request) {
+        return plan.respond(request).await;
+    }
+    // The page shows a new preview, which must not keep the offsets of the old one.
+    let link = request.link.with("plan", plan::OUTDATED);
+    let request =
+        Request { console: request.console.clone(), user: request.user.clone(), is_api: false, link };
+    let (_, planning) = find(&request, path)?;
+    planning.await?.respond(&request).await
 }
 
 /// An action's parameters and its handler.

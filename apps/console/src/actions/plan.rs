@@ -1,5 +1,8 @@
 //! A change that is described before it is made. Pages always show the plan first; `/api` does with
 //! `dry_run`.
+//!
+//! The parameter `plan` ties a run to its preview. It holds a digest of what must not have changed, and the
+//! offsets to which words such as `end` or `15m` came then.
 
 use std::time::Duration;
 
@@ -18,11 +21,23 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The steps that a page lists.
 const STEPS_MAX: usize = 200;
 
+/// The value of `plan` with which an outdated plan is made again.
+pub const OUTDATED: &str = "outdated";
+
+/// The numbers that the preview has passed on, if there are `count`.
+pub fn carried(request: &Request, count: usize) -> Option<Vec<i64>> {
+    let pins: Option<Vec<i64>> =
+        request.given("plan")?.split('.').skip(1).map(|pin| pin.parse().ok()).collect();
+    pins.filter(|pins| pins.len() == count && pins.iter().all(|pin| *pin >= 0))
+}
+
 pub struct Plan {
     /// In the imperative. It names everything that must not change between preview and run.
     title: String,
     steps: Vec<String>,
-    warning: Option<&'static str>,
+    warning: Option<String>,
+    /// Offsets that the preview passes on to the run.
+    carried: Vec<i64>,
     /// What the user must type, if the change destroys data.
     confirm: Option<String>,
     /// What must change before it can run.
@@ -41,6 +56,7 @@ impl Plan {
             title,
             steps: Vec::new(),
             warning: None,
+            carried: Vec::new(),
             confirm: None,
             obstacle: None,
             pinned: Default::default(),
@@ -53,8 +69,19 @@ impl Plan {
         Self { steps, ..self }
     }
 
-    pub fn warning(self, warning: &'static str) -> Self {
-        Self { warning: Some(warning), ..self }
+    pub fn warning(self, warning: impl Into<String>) -> Self {
+        Self { warning: Some(warning.into()), ..self }
+    }
+
+    /// Makes the run fail if `state` differs from the preview's.
+    pub fn covering(mut self, state: String) -> Self {
+        self.pinned.0 ^= crc32fast::hash(state.as_bytes());
+        self
+    }
+
+    /// Passes numbers to the run, which gets them from [`carried`].
+    pub fn carrying(self, carried: Vec<i64>) -> Self {
+        Self { carried, ..self }
     }
 
     pub fn confirmed_by(self, name: &str) -> Self {
@@ -71,7 +98,14 @@ impl Plan {
 
     /// Identifies the plan that a user has seen.
     fn digest(&self) -> String {
-        format!("{:08x}", crc32fast::hash(self.title.as_bytes()) ^ self.pinned.0)
+        let carried: String = self.carried.iter().map(|number| format!(".{number}")).collect();
+        let digest = crc32fast::hash(format!("{}{carried}", self.title).as_bytes()) ^ self.pinned.0;
+        format!("{digest:08x}{carried}")
+    }
+
+    /// Whether the request names another plan.
+    pub fn is_outdated(&self, request: &Request) -> bool {
+        request.given("plan").is_some_and(|seen| seen != self.digest())
     }
 
     pub async fn respond(self, request: &Request) -> Result<Response> {
@@ -108,7 +142,7 @@ impl Plan {
     }
 
     fn rejection(&self, request: &Request) -> Option<String> {
-        if request.given("plan").is_some_and(|seen| seen != self.digest()) {
+        if self.is_outdated(request) {
             return Some("The plan has changed since its preview. Check it again.".to_owned());
         }
         let unconfirmed = self.confirm.as_ref().filter(|name| request.text("confirm") != *name);
@@ -151,7 +185,7 @@ impl Plan {
             @if let Some(notice) = notice { p.notice role="alert" { (notice) } }
             .card {
                 (self.description())
-                @if let Some(warning) = self.warning { p { (warning) } }
+                @if let Some(warning) = &self.warning { p { (warning) } }
                 (widgets::form(request, &action, fields))
             }
         }

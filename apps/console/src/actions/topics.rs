@@ -2,16 +2,25 @@
 
 use std::collections::BTreeMap;
 
+use loggos_client::OffsetSpec;
 use loggos_client::admin::{ConfigChange, ConfigOwner, NewTopic};
 use loggos_inspect::model::humanize::{count, some_of};
-use loggos_inspect::{EARLIEST, LATEST};
-use loggos_protocol::ids::{Offset, TopicName};
+use loggos_inspect::model::impact;
+use loggos_inspect::{Inspector, OffsetRange};
+use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
+use loggos_runtime::instant;
 use loggos_runtime::options::pair;
 
-use super::plan::Plan;
+use super::plan::{self, Plan};
 use crate::link::Link;
 use crate::record_query;
 use crate::request::{Error, Request, Result, require};
+
+/// A config's value, in which a duration such as `7d` may stand for milliseconds.
+fn config_value(name: &str, typed: &str) -> String {
+    let duration = instant::duration(typed).ok().filter(|_| name.ends_with(".ms"));
+    duration.map_or_else(|| typed.trim().to_owned(), |duration| duration.as_millis().to_string())
+}
 
 pub async fn create(request: &Request) -> Result<Plan> {
     let (admin, name) = (request.admin()?, request.topic("name")?);
@@ -19,7 +28,7 @@ pub async fn create(request: &Request) -> Result<Plan> {
     for line in request.text("configs").lines().filter(|line| !line.trim().is_empty()) {
         let (key, value) =
             pair(line).map_err(|why| Error::invalid("configs", format_args!("'{line}': {why}")))?;
-        configs.insert(key.trim().to_owned(), value.trim().to_owned());
+        configs.insert(key.trim().to_owned(), config_value(key.trim(), &value));
     }
     let (partitions, replication_factor) =
         (request.number("partitions")?, request.number::<i16>("replication_factor")?);
@@ -32,7 +41,9 @@ pub async fn create(request: &Request) -> Result<Plan> {
         format!("Partitions: {}", or_default(partitions)),
         format!("Replication factor: {}", or_default(replication_factor.map(i32::from))),
     ];
-    steps.extend(configs.iter().map(|(key, value)| format!("{key}={value}")));
+    for (key, value) in &configs {
+        steps.push([vec![format!("{key}={value}")], impact::meaning(key, value)].concat().join(" – "));
+    }
     let topic = NewTopic { name: name.clone(), partitions, replication_factor, configs };
     let run = async move { Ok(admin.create_topic(&topic).await?) };
     Ok(Plan::new(format!("Create topic {name}"), Link::topic(&name), run).steps(steps))
@@ -56,65 +67,119 @@ pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> 
 
 /// Sets or resets one config of a topic or a broker.
 pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
-    let (admin, name, value) = (request.admin()?, request.required("name")?, request.text("value").trim());
-    let current =
-        request.inspect().await?.all_configs(owner.clone()).await.into_iter().find(|one| one.name == name);
+    let (admin, name, inspector) = (request.admin()?, request.required("name")?, request.inspect().await?);
+    let value = (!request.flag("reset")?).then(|| config_value(name, request.text("value")));
+    let current = inspector.all_configs(owner.clone()).await.into_iter().find(|one| one.name == name);
     let current = current
         .ok_or_else(|| Error::not_found(format_args!("there is no config {name} that you may see")))?;
     require(!current.sensitive, "the console doesn't set secrets, because it logs each change")?;
-    let (change, after) = if request.flag("reset")? {
-        (ConfigChange::Delete(name.to_owned()), "its default".to_owned())
-    } else {
-        (ConfigChange::Set(name.to_owned(), value.to_owned()), format!("\"{value}\""))
+    let preview = inspector.preview_config(&owner, name, value.as_deref()).await;
+    let (after, change) = match value {
+        Some(value) => (format!("\"{value}\""), ConfigChange::Set(name.to_owned(), value)),
+        None => ("its default".to_owned(), ConfigChange::Delete(name.to_owned())),
     };
-    let of = match &owner {
-        ConfigOwner::Topic(topic) => format!("topic {topic}"),
-        ConfigOwner::Broker(id) => format!("broker {id}"),
+    let (kind, of) = match &owner {
+        ConfigOwner::Topic(topic) => ("topic", topic.to_string()),
+        ConfigOwner::Broker(id) => ("broker", id.to_string()),
     };
-    let title = format!("Change {name} of {of} from \"{}\" to {after}", current.value.unwrap_or_default());
+    let title =
+        format!("Change {name} of {kind} {of} from \"{}\" to {after}", current.value.unwrap_or_default());
     let run = async move { Ok(admin.alter_configs(&owner, &[change]).await?) };
-    Ok(Plan::new(title, Link::to(&request.link.path), run))
+    let mut plan = Plan::new(title, Link::to(&request.link.path), run).covering(preview.deletes.to_string());
+    if !preview.sentences.is_empty() {
+        plan = plan.warning(preview.sentences.join(" "));
+    }
+    // Scripts have always changed configs without `confirm`.
+    Ok(if preview.deletes && !request.is_api { plan.confirmed_by(&of) } else { plan })
 }
 
 pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
-    let (admin, topic) = (request.admin()?, request.inspect().await?.topic(&name).await?);
+    let (admin, inspector) = (request.admin()?, request.inspect().await?);
+    let topic = inspector.topic(&name).await?;
+    let ranges = inspector.ranges(&inspector.partitions(&name)?).await;
     let readers: Vec<_> = topic.groups.iter().map(|group| &group.group).collect();
     let mut steps = vec![format!("It has {}.", count(topic.partitions.len(), "partition"))];
     steps.extend((!readers.is_empty()).then(|| format!("It is read by {}.", some_of(&readers))));
+    let mut warning = match topic.partitions.len() - ranges.len() {
+        0 => inspector.preview_deletion(&ranges).await,
+        unknown => {
+            format!("Deletes an unknown number of records: {} can't be read.", count(unknown, "partition"))
+        }
+    };
+    // A topic that is being written would outrun every preview, so the second one is open-ended.
+    let is_open_ended = request.text("plan") == plan::OUTDATED || plan::carried(request, 1).is_some();
+    let (ends, pins) = if is_open_ended {
+        warning += " Records that are written until you confirm are deleted too.";
+        (String::new(), vec![1])
+    } else {
+        (ranges.iter().map(|(id, log)| format!("{id}:{} ", log.end)).collect(), Vec::new())
+    };
     let title = format!("Delete topic {name} with all its records");
     let run = async move { Ok(admin.delete_topic(&name).await?) };
-    Ok(Plan::new(title, Link::to("topics"), run).steps(steps).confirmed_by(topic.topic.as_str()))
+    let plan = Plan::new(title, Link::to("topics"), run).steps(steps).warning(warning);
+    Ok(plan.covering(topic.id + &ends).carrying(pins).confirmed_by(topic.topic.as_str()))
 }
 
 pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> {
     let (admin, inspector) = (request.admin()?, request.inspect().await?);
-    let before = match request.required("before")?.trim() {
-        "end" => None,
-        _ => Some(Offset::new(request.required_number("before")?)),
-    };
     let ids = record_query::partitions(request, &inspector, &name)?;
-    let (firsts, ends) = tokio::join!(inspector.offsets(&ids, EARLIEST), inspector.offsets(&ids, LATEST));
-    let (mut new_starts, mut steps) = (Vec::new(), Vec::new());
-    for id in ids {
-        let range = firsts.get(&id).zip(ends.get(&id));
-        let (&first, &end) =
-            range.ok_or_else(|| Error::unavailable(format_args!("no leader responds for {id}")))?;
-        let new_start = before.unwrap_or(end);
-        if new_start > end {
-            return Err(Error::invalid("before", format_args!("{id} ends at offset {end}")));
-        } else if new_start > first {
-            steps.push(format!("{id}: offsets {first}–{}", new_start.plus(-1)));
-            new_starts.push((id, new_start));
-        }
+    let (mut ranges, which) = ranges_before(request, &inspector, &ids).await?;
+    if let Some(pins) = plan::carried(request, ranges.len()) {
+        ranges.iter_mut().zip(pins).for_each(|((_, range), pin)| range.end = Offset::new(pin));
     }
+    let pins = ranges.iter().map(|(_, range)| range.end.raw()).collect();
+    ranges.retain(|(_, range)| !range.is_empty());
+    let steps =
+        ranges.iter().map(|(id, range)| format!("{id}: offsets {}–{}", range.start, range.end.plus(-1)));
+    let (steps, warning) = (steps.collect(), inspector.preview_deletion(&ranges).await);
     let run = async move {
-        for (id, new_start) in new_starts {
-            admin.delete_records(&id, new_start).await?;
+        for (id, range) in ranges {
+            admin.delete_records(&id, range.end).await?;
         }
         Ok(())
     };
-    let which = before
-        .map_or("up to its end at the time of confirmation".to_owned(), |at| format!("before offset {at}"));
+    let topic_id = inspector.metadata.topics.get(&name).map(|topic| topic.id);
     let plan = Plan::new(format!("Delete the records of {name} {which}"), Link::topic(&name), run);
-    Ok(plan.steps(steps).confirmed_by(name.as_str()))
+    let plan = plan.steps(steps).warning(warning).covering(format!("{topic_id:?}{ids:?}"));
+    Ok(plan.carrying(pins).confirmed_by(name.as_str()))
+}
+
+/// The offsets of each partition that lie before the parameter `before`, and that in words.
+async fn ranges_before(
+    request: &Request,
+    inspector: &Inspector,
+    ids: &[TopicPartition],
+) -> Result<(Vec<OffsetRange>, String)> {
+    let (before, invalid) = (request.required("before")?.trim(), |why| Error::invalid("before", why));
+    let position = instant::position(before, inspector.now).map_err(invalid)?;
+    let mut ranges = inspector.ranges(ids).await;
+    let unavailable =
+        || Error::unavailable(format_args!("some offsets are unknown: {}", inspector.missing().join("; ")));
+    if ranges.len() < ids.len() {
+        return Err(unavailable());
+    }
+    let which = match position {
+        OffsetSpec::Earliest => return Err(Error::invalid("before", "no record lies before the beginning")),
+        OffsetSpec::Latest => "up to its present end".to_owned(),
+        OffsetSpec::Exactly(offset) => {
+            let end = ranges.iter().map(|(_, log)| log.end).max().unwrap_or_default();
+            instant::check_offset(offset, end, inspector.now).map_err(invalid)?;
+            for (id, log) in &mut ranges {
+                if offset > log.end {
+                    return Err(Error::invalid("before", format_args!("{id} ends at offset {}", log.end)));
+                }
+                log.end = offset;
+            }
+            format!("before offset {offset}")
+        }
+        OffsetSpec::At(time) => {
+            let young = inspector.offsets(ids, time).await;
+            for (id, log) in &mut ranges {
+                let young = *young.get(&*id).ok_or_else(unavailable)?;
+                log.end = if young.raw() < 0 { log.end } else { young.min(log.end) };
+            }
+            format!("before {before}")
+        }
+    };
+    Ok((ranges, which))
 }

@@ -1,4 +1,4 @@
-// What the console adds where scripts run: a theme switch, keyboard shortcuts, refreshing, and the live tail.
+// What the console adds where scripts run: a theme switch, keyboard shortcuts, local time, refreshing, and the live tail.
 "use strict";
 
 const REFRESH_MS = 5000;
@@ -34,6 +34,40 @@ async function refresh() {
     }
   }
   setTimeout(refresh, REFRESH_MS);
+}
+
+const pad = (number, width = 2) => String(number).padStart(width, "0");
+
+// The browser's offset from UTC at a time, as in +05:30.
+function zone(date) {
+  const east = Math.round(-date.getTimezoneOffset());
+  return `${east < 0 ? "-" : "+"}${pad(Math.floor(Math.abs(east) / 60))}:${pad(Math.abs(east) % 60)}`;
+}
+
+function showLocalTimes() {
+  for (const element of document.querySelectorAll("[data-at][data-format]")) {
+    const { at, format, suffix = "" } = element.dataset;
+    const date = new Date(Number(at));
+    // While a page streams in, an element may still lack its text.
+    if (at < 0 || isNaN(date) || (document.readyState === "loading" && !element.textContent.endsWith("UTC"))) continue;
+    const fields = {
+      "%Y": date.getFullYear(), "%m": pad(date.getMonth() + 1), "%d": pad(date.getDate()), "%-d": date.getDate(),
+      "%b": date.toLocaleString("en", { month: "short" }), "%H": pad(date.getHours()), "%M": pad(date.getMinutes()),
+      "%S": pad(date.getSeconds()), "%.3f": `.${pad(date.getMilliseconds(), 3)}`, UTC: zone(date).replace("+00:00", "UTC"),
+    };
+    delete element.dataset.format;
+    if (element.matches("time")) element.title = element.textContent;
+    element.textContent = format.replace(/%(\.3f|-d|\w)|UTC/g, (field) => fields[field]) + suffix;
+  }
+}
+
+// Pages show local time, so a date that is typed without a zone is local too.
+function addZones(form) {
+  for (const input of form.querySelectorAll("[name=since], [name=until], [name=before], [action$=offsets] [name=to]")) {
+    const [, day, time = "00:00"] = input.value.trim().match(/^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?))?$/) ?? [];
+    const date = new Date(`${day}T${time}`);
+    if (day && input.type !== "hidden" && date.getTimezoneOffset()) input.value = `${day} ${time.padEnd(8, ":00")}${zone(date)}`;
+  }
 }
 
 let tail = null;
@@ -88,6 +122,9 @@ addEventListener("keydown", (event) => {
     KEYS[event.key]();
   }
 });
+addEventListener("submit", (event) => addZones(event.target));
+addEventListener("DOMContentLoaded", showLocalTimes);
+new MutationObserver(showLocalTimes).observe(root, { childList: true, subtree: true });
 setTimeout(refresh, REFRESH_MS);
 root.classList.add("has-script");
 if (localStorage.loggosTheme) root.dataset.theme = localStorage.loggosTheme;

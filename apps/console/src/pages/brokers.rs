@@ -26,15 +26,15 @@ pub async fn list(request: &Request) -> Result<Response> {
     }
     let columns = [
         Text("Broker"),
+        Text("Disk"),
+        Number("Out of sync"),
         Text("Address"),
         Text("Rack"),
         Text("Version"),
         Number("Leaders"),
         Number("Replicas"),
-        Number("Out of sync"),
         Number("Produced"),
         Number("Consumed"),
-        Text("Disk"),
     ];
     let body = html! {
         h1 { "Brokers " small { (brokers.len()) } }
@@ -46,13 +46,14 @@ pub async fn list(request: &Request) -> Result<Response> {
 }
 
 fn move_progress(moves: &Moves, now: Timestamp) -> Markup {
+    let copied = moves.bytes.zip(moves.missing_bytes).map(|(all, missing)| all - missing);
     html! {
         dl.stats {
             div {
                 dt { "Moving " (humanize::count(moves.partitions, "partition")) }
-                dd { progress aria-label="Copied" max=(moves.bytes.max(1)) value=(moves.bytes - moves.missing_bytes) {} }
+                dd { progress aria-label="Copied" max=[moves.bytes.map(|bytes| bytes.max(1))] value=[copied] {} }
             }
-            (stat("Left to copy", size(Some(moves.missing_bytes))))
+            (stat("Left to copy", size(moves.missing_bytes)))
             (stat("Rate", rate(moves.bytes_per_second)))
             (stat("Done in", known(moves.done_at.map(|at| humanize::elapsed(now, at)))))
         }
@@ -62,22 +63,23 @@ fn move_progress(moves: &Moves, now: Timestamp) -> Markup {
 fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
     html! {
         tr {
-            td {
+            td.name {
                 a href=(Link::broker(broker.broker)) { (broker.broker) } " "
                 @if broker.controller { span.badge { "controller" } " " }
                 @if let Some(finding) = health::broker_finding(broker, now) {
                     (badge(finding.severity, finding.reason))
                 }
             }
+            td { (disk(broker.disk, now)) }
+            // A registered broker that doesn't respond stays in the ISRs for a while.
+            td.n { (known((broker.responds || broker.out_of_sync > 0).then_some(broker.out_of_sync))) }
             td { (known(broker.address.as_ref())) }
             td { (known(broker.rack.as_ref())) }
             td { (known(broker.process.as_ref().map(|process| &process.version))) }
             td.n { (broker.leads) }
             td.n { (broker.keeps) }
-            td.n { (broker.out_of_sync) }
             td.n { (rate(broker.rates.map(|rates| rates.bytes_in))) }
             td.n { (rate(broker.rates.map(|rates| rates.bytes_out))) }
-            td { (disk(broker.disk, now)) }
         }
     }
 }
@@ -89,7 +91,7 @@ pub fn disk(disk: Option<Disk>, now: Timestamp) -> Markup {
         (disk.percent()) " % "
         progress max="100" value=(disk.percent()) title={ (size(Some(disk.free))) " free of " (size(Some(disk.total))) } {}
         @if let Some(at) = disk.full_at {
-            br; small { "full in " (humanize::elapsed(now, at)) ", on " (humanize::time(at, "%b %-d")) }
+            br; small { "full in " (humanize::elapsed(now, at)) ", on " (widgets::time_as(at, "%b %-d")) }
         }
     }
 }

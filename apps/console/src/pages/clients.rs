@@ -27,12 +27,13 @@ pub async fn list(request: &Request) -> Result<Response> {
     let clients = inspector.clients().await;
     let mut missing = inspector.missing();
     missing.extend(clients.is_none().then(|| UNAVAILABLE.to_owned()));
+    let is_known = clients.is_some();
     let mut clients = clients.unwrap_or_default();
     clients.retain(|one| {
         request.selects(&format!("{} {} {} {}", one.name, one.user, one.software, one.version))
     });
-    clients.sort_by_key(|client| Reverse(key(client)));
-    let (total, paging) = (clients.len(), Paging::new(request, "page", clients.len())?);
+    clients.sort_by_key(|client| (is_the_clusters(client), Reverse(key(client))));
+    let (total, paging) = (is_known.then_some(clients.len()), Paging::new(request, "page", clients.len())?);
     let clients = &clients[paging.rows];
     if request.is_api {
         return Ok(layout::api(request, json!({ "clients": clients, "total": total }), &missing));
@@ -46,12 +47,20 @@ pub async fn list(request: &Request) -> Result<Response> {
         Sortable("Requests", "requests"),
         Number("Connected for"),
     ];
+    let rows = html! { @for client in clients { (row(client, inspector.now)) } };
     let body = html! {
         (widgets::list_heading(request, "Clients", total))
-        (widgets::table(request, &columns, html! { @for client in clients { (row(client, inspector.now)) } }))
+        (widgets::list(is_known, widgets::table(request, &columns, rows)))
         (paging.links)
     };
     Ok(layout::live(request, "Clients", &missing, body))
+}
+
+/// Whether it is a broker or a console, whose many requests would otherwise head the list.
+fn is_the_clusters(client: &ClientFacts) -> bool {
+    let id = &client.name.client_id;
+    client.user == "Server"
+        || (client.software == "loggos" && (id.starts_with("broker-") || id == "loggos-console"))
 }
 
 fn row(client: &ClientFacts, now: Timestamp) -> Markup {
@@ -59,6 +68,7 @@ fn row(client: &ClientFacts, now: Timestamp) -> Markup {
         tr {
             td.name {
                 (client.name.client_id) " "
+                @if is_the_clusters(client) { span.badge { "internal" } " " }
                 @if client.produces > 0 { span.badge { "produces" } " " }
                 @if client.fetches > 0 { span.badge { "fetches" } }
                 @if !client.metrics.is_empty() {

@@ -122,6 +122,15 @@ pub async fn show(request: &Request) -> Result<Response> {
     let leader = status.as_ref().map(|status| status.leader);
     let body = html! {
         (heading(request))
+        @if leader == Some(0) {
+            .finding.critical role="alert" {
+                p { "This server reaches no quorum, so it knows no leader. A majority of the voters must be up." }
+            }
+        }
+        p.muted {
+            "The ensemble, or " b { "cell" } " in URLs and alerts, is the group of coordination servers. They keep "
+            "the cluster's metadata and committed offsets, and work while a majority of the voters is up."
+        }
         @if let Some(status) = &status { (figures(request, status)) }
         (widgets::table(request, &columns, html! { @for server in &servers { (row(request, server, leader)) } }))
     };
@@ -132,14 +141,17 @@ fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
     let voters = status.members.iter().filter(|member| matches!(member.role, "voter" | "witness"));
     let voters = joined(&Vec::from_iter(voters.map(|member| member.server)));
     let field = widgets::field("Servers that vote", "servers", &voters, "");
+    let explained = |name: &str, value: String, meaning: &str| {
+        html! { div { dt { (name) } dd { (value) br; small { (meaning) } } } }
+    };
     html! {
         .actions { (widgets::folded_form(request, &Link::to("cell/voters"), "Change the voters", field)) }
         dl.stats {
             (stat("Leader", if status.leader == 0 { "none".to_owned() } else { format!("server {}", status.leader) }))
             (stat("This server", status.server))
-            (stat("Ballot", &status.ballot))
-            (stat("Applied slots", status.applied))
-            (stat("Sessions", status.sessions))
+            (explained("Ballot", known((status.leader != 0).then_some(&status.ballot)), "The leader's term: it rises with each election"))
+            (explained("Applied slots", status.applied.to_string(), "Batches of changes that this server has applied"))
+            (explained("Sessions", status.sessions.to_string(), "Of brokers and other ZooKeeper clients"))
         }
     }
 }

@@ -24,7 +24,10 @@ const SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn list(request: &Request) -> Result<Response> {
     let key: fn(&GroupSummary) -> Option<i64> = match request.text("sort") {
-        "" => |group| Some(-(group.findings.first()?.severity as i64)),
+        "" => |group| {
+            let (severity, order) = group.findings.first()?.rank();
+            Some(-(severity as i64 * 256 + i64::from(order)))
+        },
         "name" => |_| None,
         "lag" => |group| group.lag,
         "seconds" => |group| group.lag_seconds,
@@ -35,13 +38,17 @@ pub async fn list(request: &Request) -> Result<Response> {
         inspector.groups(Scope::All).await.into_iter().map(|group| group.summary).collect();
     groups.retain(|group| request.selects(group.group.as_str()));
     groups.sort_by_key(|group| Reverse(key(group)));
-    let (total, paging) = (groups.len(), Paging::new(request, "page", groups.len())?);
+    let total = inspector.knows_all_groups().then_some(groups.len());
+    let paging = Paging::new(request, "page", groups.len())?;
     let groups = &groups[paging.rows];
     if request.is_api {
         return Ok(layout::api(request, json!({ "groups": groups, "total": total }), &inspector.missing()));
     }
-    let body =
-        html! { (widgets::list_heading(request, "Groups", total)) (table(request, groups)) (paging.links) };
+    let body = html! {
+        (widgets::list_heading(request, "Groups", total))
+        (widgets::list(total.is_some() || !groups.is_empty(), table(request, groups)))
+        (paging.links)
+    };
     Ok(layout::live(request, "Groups", &inspector.missing(), body))
 }
 
@@ -50,11 +57,11 @@ pub fn table(request: &Request, groups: &[GroupSummary]) -> Markup {
     let sortable = |name, key| if request.link.path == "groups" { Sortable(name, key) } else { Number(name) };
     let columns = [
         Text("Group"),
-        Text("State"),
-        Number("Members"),
         sortable("Lag", "lag"),
         sortable("Behind", "seconds"),
         Text("Trend"),
+        Text("State"),
+        Number("Members"),
     ];
     let rows = html! {
         @for group in groups {
@@ -63,11 +70,11 @@ pub fn table(request: &Request, groups: &[GroupSummary]) -> Markup {
                     a href=(Link::group(&group.group)) { (group.group) } " "
                     @if let Some(worst) = group.findings.first() { (badge(worst.severity, worst.reason)) }
                 }
-                td { (group.state) }
-                td.n { (group.member_count) }
                 td.n { (number(group.lag)) }
                 td.n { (seconds(group.lag_seconds)) }
                 td { (chart::sparkline(&group.trend)) }
+                td { (group.state) }
+                td.n { (group.member_count) }
             }
         }
     };
@@ -160,11 +167,11 @@ fn actions(request: &Request, id: &GroupId) -> Markup {
 fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) -> Markup {
     let columns = [
         Text("Partition"),
+        Number("Lag"),
+        Number("Behind"),
         Number("Committed"),
         Number("Fetches at"),
         Number("End"),
-        Number("Lag"),
-        Number("Behind"),
         Text("Member"),
         Text("Last progress"),
     ];
@@ -175,11 +182,11 @@ fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) ->
                     a href=(Link::topic(&row.id.topic)) { (row.id) } " "
                     @if let Some(reason) = row.reason { span.badge { (reason.replace('_', " ")) } }
                 }
+                td.n { (number(row.lag)) }
+                td.n { (seconds(row.lag_seconds)) }
                 td.n { (known(row.committed)) }
                 td.n { (known(row.position)) }
                 td.n { (known(row.end)) }
-                td.n { (number(row.lag)) }
-                td.n { (seconds(row.lag_seconds)) }
                 td.name title=[row.member.as_ref()] { (known(row.client.as_ref())) }
                 td { (ago(row.committed_at, now)) }
             }

@@ -11,6 +11,7 @@ mod record_list;
 mod record_stream;
 mod records;
 mod topics;
+mod users;
 
 use axum::response::Response;
 use futures::FutureExt;
@@ -46,6 +47,7 @@ pub fn show<'a>(request: &'a Request, path: &[&str]) -> Result<BoxFuture<'a, Res
         ["cell"] => ensemble::show(request).boxed(),
         ["cell", "tree"] => ensemble::tree(request).boxed(),
         ["clients"] => clients::list(request).boxed(),
+        ["users"] => users::list(request).boxed(),
         _ => return Err(no_page()),
     })
 }

@@ -16,6 +16,8 @@ use crate::{chart, layout};
 
 /// The findings that the page shows.
 const FINDINGS_MAX: usize = 10;
+/// The groups that may be stuck which it shows after them.
+const UNSURE_MAX: usize = 3;
 
 pub async fn show(request: &Request) -> Result<Response> {
     let inspector = request.inspect().await?;
@@ -30,8 +32,9 @@ pub async fn show(request: &Request) -> Result<Response> {
     let problems = overview.findings.len();
     let body = html! {
         .heading {
-            @if problems > 0 { h1 { (count(problems, "problem")) } }
-            @else if missing.is_empty() { h1.fine { "Nothing is wrong" } }
+            @if inspector.lacks_quorum() { h1 { "The cluster has no quorum" } }
+            @else if problems > 0 { h1 { (count(problems, "problem")) } }
+            @else if missing.is_empty() && overview.unsure.is_empty() { h1.fine { "Nothing is wrong" } }
             @else { h1 { "No problem found so far" } }
             span.muted { "Cluster " code { (widgets::known(overview.cluster_id.as_ref())) } }
         }
@@ -41,6 +44,7 @@ pub async fn show(request: &Request) -> Result<Response> {
         @if problems > FINDINGS_MAX {
             p { "And " (problems - FINDINGS_MAX) " more: see " a href=(Link::to("groups")) { "Groups" } "." }
         }
+        @for finding in overview.unsure.iter().take(UNSURE_MAX) { (widgets::finding(request, finding, html! {})) }
         (figures(&overview, inspector.now))
         @if !inspector.has_facts() {
             p.muted { "These brokers keep no facts as Loggos' do, so there are no rates, charts or clients." }
@@ -48,7 +52,7 @@ pub async fn show(request: &Request) -> Result<Response> {
             (chart::section(request, "Traffic", chart::traffic(&bytes_in, &bytes_out)))
         }
         h2 { "Groups that lag most" }
-        (groups::table(request, &overview.lagging))
+        (widgets::list(overview.groups.is_some() || !overview.lagging.is_empty(), groups::table(request, &overview.lagging)))
     };
     Ok(layout::live(request, "Now", &missing, body))
 }
@@ -61,7 +65,7 @@ fn figures(overview: &Overview, now: Timestamp) -> Markup {
             (stat("Brokers up", format!("{up} of {}", overview.brokers.len())))
             (stat("Topics", number(overview.topics as i64)))
             (stat("Partitions", number(overview.partitions as i64)))
-            (stat("Groups", number(overview.groups as i64)))
+            (stat("Groups", widgets::number(overview.groups.map(|groups| groups as i64))))
             (stat("Records/s", widgets::number(overview.rates.map(|rates| rates.records_in.ceil() as i64))))
             div { dt { "Fullest disk" } dd { (brokers::disk(fullest, now)) } }
         }

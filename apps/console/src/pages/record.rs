@@ -119,7 +119,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         (topics::heading(request, &id.topic))
         h2 {
             "Partition " (id.partition) ", offset " (offset) " " (record_list::badge(uncommitted)) small {
-                (widgets::timestamp(record.timestamp)) " UTC"
+                (widgets::time(record.timestamp))
             }
         }
         (record_list::notice(uncommitted))

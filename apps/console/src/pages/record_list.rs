@@ -68,7 +68,7 @@ impl List {
         let (record, id) = (&found.record, TopicPartition::new(self.topic.clone(), found.partition));
         html! {
             tr.record {
-                td { a href=(Link::record(&id, record.offset)) { (widgets::timestamp(record.timestamp)) } }
+                td { a href=(Link::record(&id, record.offset)) { (widgets::time(record.timestamp)) } }
                 td.n data-name="partition" { (id.partition) }
                 td.n data-name="offset" { (record.offset) }
                 td.field data-name="key" { (preview(record.key.as_deref())) }
@@ -100,7 +100,7 @@ impl List {
                 (progress.found) " found in " (number(progress.searched)) " of " (count(progress.total, "offset"))
                 @if let Some(left_ms) = left_ms.filter(|_| is_running) {
                     " · " (number(rate)) "/s · " (duration(left_ms)) " left"
-                    @if let Some(at) = progress.reached { " · at " (widgets::timestamp(at)) }
+                    @if let Some(at) = progress.reached { " · at " (widgets::time(at)) }
                 }
             } }
         }

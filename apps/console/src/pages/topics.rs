@@ -36,6 +36,7 @@ pub async fn list(request: &Request) -> Result<Response> {
     let (total, paging) = (topics.len(), Paging::new(request, "page", topics.len())?);
     let topics = &mut topics[paging.rows];
     inspector.add_retention(topics).await;
+    inspector.add_records(topics).await;
     if request.is_api {
         return Ok(layout::api(request, json!({ "topics": topics, "total": total }), &inspector.missing()));
     }
@@ -43,10 +44,10 @@ pub async fn list(request: &Request) -> Result<Response> {
         (field("Name", "name", "", ""))
         (field("Partitions", "partitions", "", "default"))
         (field("Replication factor", "replication_factor", "", "default"))
-        (widgets::text_area("Configs, one on each line", "configs", "", "retention.ms=86400000"))
+        (widgets::text_area("Configs, one on each line", "configs", "", "retention.ms=7d"))
     };
     let body = html! {
-        (widgets::list_heading(request, "Topics", total))
+        (widgets::list_heading(request, "Topics", Some(total)))
         .actions { (folded_form(request, &Link::to("topics"), "Create a topic", create)) }
         (table(request, topics))
         (paging.links)
@@ -57,14 +58,15 @@ pub async fn list(request: &Request) -> Result<Response> {
 fn table(request: &Request, topics: &[TopicSummary]) -> Markup {
     let columns = [
         Text("Topic"),
+        Sortable("Size", "bytes"),
+        Sortable("Worst lag", "lag"),
+        Text("Of group"),
+        Number("Records"),
         Sortable("Partitions", "partitions"),
         Number("Replicas"),
-        Sortable("Size", "bytes"),
         Sortable("Produced", "in"),
         Sortable("Consumed", "out"),
         Text("Retention"),
-        Sortable("Worst lag", "lag"),
-        Text("Of group"),
     ];
     let rows = html! {
         @for topic in topics {
@@ -74,20 +76,30 @@ fn table(request: &Request, topics: &[TopicSummary]) -> Markup {
                     @if topic.internal { span.badge { "internal" } " " }
                     (marks(&topic.marks))
                 }
-                td.n { (topic.partitions) }
-                td.n { (topic.replicas) }
                 td.n { (size(topic.bytes)) }
-                td.n { (rate(topic.rates.map(|rates| rates.bytes_in))) }
-                td.n { (rate(topic.rates.map(|rates| rates.bytes_out))) }
-                td { (known(topic.retention.as_ref())) }
                 td.n { (widgets::number(topic.lag)) }
                 td.name {
                     @if let Some(group) = &topic.lagging_group { a href=(Link::group(group)) { (group) } }
                 }
+                td.n { (estimate(topic.records)) }
+                td.n { (topic.partitions) }
+                td.n { (topic.replicas) }
+                td.n { (rate(topic.rates.map(|rates| rates.bytes_in))) }
+                td.n { (rate(topic.rates.map(|rates| rates.bytes_out))) }
+                td { (known(topic.retention.as_ref())) }
             }
         }
     };
     widgets::table(request, &columns, rows)
+}
+
+/// A record count, which is taken from offsets.
+fn estimate(records: Option<i64>) -> Markup {
+    html! {
+        span title="An estimate from the offsets: transaction markers, and aborted and compacted records count too" {
+            @if records > Some(0) { "≈ " } (widgets::number(records))
+        }
+    }
 }
 
 fn marks(marks: &[&str]) -> Markup {
@@ -129,6 +141,7 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
         dl.stats {
             (stat("Partitions", topic.partitions.len()))
             (stat("Size", size(topic.bytes)))
+            div { dt { "Records" } dd { (estimate(topic.records)) } }
             (stat("Records/s", widgets::number(topic.rates.map(|rates| rates.records_in.ceil() as i64))))
             (stat("Retention", known(topic.retention.as_ref())))
             (stat("Oldest record", widgets::ago(topic.oldest_record, inspector.now)))
@@ -137,7 +150,7 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
             (chart::section(request, "Traffic", chart::traffic(&bytes_in, &bytes_out)))
         }
         h2 { "Groups that read it" }
-        (groups::table(request, &topic.groups[readers.rows]))
+        (widgets::list(inspector.knows_all_groups() || !topic.groups.is_empty(), groups::table(request, &topic.groups[readers.rows])))
         (readers.links)
         h2 { "Partitions " (marks(&topic.marks)) }
         (partitions(request, &topic, &topic.partitions[paging.rows]))
@@ -149,12 +162,13 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
 fn partitions(request: &Request, topic: &Topic, partitions: &[Partition]) -> Markup {
     let columns = [
         Text("Partition"),
+        Number("Size"),
+        Number("Records"),
         Text("Leader"),
         Text("Replicas"),
         Text("In sync"),
         Number("First offset"),
         Number("Next offset"),
-        Number("Size"),
         Number("Share of writes"),
     ];
     let records = Link::topic(&topic.topic).join("records");
@@ -167,6 +181,8 @@ fn partitions(request: &Request, topic: &Topic, partitions: &[Partition]) -> Mar
                         (one.partition)
                     }
                 }
+                td.n { (size(one.bytes)) }
+                td.n { (estimate(one.records())) }
                 td {
                     @if let Some(id) = one.leader { a href=(Link::broker(id)) { (id) } }
                     @else { (badge(Severity::Critical, "none")) }
@@ -179,7 +195,6 @@ fn partitions(request: &Request, topic: &Topic, partitions: &[Partition]) -> Mar
                 }
                 td.n { (known(one.first)) }
                 td.n { (known(one.next)) }
-                td.n { (size(one.bytes)) }
                 td.n {
                     @match one.rates.zip(total).map(|(rates, total)| (100.0 * rates.bytes_in / total).round() as i64) {
                         Some(percent) => {
@@ -202,7 +217,7 @@ fn actions(request: &Request, topic: &Topic) -> Markup {
         (field("Replication factor", "replication_factor", "", "unchanged"))
     };
     let before = html! {
-        (field("Partitions", "partition", "", "all")) (field("Before offset", "before", "", "a number, or end"))
+        (field("Partitions", "partition", "", "all")) (field("Before", "before", "", "an offset, a time, or end"))
     };
     html! {
         .actions {

@@ -7,9 +7,9 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Records can't be written or read, or are being lost.
+    /// The cluster can't write or serve records, or is about to fail so.
     Critical,
-    /// It needs attention.
+    /// It needs attention: a replica is out of sync, or one group is stuck.
     Warning,
     /// It may be intended.
     Info,
@@ -72,6 +72,19 @@ pub enum Fix {
 impl Finding {
     pub fn new(severity: Severity, reason: &'static str, message: String, remedy: &str) -> Self {
         Self { severity, reason, message, remedy: remedy.to_owned(), group: None, fixes: Vec::new() }
+    }
+
+    /// Orders findings by their harm, worst first.
+    pub fn rank(&self) -> (Severity, u8) {
+        let order = match self.reason {
+            "no_quorum" => 0,
+            "no_leader" => 1,
+            "under_min_isr" => 2,
+            "falling_behind" => 5,
+            _ if self.group.is_none() || self.severity == Severity::Info => 3,
+            _ => 4,
+        };
+        (self.severity, order)
     }
 
     pub fn with(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use loggos_client::group_admin::GroupDescription;
 use loggos_protocol::facts::{
-    ClientName, Commit, Departure, Fetcher, GroupFacts, NextRecord, Points, Probe, ProbeResult,
+    ClientName, Commit, Departure, Fetcher, GroupFacts, NextRecord, Pace, Points, Probe, ProbeResult,
 };
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use serde::Serialize;
@@ -78,6 +78,12 @@ pub struct PartitionLag {
     pub client: Option<ClientName>,
     #[serde(skip)]
     pub commit: Option<Commit>,
+    /// Known only while the group stands still in some partition.
+    #[serde(skip)]
+    pub pace: Option<Pace>,
+    /// The time of the last committed record; likewise, and only if nothing follows it.
+    #[serde(skip)]
+    pub last_written: Option<Timestamp>,
     #[serde(skip)]
     pub next: NextRecord,
     #[serde(skip)]
@@ -221,6 +227,8 @@ impl PartitionLag {
             reason: None,
             client: None,
             commit: None,
+            pace: None,
+            last_written: None,
             next: NextRecord::Unknown,
             fetchers: Vec::new(),
             outage: None,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_protocol::facts::Rates;
-use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use serde::Serialize;
 
@@ -29,10 +29,12 @@ pub struct Overview {
     pub cluster_id: Option<String>,
     /// Worst first.
     pub findings: Vec<Finding>,
+    /// Groups that stand still, and may or may not be stuck.
+    pub unsure: Vec<Finding>,
     pub brokers: Vec<BrokerSummary>,
     pub topics: usize,
     pub partitions: usize,
-    pub groups: usize,
+    pub groups: Option<usize>,
     pub rates: Option<Rates>,
     /// The groups that lag most.
     pub lagging: Vec<GroupSummary>,
@@ -47,6 +49,42 @@ pub fn partitions(metadata: &Metadata) -> impl Iterator<Item = (TopicPartition, 
 /// Whether a partition has a leader, and a replica that is out of sync.
 pub fn is_under_replicated(partition: &PartitionMetadata) -> bool {
     partition.leader.is_some() && partition.isr.len() < partition.replicas.len()
+}
+
+/// The finding about the brokers that reach no quorum of the coordination servers, among those `responding`.
+pub fn quorum_finding(
+    metadata: &Metadata,
+    responding: &BTreeSet<BrokerId>,
+    cut_off: &[BrokerId],
+) -> Option<Finding> {
+    if cut_off.is_empty() {
+        return None;
+    } else if cut_off.len() < responding.len() {
+        let message = format!(
+            "Broker {} can't reach a quorum of the coordination servers, although other brokers can.",
+            some_of(cut_off)
+        );
+        return Some(Finding::new(Warning, "broker_cut_off", message, "Check its network and its log."));
+    }
+    // Without a quorum no ISR can shrink, so a single lost replica stops a partition.
+    let is_writable = |partition: &PartitionMetadata| {
+        partition.leader.is_some() && partition.isr.iter().all(|id| responding.contains(id))
+    };
+    let stopped = partitions(metadata).filter(|(_, partition)| !is_writable(partition)).count();
+    let writes = match stopped {
+        0 => "Writes go on at best until a replica fails".to_owned(),
+        _ => format!(
+            "Writes have stopped in {stopped} of {}",
+            count(partitions(metadata).count(), "partition")
+        ),
+    };
+    let message = format!(
+        "No broker that responds reaches a quorum of the coordination servers. {writes}. Groups can't join or \
+         commit, and no leader can be elected."
+    );
+    let remedy = "Start a majority of the coordination servers, or restore the network to them. If most are lost \
+                  for good, see loggos coordinator recover --help.";
+    Some(Finding::new(Critical, "no_quorum", message, remedy))
 }
 
 /// The partitions without a leader.

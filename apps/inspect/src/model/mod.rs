@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `topic`, `group`, `broker`, `config`, `moves` | the models, whose field names are those of `/api` and `--json` |
 //! | `finding` | a problem with its remedy |
-//! | `stuck` | why a group makes no progress |
+//! | `progress`, `stuck` | whether a group makes progress; why it does not |
+//! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
 //! | `humanize` | numbers, sizes and times as text |
 
@@ -14,7 +15,9 @@ pub mod finding;
 pub mod group;
 pub mod health;
 pub mod humanize;
+pub mod impact;
 pub mod moves;
+pub mod progress;
 pub mod stuck;
 pub mod topic;
 

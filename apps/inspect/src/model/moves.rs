@@ -16,9 +16,9 @@ const SAMPLE_INTERVAL_MS: i64 = 1000;
 pub struct Moves {
     pub partitions: usize,
     /// The size that their new replicas must reach.
-    pub bytes: i64,
+    pub bytes: Option<i64>,
     /// What those still lack.
-    pub missing_bytes: i64,
+    pub missing_bytes: Option<i64>,
     /// How fast that shrinks; `None` at first, and while it does not.
     pub bytes_per_second: Option<f64>,
     pub done_at: Option<Timestamp>,
@@ -28,7 +28,7 @@ impl Moves {
     /// Adds a sample to `history`, and sets the rate and the end from it.
     pub fn forecast(&mut self, history: &mut Points, now: Timestamp) {
         history.retain(|(at, _)| (0..WINDOW_MS).contains(&elapsed_ms(*at, now)));
-        let missing = self.missing_bytes as f64;
+        let Some(missing) = self.missing_bytes.map(|bytes| bytes as f64) else { return };
         if history.last().is_none_or(|(at, _)| elapsed_ms(*at, now) >= SAMPLE_INTERVAL_MS) {
             history.push((now, missing));
         }
@@ -50,7 +50,7 @@ mod tests {
         for (at, missing_bytes, done_at) in
             [(0, 1000, None), (2000, 800, Some(10_000)), (70_000, 800, None), (72_000, 900, None)]
         {
-            let mut moves = Moves { missing_bytes, ..Moves::default() };
+            let mut moves = Moves { missing_bytes: Some(missing_bytes), ..Moves::default() };
             moves.forecast(&mut history, Timestamp::new(at));
             assert_eq!(moves.done_at, done_at.map(Timestamp::new), "at {at}");
         }

@@ -4,52 +4,71 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::facts::{Commit, Departure, NextRecord};
+use loggos_protocol::facts::Departure;
 use loggos_protocol::ids::Timestamp;
 
 use super::broker::slope;
-use super::finding::Severity::{Critical, Info, Warning};
+use super::finding::Severity::{Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{Group, PartitionLag};
 use super::health;
-use super::humanize::{count, duration, elapsed, elapsed_ms, number};
+use super::humanize::{count, duration, elapsed, elapsed_ms, number, some_of};
+use super::progress::{self, CHURN_DEPARTURES, Standstill, Verdict, churn, stall_ms};
 
-/// The default of `loggos.group.stall.ms`, for brokers without facts.
-const STALL_MS: i64 = 20_000;
-/// A longer pause between two commits was idleness, not the consumer's commit interval.
-const COMMIT_INTERVAL_MAX_MS: i64 = 65_000;
-/// The same for consumers that commit without joining, as Flink does at its checkpoints.
-const CHECKPOINT_INTERVAL_MAX_MS: i64 = 330_000;
-/// Members keep leaving if this many have left within `CHURN_MS`.
-const CHURN_DEPARTURES: usize = 3;
-const CHURN_MS: i64 = 600_000;
+/// The reason of a standstill that may be harmless.
+pub const UNSURE: &str = "maybe_stuck";
 /// Partitions that get a finding of their own for the same reason.
 const FINDINGS_PER_REASON: usize = 3;
 /// A partition with this share of the lag is named.
 const HOT_PERCENT: i64 = 80;
 
+/// The partitions that stand still.
+struct Stalled<'a> {
+    /// Those whose member is busy with another.
+    queued: Vec<&'a PartitionLag>,
+    /// The rest that have a committed offset.
+    halted: Vec<&'a PartitionLag>,
+}
+
 /// Sets a group's findings, and the reason of each partition.
 pub fn diagnose(group: &mut Group, now: Timestamp) {
-    let mut by_reason: BTreeMap<&str, Vec<(usize, Finding)>> = BTreeMap::new();
-    for (index, row) in group.partitions.iter().enumerate() {
-        if let Some(finding) = explain(group, row, now) {
-            by_reason.entry(finding.reason).or_default().push((index, finding));
+    let standstills = progress::standstills(group, now);
+    let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new() };
+    let mut reasons = Vec::new();
+    // Each transaction has one finding, however many partitions it holds back.
+    let mut by_cause: BTreeMap<(&str, Option<i64>), Vec<(&PartitionLag, Finding)>> = BTreeMap::new();
+    for (row, standstill) in group.partitions.iter().zip(standstills) {
+        let is_queued = standstill.is_some_and(|one| one.verdict == Verdict::Queued);
+        let finding = explain(group, row, standstill, now);
+        reasons.push(finding.as_ref().map(|finding| finding.reason).or(is_queued.then_some("queued")));
+        if is_queued {
+            stalled.queued.push(row);
+        } else if standstill.is_some() && row.committed.is_some() {
+            stalled.halted.push(row);
+        }
+        if let Some(finding) = finding {
+            let transaction = row.transaction.as_ref().filter(|_| finding.reason == "open_transaction");
+            by_cause
+                .entry((finding.reason, transaction.map(|open| open.producer)))
+                .or_default()
+                .push((row, finding));
         }
     }
     let rules = [no_members, rebalance_blocked, members_leaving, idle_members, lag_trend];
-    let mut findings: Vec<Finding> = rules.iter().filter_map(|rule| rule(group, now)).collect();
-    for (reason, mut alike) in by_reason {
-        alike.iter().for_each(|(index, _)| group.partitions[*index].reason = Some(reason));
-        alike.sort_by_key(|(index, finding)| (finding.severity, Reverse(group.partitions[*index].lag)));
-        let shown = if alike.len() > FINDINGS_PER_REASON { 1 } else { alike.len() };
-        if let more @ 1.. = alike.len() - shown {
-            alike[0].1.message += &format!(" The same goes for {}.", count(more, "more partition"));
+    let mut findings: Vec<Finding> = rules.iter().filter_map(|rule| rule(group, &stalled, now)).collect();
+    for ((reason, transaction), mut alike) in by_cause {
+        alike.sort_by_key(|(row, finding)| (finding.severity, Reverse(row.lag)));
+        if alike.len() > 1 && (transaction.is_some() || reason == UNSURE || alike.len() > FINDINGS_PER_REASON)
+        {
+            let others = Vec::from_iter(alike.drain(1..).map(|(row, _)| &row.id));
+            alike[0].1.message += &format!(" The same goes for {}.", some_of(&others));
         }
-        findings.extend(alike.into_iter().take(shown).map(|(_, finding)| finding));
+        findings.extend(alike.into_iter().map(|(_, finding)| finding));
     }
-    findings.sort_by_key(|finding| finding.severity);
+    findings.sort_by_key(Finding::rank);
     findings.iter_mut().for_each(|finding| finding.group = Some(group.summary.group.clone()));
     group.summary.findings = findings;
+    group.partitions.iter_mut().zip(reasons).for_each(|(row, reason)| row.reason = reason);
 }
 
 /// The reasons for which a diagnosed group is stuck. One that is merely slow isn't.
@@ -58,66 +77,31 @@ pub fn reasons(group: &Group) -> BTreeSet<&'static str> {
     serious.map(|finding| finding.reason).filter(|reason| *reason != "falling_behind").collect()
 }
 
-fn stall_ms(group: &Group) -> i64 {
-    group.facts.as_ref().map_or(STALL_MS, |facts| facts.stall_ms)
-}
-
-/// For how long a record has waited without a commit, if that is too long.
-pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i64> {
-    let written = match row.next {
-        NextRecord::Found { timestamp, .. } => Some(timestamp).filter(|at| *at <= now),
-        // A lag of 1 may be a transaction marker.
-        NextRecord::Unknown if row.lag > Some(1) => None,
-        _ => return None,
-    };
-    // New members get time to start, unless they keep being replaced.
-    let rebalanced = group.facts.as_ref().and_then(|facts| facts.rebalanced_at);
-    let rebalanced = rebalanced.filter(|_| !group.members.is_empty() && churn(group, now).is_none());
-    // Without facts, a commit's time is when we first saw it, which matters only if a consumer might commit.
-    let commit =
-        row.commit.filter(|one| group.facts.is_some() || !group.members.is_empty() || one.interval_ms > 0);
-    let waited = elapsed_ms(written.max(rebalanced).max(commit.map(|commit| commit.since))?, now);
-    let interval = commit.and_then(|commit| commit_interval_ms(group, commit));
-    (waited >= stall_ms(group).max(2 * interval.unwrap_or(0))).then_some(waited)
-}
-
-/// How often the consumer commits: the pause before its last commit, unless members changed since it began.
-fn commit_interval_ms(group: &Group, commit: Commit) -> Option<i64> {
-    let max = if group.members.is_empty() { CHECKPOINT_INTERVAL_MAX_MS } else { COMMIT_INTERVAL_MAX_MS };
-    let rebalanced = group.facts.as_ref().and_then(|facts| facts.rebalanced_at);
-    let is_typical = rebalanced.is_none_or(|at| elapsed_ms(at, commit.since) >= commit.interval_ms);
-    (is_typical && (0..=max).contains(&commit.interval_ms)).then_some(commit.interval_ms)
-}
-
-fn stalled(group: &Group, now: Timestamp) -> impl Iterator<Item = &PartitionLag> {
-    group
-        .partitions
-        .iter()
-        .filter(move |row| row.committed.is_some() && stalled_ms(group, row, now).is_some())
-}
-
-/// The recent departures, if there are many.
-fn churn(group: &Group, now: Timestamp) -> Option<&[Departure]> {
-    let first = group.departures.iter().position(|one| elapsed_ms(one.at, now) < CHURN_MS)?;
-    Some(&group.departures[first..]).filter(|recent| recent.len() >= CHURN_DEPARTURES)
-}
-
 fn skip(row: &PartitionLag) -> Option<Fix> {
     Some(Fix::SkipRecord { partition: row.id.clone(), offset: row.next_offset()? })
 }
 
-fn explain(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Finding> {
+fn explain(
+    group: &Group,
+    row: &PartitionLag,
+    standstill: Option<Standstill>,
+    now: Timestamp,
+) -> Option<Finding> {
     if let Some(outage) = &row.outage {
         return Some(health::no_leader(&[&row.id], outage, now));
     }
     records_deleted(row).or_else(|| beyond_the_end(row)).or_else(|| {
-        let waited = stalled_ms(group, row, now)?;
+        let Standstill { waited_ms, verdict } = standstill?;
         if row.member.is_none() {
             return unassigned(group, row);
         }
-        open_transaction(row, now)
-            .or_else(|| not_fetching(group, row))
-            .or_else(|| not_committing(row, waited))
+        open_transaction(row, now).or_else(|| match verdict {
+            Verdict::Queued => None,
+            Verdict::Unsure if not_fetching(group, row).is_some() => unsure(row, waited_ms),
+            Verdict::Unsure => never_commits(group, row).or_else(|| unsure(row, waited_ms)),
+            Verdict::Stuck => (not_fetching(group, row).or_else(|| never_commits(group, row)))
+                .or_else(|| not_committing(row, waited_ms)),
+        })
     })
 }
 
@@ -183,7 +167,7 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
         end.unwrap_or_default()
     );
     let fix = open.id.clone().map(|transactional_id| Fix::AbortTransaction { transactional_id });
-    Some(Finding::new(Critical, "open_transaction", message, "Check its producer, or abort it.").with(fix))
+    Some(Finding::new(Warning, "open_transaction", message, "Check its producer, or abort it.").with(fix))
 }
 
 fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
@@ -199,39 +183,58 @@ fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
         row.id,
         duration(idle)
     );
-    let remedy =
-        "Restart it, or remove it so that another member takes over. If that blocks too, suspect the record.";
+    let remedy = "Unless it is only slower than ever before, restart it, or remove it so that another member takes \
+                  over. If that blocks too, suspect the record.";
     let remove = Fix::RemoveMember { member: row.member.clone()? };
-    Some(Finding::new(Critical, "not_fetching", message, remedy).with([remove]).with(skip(row)))
+    Some(Finding::new(Warning, "not_fetching", message, remedy).with([remove]).with(skip(row)))
+}
+
+/// What a partition's member is seen to do.
+fn activity(row: &PartitionLag) -> Option<String> {
+    let (client, id) = (row.client.as_ref()?, &row.id);
+    Some(match row.position {
+        Some(at) => format!("{client} has fetched {id} up to offset {at}"),
+        None => format!("{client} holds {id}"),
+    })
+}
+
+fn never_commits(group: &Group, row: &PartitionLag) -> Option<Finding> {
+    if row.committed.is_some() || group.summary.lag.is_some() {
+        return None;
+    }
+    let message = format!("{}, and has never committed.", activity(row)?);
+    let remedy =
+        "It may be slow or blocked, keep its offsets elsewhere as Flink and Spark do, or forget to commit.";
+    Some(Finding::new(Info, "never_commits", message, remedy))
+}
+
+fn unsure(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
+    let message = format!(
+        "{}, and record {} has waited {} for a commit. It is too early to tell whether the consumer is stuck.",
+        activity(row)?,
+        row.next_offset()?,
+        duration(waited_ms)
+    );
+    let remedy = "One that is slow, pauses or commits in batches looks the same. See its log.";
+    Some(Finding::new(Info, UNSURE, message, remedy))
 }
 
 fn not_committing(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
-    let (client, id) = (row.client.as_ref()?, &row.id);
-    let reads = row
-        .position
-        .map_or_else(|| format!("holds {id}"), |at| format!("has fetched {id} up to offset {at}"));
-    let Some(committed) = row.committed else {
-        let remedy = "It keeps its offsets elsewhere, as Flink and Spark do, or it forgets to commit.";
-        return Some(Finding::new(
-            Info,
-            "never_commits",
-            format!("{client} {reads}, and has never committed."),
-            remedy,
-        ));
-    };
+    let Some(committed) = row.committed else { return unsure(row, waited_ms) };
     let message = format!(
-        "{client} {reads}, but the committed offset has stayed at {committed} for {}. Record {} is the suspect.",
+        "{}, but the committed offset has stayed at {committed} for {}. Record {} is the suspect.",
+        activity(row)?,
         duration(waited_ms),
         row.next_offset()?
     );
-    let remedy = "See the consumer's log: one that commits in batches may fail on a later record. \
-                  To skip the record, stop the group's members first.";
-    Some(Finding::new(Critical, "not_committing", message, remedy).with(skip(row)))
+    let remedy = "See the consumer's log: it may only be slower than ever before, and one that commits in batches \
+                  may fail on a later record. To skip the record, stop the group's members first.";
+    Some(Finding::new(Warning, "not_committing", message, remedy).with(skip(row)))
 }
 
-fn no_members(group: &Group, now: Timestamp) -> Option<Finding> {
+fn no_members(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let oldest =
-        stalled(group, now).max_by_key(|row| row.lag_seconds).filter(|_| group.members.is_empty())?;
+        stalled.halted.iter().max_by_key(|row| row.lag_seconds).filter(|_| group.members.is_empty())?;
     let waiting = group.partitions.iter().filter_map(|row| row.lag).fold(0, i64::saturating_add);
     let last = match (group.departures.last(), group.facts.as_ref().and_then(|facts| facts.empty_since)) {
         (Some(last), _) => format!(" The last was {}, {} ago.", last.client, elapsed(last.at, now)),
@@ -243,13 +246,13 @@ fn no_members(group: &Group, now: Timestamp) -> Option<Finding> {
     Some(Finding::new(Warning, "no_members", message, remedy).with(skip(oldest)).with([Fix::DeleteGroup]))
 }
 
-fn rebalance_blocked(group: &Group, now: Timestamp) -> Option<Finding> {
+fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let Some(facts) = &group.facts else {
         let state = &group.summary.state;
-        stalled(group, now).next().filter(|_| !group.members.is_empty() && state != "Stable")?;
+        stalled.halted.first().filter(|_| !group.members.is_empty() && state != "Stable")?;
         let message = format!("The group is rebalancing ({state}), and commits nothing.");
         return Some(Finding::new(
-            Critical,
+            Warning,
             "rebalance_blocked",
             message,
             "Look for a member that has stopped polling.",
@@ -265,15 +268,15 @@ fn rebalance_blocked(group: &Group, now: Timestamp) -> Option<Finding> {
     );
     let remedy = "It has died, or is busy between two polls. Remove it, and the others go on.";
     let remove = Fix::RemoveMember { member: awaited.member.clone() };
-    Some(Finding::new(Critical, "rebalance_blocked", message, remedy).with([remove]))
+    Some(Finding::new(Warning, "rebalance_blocked", message, remedy).with([remove]))
 }
 
-fn members_leaving(group: &Group, now: Timestamp) -> Option<Finding> {
+fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let recent = churn(group, now)?;
     let timed_out = |one: &&Departure| one.reason.contains("timeout");
     let (first, example) = (recent.first()?, recent.iter().rfind(timed_out).or(recent.last())?);
     // Members also leave one by one in a rolling restart, and all at once in a shutdown.
-    let is_stalled = !group.members.is_empty() && stalled(group, now).next().is_some();
+    let is_stalled = !group.members.is_empty() && !stalled.halted.is_empty();
     let is_harmful = is_stalled || recent.iter().filter(timed_out).count() >= CHURN_DEPARTURES;
     let reason = if example.reason.is_empty() {
         "no reason given".to_owned()
@@ -290,7 +293,7 @@ fn members_leaving(group: &Group, now: Timestamp) -> Option<Finding> {
     Some(Finding::new(if is_harmful { Warning } else { Info }, "members_leaving", message, remedy))
 }
 
-fn idle_members(group: &Group, _now: Timestamp) -> Option<Finding> {
+fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Finding> {
     let idle = group.members.iter().filter(|member| member.partitions == 0).count();
     let assigned: usize = group.members.iter().map(|member| member.partitions).sum();
     if idle == 0 || assigned == 0 || group.summary.state != "Stable" {
@@ -309,33 +312,44 @@ fn idle_members(group: &Group, _now: Timestamp) -> Option<Finding> {
     )
 }
 
-fn lag_trend(group: &Group, now: Timestamp) -> Option<Finding> {
+fn lag_trend(group: &Group, stalled: &Stalled<'_>, _now: Timestamp) -> Option<Finding> {
     let (lag, behind_ms) = (group.summary.lag?, group.summary.lag_seconds?.saturating_mul(1000));
-    if behind_ms < stall_ms(group) || stalled(group, now).next().is_some() {
+    if behind_ms < stall_ms(group) || !stalled.halted.is_empty() {
         return None;
     }
-    // Lag that is no older than the last commit is only the pause between two commits.
-    let is_backlog = |row: &&PartitionLag| match (row.next, row.commit) {
-        (NextRecord::Found { timestamp, .. }, Some(commit)) => {
-            elapsed_ms(timestamp, commit.since) >= stall_ms(group) / 2
-        }
-        _ => false,
-    };
-    let worst = group.partitions.iter().filter(is_backlog).max_by_key(|row| row.lag)?;
-    let growth = slope(&group.summary.trend, stall_ms(group) / 2).filter(|growth| growth.abs() >= 0.5)?;
+    let backlogs = group.partitions.iter().filter(|row| progress::backlog_commit(group, row).is_some());
+    let worst = backlogs.max_by_key(|row| row.lag)?;
     let share = worst.lag?.saturating_mul(100).checked_div(lag)?;
-    let is_hot = share >= HOT_PERCENT && group.partitions.len() > 1;
-    let hot = if is_hot { format!(" {share} % of the lag is in {}.", worst.id) } else { String::new() };
-    let remedy =
-        if is_hot { "Choose a key that spreads records evenly." } else { "More members may speed it up." };
-    let (behind, rate) = (duration(behind_ms), number(growth.abs().round() as i64));
-    Some(if growth > 0.0 {
-        let message = format!("The group is {behind} behind, and its lag grows by {rate} records/s.{hot}");
-        Finding::new(Warning, "falling_behind", message, remedy)
+    let is_hot = share >= HOT_PERCENT && group.partitions.len() > 1 && stalled.queued.is_empty();
+    let detail = match &Vec::from_iter(stalled.queued.iter().map(|row| &row.id))[..] {
+        [] if is_hot => format!(" {share} % of the lag is in {}.", worst.id),
+        [] => String::new(),
+        queued => format!(" Waiting until their member is through another partition: {}.", some_of(queued)),
+    };
+    let widest = group.by_topic().map(|(_, rows)| rows.len()).max()?;
+    let remedy = if group.members.len().max(1) >= widest {
+        "More members would have nothing to do. Make the consumer faster, or add partitions first.".to_owned()
+    } else if is_hot {
+        "If it stays that way, choose a key that spreads records evenly.".to_owned()
     } else {
-        let left = duration((1000.0 * lag as f64 / -growth) as i64);
-        let message =
-            format!("The group is {behind} behind, and catches up by {rate} records/s: done in {left}.{hot}");
-        Finding::new(Info, "catching_up", message, remedy)
-    })
+        format!("More members may speed it up: up to {widest}, one for each partition.")
+    };
+    let behind = format!("The group is {} behind", duration(behind_ms));
+    let rate = |growth: f64| number(growth.abs().round() as i64);
+    let (severity, reason, message) = match slope(&group.summary.trend, stall_ms(group) / 2) {
+        Some(growth) if growth >= 0.5 => {
+            (Warning, "falling_behind", format!("{behind}, and its lag grows by {} records/s", rate(growth)))
+        }
+        Some(growth) if growth <= -0.5 => {
+            let left = duration((1000.0 * lag as f64 / -growth) as i64);
+            (
+                Info,
+                "catching_up",
+                format!("{behind}, and catches up by {} records/s: done in {left}", rate(growth)),
+            )
+        }
+        _ if stalled.queued.is_empty() => return None,
+        _ => (Warning, "falling_behind", behind),
+    };
+    Some(Finding::new(severity, reason, format!("{message}.{detail}"), &remedy))
 }

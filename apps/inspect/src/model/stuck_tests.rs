@@ -1,7 +1,9 @@
 //! Each rule of `stuck`, and the healthy groups that resemble a stuck one.
 
 use loggos_client::group_admin::{GroupDescription, GroupMember};
-use loggos_protocol::facts::{Awaited, Commit, Departure, Fetcher, GroupFacts, NextRecord, ProbeResult};
+use loggos_protocol::facts::{
+    Awaited, Commit, Departure, Fetcher, GroupFacts, NextRecord, Pace, ProbeResult,
+};
 use loggos_protocol::ids::{BrokerId, Offset, PartitionId, Timestamp, TopicPartition};
 
 use super::group::{Group, Member, OpenTransaction, Outage, PartitionLag};
@@ -11,6 +13,17 @@ const TEN: Offset = Offset::new(10);
 
 fn ago(seconds: i64) -> Timestamp {
     Timestamp::new((100_000 - seconds) * 1000)
+}
+
+fn pace(step: i64, pause_seconds: i64) -> Option<Pace> {
+    let mut pace = Pace::default();
+    (pace.step, pace.pause_ms) = (step, pause_seconds * 1000);
+    Some(pace)
+}
+
+/// Another partition of the same member.
+fn sibling(row: &PartitionLag, number: i32) -> PartitionLag {
+    PartitionLag { id: TopicPartition::new("orders", PartitionId::new(number)), ..row.clone() }
 }
 
 /// A member that has fetched all 310 records of `orders-0`, and committed 10 six minutes ago; then `change`.
@@ -35,6 +48,7 @@ fn group(change: impl FnOnce(&mut Group, &mut PartitionLag, &mut GroupFacts)) ->
     let (mut row, end) = (group.partitions.remove(0), Offset::new(310));
     row.commit = Some(Commit::new(TEN, ago(360)));
     row.set_range(Some(Offset::ZERO), Some(end));
+    row.pace = pace(1, 0);
     let fetchers = vec![Fetcher { position: end, idle_ms: 0, read_committed: true }];
     row.set_probed(
         &ProbeResult { next: NextRecord::Found { offset: TEN, timestamp: ago(400) }, fetchers },
@@ -165,9 +179,89 @@ fn healthy_groups_have_no_findings() {
         ("a new record after a quiet time", group(|_, row, _| row.next = written(1))),
         ("only a transaction marker is left", group(|_, row, _| row.next = NextRecord::None)),
         ("a member has just started", group(|_, _, facts| facts.rebalanced_at = Some(ago(3)))),
+        (
+            "an old event that has just arrived",
+            group(|group, _, _| group.summary.trend = vec![(ago(9), 0.0)]),
+        ),
         ("commits without members", moving(|group, _| group.members.clear())),
         ("a commit every minute", slow_commits),
     ] {
         assert!(group.summary.findings.is_empty(), "{case}: {:?}", group.summary.findings);
     }
+}
+
+#[test]
+fn a_partition_that_waits_for_its_busy_member_is_not_stuck() {
+    let beside = |last_written, committed_ago| {
+        group(|group, row, _| {
+            let mut other = sibling(row, 1);
+            (other.commit, other.last_written) =
+                (Some(Commit::new(TEN, ago(committed_ago))), Some(ago(last_written)));
+            other.set_range(Some(Offset::ZERO), Some(TEN));
+            other.next = NextRecord::Unknown;
+            group.partitions.push(other);
+        })
+    };
+    let busy = beside(400, 1);
+    assert_eq!(
+        (busy.partitions[1].reason, busy.summary.findings[0].reason),
+        (Some("queued"), "falling_behind")
+    );
+    check(busy, &[], "through another partition: orders-0");
+    // It keeps up in the other partition, or has finished there.
+    check(beside(2, 1), &["not_committing"], "Record 10");
+    check(beside(400, 30), &["not_committing"], "Record 10");
+}
+
+#[test]
+fn a_standstill_without_evidence_is_unsure_until_it_has_lasted() {
+    type Change = fn(&mut PartitionLag, i64);
+    let cases: [(&str, Change); 5] = [
+        ("an offset that a tool has set", |row, _| row.pace = pace(0, 0)),
+        ("a rewind", |row, _| row.pace = pace(-90, 0)),
+        ("less than a batch waits", |row, _| row.pace = pace(1000, 0)),
+        ("it has paused as long before", |row, _| row.pace = pace(1, 50)),
+        ("it had caught up, and may sleep", |row, age| {
+            row.next = NextRecord::Found { offset: TEN, timestamp: ago(age - 1) };
+        }),
+    ];
+    for (case, change) in cases {
+        let after = |age| {
+            group(|_, row, _| {
+                row.commit = Some(Commit::new(TEN, ago(age)));
+                change(row, age);
+            })
+        };
+        let findings = after(60).summary.findings;
+        assert!(
+            matches!(&findings[..], [one] if one.reason == "maybe_stuck" && one.fixes.is_empty()),
+            "{case}"
+        );
+        check(after(360), &["not_committing"], "Record 10");
+    }
+}
+
+#[test]
+fn one_transaction_makes_one_finding() {
+    let held = group(|group, row, _| {
+        row.transaction =
+            Some(OpenTransaction { first_offset: TEN, since: ago(400), ..OpenTransaction::default() });
+        group.partitions.extend([sibling(row, 1), sibling(row, 2)]);
+    });
+    assert_eq!(held.summary.findings.len(), 1);
+    check(held, &["open_transaction"], "The same goes for orders-2, orders-0.");
+}
+
+#[test]
+fn more_members_are_advised_only_up_to_the_partitions() {
+    let remedy = |others| {
+        let slow = group(|group, row, _| {
+            row.commit = Some(Commit::new(TEN, ago(1)));
+            group.summary.trend = vec![(ago(30), 1.0), (ago(0), 300.0)];
+            group.partitions.extend((1..=others).map(|number| sibling(row, number)));
+        });
+        slow.summary.findings[0].remedy.clone()
+    };
+    assert!(remedy(0).starts_with("More members would have nothing to do"));
+    assert!(remedy(2).contains("up to 3"));
 }

@@ -1,6 +1,6 @@
 //! The models of topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::metadata::TopicMetadata;
 use loggos_protocol::facts::Rates;
@@ -29,6 +29,8 @@ pub struct TopicSummary {
     pub internal: bool,
     /// The size of one copy.
     pub bytes: Option<i64>,
+    /// An estimate: the offsets, which include transaction markers and records that compaction has removed.
+    pub records: Option<i64>,
     pub rates: Option<Rates>,
     pub retention: Option<String>,
     /// The lag of `lagging_group`, which lags most.
@@ -46,6 +48,8 @@ pub struct Topic {
     /// Those that differ from the defaults.
     pub configs: BTreeMap<String, Option<String>>,
     pub bytes: Option<i64>,
+    /// An estimate, as in [`TopicSummary`].
+    pub records: Option<i64>,
     pub rates: Option<Rates>,
     pub retention: Option<String>,
     pub oldest_record: Option<Timestamp>,
@@ -77,26 +81,41 @@ pub struct Partition {
     pub rates: Option<Rates>,
 }
 
+impl Partition {
+    /// An estimate, as in [`TopicSummary`].
+    pub fn records(&self) -> Option<i64> {
+        records(self.first, self.next)
+    }
+}
+
+/// The offsets from a partition's first to its next.
+pub fn records(first: Option<Offset>, next: Option<Offset>) -> Option<i64> {
+    Some(next?.raw().saturating_sub(first?.raw()).max(0))
+}
+
 /// The sizes and the traffic of all partitions.
 pub struct Usage {
     /// The size of the largest replica.
     pub bytes: BTreeMap<TopicPartition, i64>,
-    /// The traffic on each broker that had any; `None` without facts.
-    pub rates: Option<BTreeMap<TopicPartition, Vec<Rates>>>,
+    /// The traffic on each broker that had any.
+    pub rates: BTreeMap<TopicPartition, Vec<Rates>>,
+    /// The brokers whose traffic is known.
+    pub metered: BTreeSet<BrokerId>,
 }
 
 impl Usage {
-    pub fn rates_of(&self, id: &TopicPartition) -> Option<Rates> {
-        Some(self.rates.as_ref()?.get(id).into_iter().flatten().sum())
+    pub fn rates_of(&self, id: &TopicPartition, leader: Option<BrokerId>) -> Option<Rates> {
+        self.metered.contains(&leader?).then(|| self.rates.get(id).into_iter().flatten().sum())
     }
 }
 
 impl TopicSummary {
-    /// A summary without retention and lag.
+    /// A summary without record count, retention and lag.
     pub fn new(name: &TopicName, topic: &TopicMetadata, usage: &Usage) -> Self {
         let ids = topic.partitions.keys().map(|id| TopicPartition::new(name.clone(), *id));
         let sizes: Option<Vec<i64>> = ids.clone().map(|id| usage.bytes.get(&id).copied()).collect();
-        let rates: Option<Vec<Rates>> = ids.map(|id| usage.rates_of(&id)).collect();
+        let rates: Option<Vec<Rates>> =
+            ids.zip(topic.partitions.values()).map(|(id, one)| usage.rates_of(&id, one.leader)).collect();
         let marks = [
             ("no_leader", topic.partitions.values().any(|partition| partition.leader.is_none())),
             ("under_replicated", topic.partitions.values().any(health::is_under_replicated)),
@@ -109,6 +128,7 @@ impl TopicSummary {
             internal: topic.internal,
             bytes: sizes.map(|sizes| sizes.iter().sum()),
             rates: rates.map(|rates| rates.iter().sum()),
+            records: None,
             retention: None,
             lag: None,
             lagging_group: None,

@@ -84,13 +84,19 @@ impl Survey {
     }
 
     pub fn checks(&self) -> Vec<Check> {
-        let findings = self.overview.findings.iter().map(|finding| {
+        let findings = self.overview.findings.iter().chain(&self.overview.unsure).map(|finding| {
             let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
             Check::ok(finding.reason, group + &finding.message)
                 .warn_if(finding.severity == Severity::Warning, &finding.remedy)
                 .fail_if(finding.severity == Severity::Critical, &finding.remedy)
         });
+        let is_unexplained = self.overview.groups.is_none() && self.overview.findings.is_empty();
+        let unknown = "some groups could not be checked".to_owned();
         findings
+            .chain(
+                is_unexplained
+                    .then(|| Check::warning("incomplete", unknown, "run it again; see the brokers' logs")),
+            )
             .chain(self.server_checks())
             .chain(self.topic_checks())
             .chain(self.corruption_checks())

@@ -12,6 +12,7 @@ mod check;
 mod cluster;
 mod machine;
 
+use std::cmp::Reverse;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -57,30 +58,44 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             vec![Check::ok("machine", "this machine is not checked: it has no known --data-dir".to_owned())]
         }
     };
+    let server = Server::new(options.http.clone(), credentials.clone());
     let survey = match Survey::take(&options.bootstrap).await {
         Err(Failure::Failed(why)) => {
-            checks.push(Check::error(
-                "cluster",
-                why,
-                "start the server, or give its address with --bootstrap",
-            ));
+            // Only a server that the user has named is known to belong to this cluster.
+            let is_named = options.http.is_some()
+                || credentials.resolve().is_ok_and(|access| access.local_address("http").is_some());
+            checks.push(match if is_named { waiting_for(&server).await } else { None } {
+                Some(state) => Check::error(
+                    "cluster",
+                    format!("{why}; the server runs, but is {state}"),
+                    "see its log; for a quorum, start a majority of the coordination servers",
+                ),
+                None => {
+                    Check::error("cluster", why, "start the server, or give its address with --bootstrap")
+                }
+            });
             None
         }
         survey => Some(survey?),
     };
     checks.extend(survey.iter().flat_map(Survey::checks));
-    checks.sort_by_key(|check| check.status);
+    checks.sort_by_key(|check| Reverse(check.status));
     if options.json {
         super::json::print(&json!(checks))?;
     } else {
         checks.iter().try_for_each(|check| writeln!(io::stdout(), "{check}"))?;
     }
     if let Some(file) = &options.bundle {
-        bundle::write(file, &checks, survey.as_ref(), &Server::new(options.http, credentials.clone()))
-            .await?;
+        bundle::write(file, &checks, survey.as_ref(), &server).await?;
     }
-    match checks.last().map(|worst| worst.status) {
+    match checks.first().map(|worst| worst.status) {
         None | Some(Status::Ok) => Ok(()),
         Some(status) => Err(Failure::Reported(status as u8)),
     }
+}
+
+/// Why a server that responds on its HTTP port is not ready.
+async fn waiting_for(server: &Server) -> Option<String> {
+    let response = server.request("GET", "/readyz").await.ok()?;
+    (response.status == 503).then(|| response.body.trim().to_owned())
 }

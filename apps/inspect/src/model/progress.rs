@@ -1,0 +1,195 @@
+//! Whether a partition of a group stands still, and how sure that is (decision 0046). A consumer that is
+//! slow, sleeps or commits in batches looks like a blocked one for a while, so a verdict needs evidence.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::facts::{Commit, Departure, NextRecord};
+use loggos_protocol::ids::Timestamp;
+
+use super::group::{Group, PartitionLag};
+use super::humanize::elapsed_ms;
+
+/// The default of `loggos.group.stall.ms`, for brokers without facts.
+const STALL_MS: i64 = 20_000;
+/// A longer pause between two commits was idleness, not the consumer's commit interval.
+const COMMIT_INTERVAL_MAX_MS: i64 = 65_000;
+/// The same for consumers that commit without joining, as Flink does at its checkpoints.
+const CHECKPOINT_INTERVAL_MAX_MS: i64 = 330_000;
+/// A standstill of this many stall times needs no other evidence. By default that exceeds
+/// `max.poll.interval.ms`.
+const CERTAIN_STALLS: i64 = 16;
+/// Members keep leaving if this many have left within `CHURN_MS`.
+pub const CHURN_DEPARTURES: usize = 3;
+const CHURN_MS: i64 = 600_000;
+
+/// What it means that a partition's records have waited too long for a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Its member is working through a backlog in another partition.
+    Queued,
+    /// Its member may be slow or blocked.
+    Unsure,
+    Stuck,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Standstill {
+    pub waited_ms: i64,
+    pub verdict: Verdict,
+}
+
+pub fn stall_ms(group: &Group) -> i64 {
+    group.facts.as_ref().map_or(STALL_MS, |facts| facts.stall_ms)
+}
+
+fn rebalanced_at(group: &Group) -> Option<Timestamp> {
+    group.facts.as_ref()?.rebalanced_at
+}
+
+/// The recent departures, if there are many.
+pub fn churn(group: &Group, now: Timestamp) -> Option<&[Departure]> {
+    let first = group.departures.iter().position(|one| elapsed_ms(one.at, now) < CHURN_MS)?;
+    Some(&group.departures[first..]).filter(|recent| recent.len() >= CHURN_DEPARTURES)
+}
+
+/// For how long a record has waited without a commit, if that is too long.
+pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i64> {
+    let written = match row.next {
+        NextRecord::Found { timestamp, .. } => {
+            Some(arrival(group, row, timestamp, now)).filter(|at| *at <= now)
+        }
+        // A lag of 1 may be a transaction marker.
+        NextRecord::Unknown if row.lag > Some(1) => None,
+        _ => return None,
+    };
+    // New members get time to start, unless they keep being replaced.
+    let rebalanced =
+        rebalanced_at(group).filter(|_| !group.members.is_empty() && churn(group, now).is_none());
+    let commit = known_commit(group, row);
+    let waited = elapsed_ms(written.max(rebalanced).max(commit.map(|commit| commit.since))?, now);
+    (waited >= allowed_ms(group, commit)).then_some(waited)
+}
+
+/// Without facts, a commit's time is when we first saw it, which matters only if a consumer might commit.
+fn known_commit(group: &Group, row: &PartitionLag) -> Option<Commit> {
+    row.commit.filter(|one| group.facts.is_some() || !group.members.is_empty() || one.interval_ms > 0)
+}
+
+/// When a record arrived. Its timestamp may be that of an older event, which shows if the group has had no
+/// lag since.
+fn arrival(group: &Group, row: &PartitionLag, timestamp: Timestamp, now: Timestamp) -> Timestamp {
+    let trend = &group.summary.trend;
+    match trend.iter().rposition(|(_, lag)| *lag <= 0.0).filter(|_| row.committed.is_some()) {
+        Some(index) if timestamp < trend[index].0 => trend.get(index + 1).map_or(now, |(at, _)| *at),
+        _ => timestamp,
+    }
+}
+
+/// The pause that is normal after a commit.
+fn allowed_ms(group: &Group, commit: Option<Commit>) -> i64 {
+    let max = if group.members.is_empty() { CHECKPOINT_INTERVAL_MAX_MS } else { COMMIT_INTERVAL_MAX_MS };
+    // The pause before a commit counts from the rebalance, if that came in between.
+    let interval = commit.map(|commit| match rebalanced_at(group).map(|at| elapsed_ms(at, commit.since)) {
+        Some(since_rebalance) if commit.interval_ms == 0 => since_rebalance,
+        Some(since_rebalance) => since_rebalance.min(commit.interval_ms),
+        None => commit.interval_ms,
+    });
+    stall_ms(group).max(2 * interval.filter(|interval| (0..=max).contains(interval)).unwrap_or(0))
+}
+
+/// The last commit in a partition, if it was made on the way through a backlog. Lag that is no older than
+/// the commit is only the pause between two commits.
+pub fn backlog_commit(group: &Group, row: &PartitionLag) -> Option<Commit> {
+    let written = match row.next {
+        NextRecord::Found { timestamp, .. } => Some(timestamp),
+        _ => None,
+    };
+    let (written, commit) = row.last_written.or(written).zip(known_commit(group, row))?;
+    (elapsed_ms(written, commit.since) >= stall_ms(group) / 2).then_some(commit)
+}
+
+/// Whether a partition's last commit could still explain why its member leaves others waiting.
+pub fn is_recent(group: &Group, row: &PartitionLag, now: Timestamp) -> bool {
+    let pause = row.pace.map_or(0, |pace| pace.pause_ms).saturating_mul(2);
+    known_commit(group, row)
+        .is_some_and(|commit| elapsed_ms(commit.since, now) < allowed_ms(group, Some(commit)).max(pause))
+}
+
+/// What one member has done in all its partitions.
+#[derive(Default)]
+struct Work {
+    lag: i64,
+    /// Its latest commit in a backlog.
+    backlog_commit: Option<Commit>,
+    /// The longest pause that it has lately come back from.
+    pause_ms: i64,
+    /// The offsets that it committed at each time.
+    batches: BTreeMap<Timestamp, i64>,
+}
+
+/// The standstill of each of a group's partitions.
+pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
+    let waits: Vec<_> = group.partitions.iter().map(|row| stalled_ms(group, row, now)).collect();
+    if waits.iter().all(Option::is_none) {
+        return vec![None; waits.len()];
+    }
+    let mut members: BTreeMap<Option<&str>, Work> = BTreeMap::new();
+    for row in &group.partitions {
+        let work = members.entry(row.member.as_deref()).or_default();
+        work.lag = work.lag.saturating_add(row.lag.unwrap_or(0));
+        work.pause_ms = work.pause_ms.max(row.pace.map_or(0, |pace| pace.pause_ms));
+        // Without facts, an offset that was seen only once may be of any age.
+        let commit = backlog_commit(group, row).filter(|one| group.facts.is_some() || one.interval_ms > 0);
+        work.backlog_commit = work.backlog_commit.into_iter().chain(commit).max_by_key(|one| one.since);
+        if let Some((commit, step)) = row.commit.zip(step(group, row)) {
+            let batch = work.batches.entry(commit.since).or_default();
+            *batch = batch.saturating_add(step);
+        }
+    }
+    let standstill = |(row, waited): (&PartitionLag, Option<i64>)| {
+        let waited_ms = waited?;
+        Some(Standstill {
+            waited_ms,
+            verdict: verdict(group, row, &members[&row.member.as_deref()], waited_ms, now),
+        })
+    };
+    group.partitions.iter().zip(waits).map(standstill).collect()
+}
+
+/// By how much a consumer's last commit moved the offset.
+fn step(group: &Group, row: &PartitionLag) -> Option<i64> {
+    let step = match row.pace?.step {
+        // A first commit from before the members joined was made by a tool.
+        0 if row.commit?.since >= rebalanced_at(group)? => {
+            row.committed?.raw().saturating_sub(row.first?.raw())
+        }
+        step => step,
+    };
+    (step > 0).then_some(step)
+}
+
+fn verdict(group: &Group, row: &PartitionLag, work: &Work, waited_ms: i64, now: Timestamp) -> Verdict {
+    let elsewhere = work.backlog_commit.filter(|other| row.commit.is_none_or(|own| own.since < other.since));
+    let idle_ms = elsewhere.map_or(waited_ms, |other| elapsed_ms(other.since, now).min(waited_ms));
+    if elsewhere.is_some() && idle_ms < allowed_ms(group, elsewhere) {
+        return Verdict::Queued;
+    }
+    // Brokers that keep no paces give nothing more to go by.
+    if row.pace.is_none() || row.member.is_none() || churn(group, now).is_some() {
+        return Verdict::Stuck;
+    }
+    let is_unusual = idle_ms >= work.pause_ms.saturating_mul(2);
+    let is_long = idle_ms >= stall_ms(group).saturating_mul(CERTAIN_STALLS);
+    let is_stuck = is_unusual && (is_long || broke_off(group, row, work, now) == Some(true));
+    if is_stuck { Verdict::Stuck } else { Verdict::Unsure }
+}
+
+/// Whether the member stopped in mid-work: the next record was there at its last commit, and as many have been
+/// waiting as that commit covered.
+fn broke_off(group: &Group, row: &PartitionLag, work: &Work, now: Timestamp) -> Option<bool> {
+    let (NextRecord::Found { timestamp, .. }, Some(commit)) = (row.next, row.commit) else { return None };
+    let batch = step(group, row).and(work.batches.get(&commit.since).copied())?;
+    let earlier = group.summary.trend.iter().rfind(|(at, _)| elapsed_ms(*at, now) >= stall_ms(group) / 2);
+    let has_waited = earlier.is_none_or(|(_, lag)| *lag >= batch as f64);
+    Some(timestamp <= commit.since && work.lag >= batch && has_waited)
+}

@@ -1,0 +1,253 @@
+//! Finds out what a change would delete, skip or replay, and says it in sentences.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
+use loggos_protocol::facts::{NextRecord, Probe};
+use loggos_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::kafka::messages::DescribeConfigsRequest;
+use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+
+use crate::inspector::{Inspector, wire_text};
+use crate::model::humanize::{self, count, some_of};
+use crate::model::impact::{self, Retention, Span, Stricter};
+use crate::model::topic::{self, RETENTION_KEYS};
+
+/// Offsets of one partition.
+pub type OffsetRange = (TopicPartition, Range<Offset>);
+
+/// What a change of a config would do.
+#[derive(Debug, Default)]
+pub struct ConfigPreview {
+    pub sentences: Vec<String>,
+    /// Whether it deletes records that exist now, or may do so.
+    pub deletes: bool,
+}
+
+impl ConfigPreview {
+    fn add_loss(&mut self, sentence: String) {
+        self.sentences.push(sentence);
+        self.deletes = true;
+    }
+}
+
+impl Inspector {
+    /// The number and the age of the records in some ranges.
+    pub async fn span(&self, ranges: &[OffsetRange]) -> Span {
+        let ranges = Vec::from_iter(ranges.iter().filter(|(_, range)| !range.is_empty()));
+        // The last offset may be a transaction marker.
+        let probes = |(id, range): &OffsetRange| {
+            let offsets = [range.start, range.end.plus(-2).max(range.start), range.end.plus(-1)];
+            offsets.map(|offset| Probe { partition: id.clone(), offset, client: None })
+        };
+        let results = self.probe_all(ranges.iter().copied().flat_map(probes).collect()).await;
+        let (mut times, mut is_known) = (BTreeSet::new(), true);
+        for &one in &ranges {
+            for probe in probes(one) {
+                match results.get(&probe).map(|result| result.next).unwrap_or_default() {
+                    NextRecord::Found { offset, timestamp } => {
+                        times.extend((offset < one.1.end && timestamp.raw() >= 0).then_some(timestamp));
+                    }
+                    NextRecord::None => {}
+                    NextRecord::Unknown => is_known = false,
+                }
+            }
+        }
+        let lengths = ranges.iter().map(|(_, range)| range.end.raw().saturating_sub(range.start.raw()));
+        let written = times.first().copied().zip(times.last().copied()).filter(|_| is_known);
+        Span { records: lengths.fold(0, i64::saturating_add), written }
+    }
+
+    /// From the first to the next offset of each partition whose leader responds.
+    pub async fn ranges(&self, ids: &[TopicPartition]) -> Vec<OffsetRange> {
+        let (firsts, ends) = tokio::join!(self.offsets(ids, EARLIEST), self.offsets(ids, LATEST));
+        ids.iter().filter_map(|id| Some((id.clone(), *firsts.get(id)?..*ends.get(id)?))).collect()
+    }
+
+    /// What the deletion of these ranges loses.
+    pub async fn preview_deletion(&self, ranges: &[OffsetRange]) -> String {
+        format!("Deletes {}.", self.span(ranges).await.text(self.now))
+    }
+
+    /// What a group skips and replays when it moves from its committed offsets to `targets`.
+    pub async fn preview_offsets(
+        &self,
+        committed: &BTreeMap<TopicPartition, Offset>,
+        targets: &BTreeMap<TopicPartition, Offset>,
+    ) -> Vec<String> {
+        let ranges = self.ranges(&Vec::from_iter(targets.keys().cloned())).await;
+        let (mut skipped, mut replayed, mut unread, mut fresh) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for (id, log) in &ranges {
+            let within = |offset: &Offset| (*offset).min(log.end).max(log.start);
+            let target = within(&targets[id]);
+            match committed.get(id).map(within) {
+                Some(from) if from <= target => skipped.push((id.clone(), from..target)),
+                Some(from) => replayed.push((id.clone(), target..from)),
+                None => {
+                    skipped.push((id.clone(), log.start..target));
+                    unread.push((id.clone(), target..log.end));
+                    fresh.push(id);
+                }
+            }
+        }
+        let mut sentences = Vec::new();
+        for (verb, ranges) in [("Skips", skipped), ("Replays", replayed)] {
+            let span = self.span(&ranges).await;
+            sentences.extend((span.records > 0).then(|| format!("{verb} {}.", span.text(self.now))));
+        }
+        if !fresh.is_empty() {
+            let unread = self.span(&unread).await.text(self.now);
+            sentences
+                .push(format!("In {}, where it has no offset yet, it will read {unread}.", some_of(&fresh)));
+        }
+        if let unknown @ 1.. = targets.len() - ranges.len() {
+            sentences
+                .push(format!("What is skipped or replayed in {} is unknown.", count(unknown, "partition")));
+        } else if sentences.is_empty() {
+            sentences.push("No record is skipped or replayed.".to_owned());
+        }
+        sentences
+    }
+
+    /// What it means to set a config, or with `None` to reset it.
+    pub async fn preview_config(
+        &self,
+        owner: &ConfigOwner,
+        name: &str,
+        value: Option<&str>,
+    ) -> ConfigPreview {
+        let mut preview = ConfigPreview::default();
+        let setting = match value {
+            Some(value) => Some((name.to_owned(), value.to_owned())),
+            None => self.fallback(owner, name).await,
+        };
+        if let Some((name, setting)) = &setting {
+            preview.sentences.extend(value.is_none().then(|| format!("Then {name}={setting} applies.")));
+            preview.sentences.extend(impact::meaning(name, setting));
+        }
+        let Some((key, _)) = impact::retention_key(name) else { return preview };
+        let owners = self.topics_of(owner);
+        let configs = self.configs(&owners, &RETENTION_KEYS).await;
+        let Some((name, value)) = setting.filter(|_| configs.len() == owners.len()) else {
+            preview.add_loss("This may delete records; how many is unknown.".to_owned());
+            return preview;
+        };
+        let mut changes: BTreeMap<Stricter, Vec<TopicName>> = BTreeMap::new();
+        for (topic, configs) in configs {
+            let is_own = configs.iter().any(|one| one.name == key && one.source == "topic");
+            if matches!(owner, ConfigOwner::Topic(_)) || !is_own {
+                let before = Retention::of(&configs);
+                changes.entry(before.with(&name, &value).beyond(before)).or_default().push(topic.into());
+            }
+        }
+        changes.remove(&Stricter::default());
+        if changes.is_empty() {
+            preview.sentences.push("No record is deleted sooner than before.".to_owned());
+        }
+        for (stricter, topics) in changes {
+            self.preview_limits(stricter, &topics, &mut preview).await;
+        }
+        preview
+    }
+
+    /// The topic itself, or those with a replica on the broker.
+    fn topics_of(&self, owner: &ConfigOwner) -> Vec<ConfigOwner> {
+        let ConfigOwner::Broker(id) = owner else { return vec![owner.clone()] };
+        let topics = self.metadata.topics.iter();
+        let kept = topics.filter(|(_, topic)| topic.partitions.values().any(|one| one.replicas.contains(id)));
+        kept.map(|(name, _)| ConfigOwner::Topic(name.clone())).collect()
+    }
+
+    /// The name and the value of the config that applies once the owner's own is reset.
+    async fn fallback(&self, owner: &ConfigOwner, name: &str) -> Option<(String, String)> {
+        // Kafka's codes of the resource type, and of the source that a reset removes.
+        let (broker, resource, kind, own_source) = match owner {
+            ConfigOwner::Topic(topic) => (self.any_broker(), topic.to_string(), 2, 1),
+            ConfigOwner::Broker(id) => (*id, id.to_string(), 4, 2),
+        };
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(wire_text(&resource))
+            .with_configuration_keys(Some(vec![wire_text(name)]));
+        let request =
+            DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
+        let config = self.send(broker, &request).await?.results.pop()?.configs.pop()?;
+        if let Some(next) = config.synonyms.iter().find(|one| one.source != own_source && one.value.is_some())
+        {
+            return Some((next.name.to_string(), next.value.as_ref()?.to_string()));
+        } else if impact::retention_key(name)?.0 != "retention.ms" {
+            return None;
+        }
+        // Kafka doesn't list the defaults in other units as synonyms.
+        let configs = self.all_configs(ConfigOwner::Broker(broker)).await;
+        ["log.retention.minutes", "log.retention.hours"].into_iter().find_map(|name| {
+            Some((name.to_owned(), configs.iter().find(|one| one.name == name)?.value.clone()?))
+        })
+    }
+
+    /// Adds what stricter limits delete from some topics.
+    async fn preview_limits(&self, stricter: Stricter, topics: &[TopicName], preview: &mut ConfigPreview) {
+        let ids: Vec<_> =
+            topics.iter().flat_map(|topic| self.partitions(topic).unwrap_or_default()).collect();
+        let (ranges, of) = (self.ranges(&ids).await, some_of(topics));
+        let all = self.span(&ranges).await;
+        if stricter.compacts {
+            let now = all.text(self.now);
+            preview.sentences.push(format!(
+                "Compaction deletes all but the last record of each key. In {of} there are {now}."
+            ));
+            preview.deletes |= all.records > 0;
+        }
+        if stricter.millis.is_none() && stricter.bytes.is_none() {
+            return;
+        }
+        let expired = self.expired(stricter, &ranges).await;
+        let span = self.span(&expired).await;
+        if span.records > 0 {
+            let share = if span.records == all.records { "That is all" } else { "That is the oldest part" };
+            let deleted = span.text(self.now);
+            preview.add_loss(format!("The next retention check deletes {deleted}. {share} of {of}."));
+        }
+        if let unknown @ 1.. = ids.len() - expired.len() {
+            preview
+                .add_loss(format!("What is deleted in {} of {of} is unknown.", count(unknown, "partition")));
+        } else if span.records == 0 {
+            preview.sentences.push(format!("No record of {of} is deleted now."));
+        }
+        preview.sentences.extend(stricter.millis.map(|millis| {
+            format!("From then on, records are deleted at an age of {}.", humanize::duration(millis))
+        }));
+        preview.sentences.extend(stricter.bytes.map(|bytes| {
+            format!("From then on, each partition keeps about {}.", humanize::bytes(bytes as f64))
+        }));
+    }
+
+    /// The part of each range that is beyond the limits, where that is known. Brokers delete only whole
+    /// segments, so it is the most that goes.
+    async fn expired(&self, stricter: Stricter, ranges: &[OffsetRange]) -> Vec<OffsetRange> {
+        let ids = Vec::from_iter(ranges.iter().map(|(id, _)| id.clone()));
+        let cutoff =
+            stricter.millis.map(|millis| Timestamp::new(self.now.raw().saturating_sub(millis).max(0)));
+        let young = match cutoff {
+            Some(cutoff) => Some(self.offsets(&ids, cutoff).await),
+            None => None,
+        };
+        let sizes = self.usage().await.bytes;
+        let expired = |(id, log): &OffsetRange| {
+            let mut end = log.start;
+            if let Some(young) = &young {
+                end = young.get(id).map(|young| if young.raw() < 0 { log.end } else { *young })?;
+            }
+            if let Some(limit) = stricter.bytes {
+                // Records are taken to be of one size.
+                let excess = 1.0 - limit as f64 / *sizes.get(id)? as f64;
+                let records = topic::records(Some(log.start), Some(log.end))? as f64 * excess.max(0.0);
+                end = end.max(log.start.plus(records.ceil() as i64));
+            }
+            Some((id.clone(), log.start..end.min(log.end)))
+        };
+        ranges.iter().filter_map(expired).collect()
+    }
+}
