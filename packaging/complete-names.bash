@@ -1,15 +1,21 @@
 
-# Adds the names of topics and groups, from the cluster in --bootstrap or LOGGOS_BOOTSTRAP.
+# Adds the names of topics and groups, from the cluster that the line or the environment names.
 _loggos_names() {
     _loggos "$@"
-    local kind cluster=()
-    [[ $2 != -* && $3 != -* && $3 != : && $3 != = ]] || return 0
+    local kind="" cluster=()
+    [[ $2 != -* && $3 != : && $3 != = ]] || return 0
     case "${COMP_WORDS[*]:1:COMP_CWORD-1}" in
+        *" --topic" | *" -t") kind=topic ;;
+        *" --group" | *" -g" | *" -G") kind=group ;;
+        *) [[ $3 != -* ]] || return 0 ;;
+    esac
+    [[ -n $kind ]] || case "${COMP_WORDS[*]:1:COMP_CWORD-1}" in
         produce* | consume* | load* | "topic describe"* | "topic alter"* | "topic delete"* | "topic reassign"*) kind=topic ;;
         "group describe"* | "group reset-offsets"* | "group delete"*) kind=group ;;
         *) return 0 ;;
     esac
-    if [[ $COMP_LINE =~ --bootstrap[\ =]([^ ]+) ]]; then cluster=(--bootstrap "${BASH_REMATCH[1]}"); fi
+    if [[ $COMP_LINE =~ \ (-b|--bootstrap|--bootstrap-server)[\ =]([^ ]+) ]]; then cluster+=(--bootstrap "${BASH_REMATCH[2]}"); fi
+    if [[ $COMP_LINE =~ \ (--profile|--client-config|-F)[\ =]([^ ]+) ]]; then cluster+=("${BASH_REMATCH[@]:1}"); fi
     # Not by compgen -W, which would expand what a client has put into a group's name.
     local name
     COMPREPLY=()

@@ -24,7 +24,7 @@ const EXAMPLES: &str = "Examples:
   loggos                                            a complete system on this machine, data in ./loggos-data
   loggos topic create orders --partitions 12
   echo hello | loggos produce orders
-  loggos consume orders --from beginning
+  loggos consume orders --last 10
   loggos serve --servers a:2888,b:2888,c:2888       the same line on three machines is a cluster
   loggos serve --secure --servers a,b,c             the same with TLS and logins
   loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an existing ensemble";
@@ -161,7 +161,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     if arguments.len() == 1 {
         arguments.push("serve".into());
     }
-    let matches = without_empty(Cli::command()).try_get_matches_from(arguments).map_err(Exit::Usage)?;
+    let is_profile =
+        |word: &OsString| word.to_str().is_some_and(|word| word.split('=').next() == Some("--profile"));
+    let has_profile = arguments.iter().any(is_profile);
+    let matches = without_unused_variables(Cli::command(), has_profile)
+        .try_get_matches_from(arguments)
+        .map_err(Exit::Usage)?;
     let cli = Cli::from_arg_matches(&matches).map_err(Exit::Usage)?;
     let mut role_matches = &matches;
     while let Some((_, inner)) = role_matches.subcommand() {
@@ -204,14 +209,18 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     }
 }
 
-/// Treats an empty environment variable as unset: container files write absent values that way.
-fn without_empty(command: clap::Command) -> clap::Command {
-    let is_empty = |name: &std::ffi::OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    let unless_empty = |argument: clap::Arg| match argument.get_env().is_some_and(is_empty) {
+/// Treats an empty environment variable as unset: container files write absent values that way. `--profile`
+/// names a cluster, so the variables that name another one don't apply beside it.
+fn without_unused_variables(command: clap::Command, has_profile: bool) -> clap::Command {
+    let is_unused = |name: &std::ffi::OsStr| {
+        std::env::var_os(name).is_some_and(|value| value.is_empty())
+            || (has_profile && (name == "LOGGOS_BOOTSTRAP" || name == "LOGGOS_CLIENT_CONFIG"))
+    };
+    let unless_unused = |argument: clap::Arg| match argument.get_env().is_some_and(is_unused) {
         true => argument.env(clap::builder::Resettable::Reset),
         false => argument,
     };
-    command.mut_args(unless_empty).mut_subcommands(without_empty)
+    command.mut_args(unless_unused).mut_subcommands(|inner| without_unused_variables(inner, has_profile))
 }
 
 fn resolve<O: Args + RoleOptions>(
@@ -245,4 +254,23 @@ fn server(options: ServeOptions, translation: &Translation) -> Command {
     }
     let ServeOptions { common, ensemble, .. } = options;
     Command::Coordinator(Box::new(CoordinatorRoleOptions { common, ensemble, witness: false }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flags_collide_and_each_bootstrap_has_kafkas_name_too() {
+        fn check(command: &clap::Command) {
+            for argument in
+                command.get_arguments().filter(|argument| argument.get_long() == Some("bootstrap"))
+            {
+                assert!(argument.get_all_aliases().unwrap_or_default().contains(&"bootstrap-server"));
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&definition());
+        definition().debug_assert();
+    }
 }

@@ -96,7 +96,13 @@ pub struct Options {
     stdin: bool,
 
     /// Bootstrap brokers
-    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
+    #[arg(
+        long,
+        short = 'b',
+        visible_alias = "bootstrap-server",
+        env = "LOGGOS_BOOTSTRAP",
+        value_name = "HOST:PORT,..."
+    )]
     bootstrap: Option<String>,
 
     /// Addresses, TLS and login, in a properties file for Java or librdkafka

@@ -387,7 +387,7 @@ impl Drain<'_> {
             open.extent.add(offset, bytes);
             return open.staging.write(&self.store, record);
         }
-        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.tp.partition.raw());
+        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.tp.clone());
         staging.write(&self.store, record)?;
         *open = Some(Open { staging, extent: Extent::begin(offset, bytes, self.clock.elapsed()) });
         Ok(())

@@ -8,6 +8,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use clap::ValueEnum;
 use loggos_protocol::batch::Record;
+use loggos_protocol::ids::TopicPartition;
+use loggos_runtime::record_json::Line;
 use serde_json::{Map, Value, json};
 
 use crate::columns::Columns;
@@ -20,6 +22,8 @@ pub enum Format {
     Parquet,
     /// An object a line: partition, offset, timestamp, key, value, headers
     Jsonl,
+    /// The lines of `loggos consume --json`, in which binary data is {"hex": "..."}
+    ConsumeJson,
     /// The value and a newline
     Raw,
 }
@@ -29,6 +33,7 @@ impl Format {
         match self {
             Self::Parquet => "parquet",
             Self::Jsonl => "jsonl",
+            Self::ConsumeJson => "json",
             Self::Raw => "raw",
         }
     }
@@ -37,15 +42,20 @@ impl Format {
 /// Writes one file.
 pub enum Encoder {
     Parquet(Box<Columns>),
-    /// JSON lines or raw values, with the partition's number.
-    Lines(Format, i32, BufWriter<File>),
+    /// JSON lines or raw values, with their partition.
+    Lines(Format, TopicPartition, BufWriter<File>),
 }
 
 impl Encoder {
-    pub fn begin(format: Format, text: Option<TextColumns>, file: File, partition: i32) -> io::Result<Self> {
+    pub fn begin(
+        format: Format,
+        text: Option<TextColumns>,
+        file: File,
+        partition: &TopicPartition,
+    ) -> io::Result<Self> {
         match format {
             Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file, text)?))),
-            _ => Ok(Self::Lines(format, partition, BufWriter::with_capacity(256 * 1024, file))),
+            _ => Ok(Self::Lines(format, partition.clone(), BufWriter::with_capacity(256 * 1024, file))),
         }
     }
 
@@ -56,8 +66,15 @@ impl Encoder {
                 file.write_all(record.value.as_deref().unwrap_or_default())?;
                 file.write_all(b"\n")
             }
-            Self::Lines(_, partition, file) => {
-                serde_json::to_writer(&mut *file, &object(*partition, &record))?;
+            Self::Lines(Format::ConsumeJson, id, file) => {
+                serde_json::to_writer(
+                    &mut *file,
+                    &Line::new(id.topic.as_str(), id.partition, &record, None),
+                )?;
+                file.write_all(b"\n")
+            }
+            Self::Lines(_, id, file) => {
+                serde_json::to_writer(&mut *file, &object(id.partition.raw(), &record))?;
                 file.write_all(b"\n")
             }
         }

@@ -35,7 +35,6 @@ mod store_types;
 mod tombstones;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,8 +100,8 @@ pub struct Options {
     #[arg(long)]
     follow: bool,
 
-    /// Where a partition without files begins: beginning, end, an offset, @milliseconds or a time such as
-    /// 2026-01-31T12:00:00Z
+    /// Where a partition without files begins: beginning, end, an offset, or a time: 2d, '2026-01-31 12:00'
+    /// (UTC), RFC 3339, @MILLISECONDS
     #[arg(long, value_name = "POSITION", default_value = "beginning", value_parser = loggos_runtime::options::position)]
     since: OffsetSpec,
 
@@ -123,12 +122,17 @@ pub struct Options {
     parallel: u32,
 
     /// Bootstrap brokers [default: those of the client config, or 127.0.0.1:9092]
-    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
+    #[arg(
+        long,
+        short = 'b',
+        visible_alias = "bootstrap-server",
+        env = "LOGGOS_BOOTSTRAP",
+        value_name = "HOST:PORT,..."
+    )]
     bootstrap: Option<String>,
 
-    /// Addresses, TLS and login, in a properties file for Java or librdkafka
-    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
-    client_config: Option<PathBuf>,
+    #[command(flatten)]
+    client_config: client_config::Source,
 }
 
 pub fn run(options: &Options) -> ExitCode {
@@ -141,8 +145,13 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
         return Err(LoadError::InvalidTopic(options.topic.clone()));
     }
     let root = Root::parse(&options.to)?;
-    let source =
-        Target::new(&client_config::read(options.client_config.as_deref())?, options.bootstrap.as_deref());
+    let given: Vec<String> =
+        options.bootstrap.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect();
+    let file = match options.client_config.read()? {
+        None => client_config::default_profile(&given)?,
+        named => named,
+    };
+    let source = Target::new(&file.unwrap_or_default(), options.bootstrap.as_deref());
     let work = async {
         let done = load(options, source, root).await.map_err(exit::Failure::failed)?;
         let taken = done.iter().filter(|one| one.taken).count();

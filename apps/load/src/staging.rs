@@ -8,6 +8,7 @@ use std::io;
 use std::path::PathBuf;
 
 use loggos_protocol::batch::Record;
+use loggos_protocol::ids::TopicPartition;
 
 use crate::file_limits::weight;
 use crate::format::{Encoder, Format};
@@ -24,14 +25,14 @@ const BUFFER_BYTES: u64 = 16 * 1024 * 1024;
 pub struct Staging {
     format: Format,
     layout: Layout,
-    partition: i32,
+    partition: TopicPartition,
     open: BTreeMap<i64, (Option<PathBuf>, Encoder)>,
     buffered: BTreeMap<i64, Vec<Record>>,
     buffered_bytes: u64,
 }
 
 impl Staging {
-    pub const fn new(format: Format, layout: Layout, partition: i32) -> Self {
+    pub const fn new(format: Format, layout: Layout, partition: TopicPartition) -> Self {
         Self {
             format,
             layout,
@@ -47,8 +48,10 @@ impl Staging {
         let period = self.layout.partition_by.start(record.timestamp);
         if self.open.len() < OPEN_FILES && !self.open.contains_key(&period) {
             let TempFile { path, file } = store.begin().map_err(io::Error::other)?;
-            self.open
-                .insert(period, (path, Encoder::begin(self.format, self.layout.text, file, self.partition)?));
+            self.open.insert(
+                period,
+                (path, Encoder::begin(self.format, self.layout.text, file, &self.partition)?),
+            );
         }
         if let Some((_, encoder)) = self.open.get_mut(&period) {
             return encoder.write(record);

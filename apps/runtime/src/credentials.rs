@@ -9,8 +9,9 @@ use loggos_trust::client::ClientConfigFile;
 use loggos_trust::{SECRET_FILE, TrustError};
 use serde_json::Value;
 
+use crate::client_config::{self, ClientConfigError, Source};
+use crate::data_dir;
 use crate::exit::Failure;
-use crate::{client_config, data_dir};
 
 /// Where `loggos serve` and the packaged service keep their data.
 const DEFAULT_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];
@@ -18,13 +19,12 @@ const DEFAULT_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];
 /// The options that select a tool's identity.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Credentials {
-    /// Addresses, TLS and login, in a properties file for Java or librdkafka
-    #[arg(long, alias = "command-config", env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
-    client_config: Option<PathBuf>,
+    #[command(flatten)]
+    source: Source,
 
     /// Act as the server that has this data directory. Without this or --client-config, $LOGGOS_DATA_DIR,
     /// ./loggos-data and /var/lib/loggos are tried
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "profile")]
     data_dir: Option<PathBuf>,
 }
 
@@ -54,20 +54,33 @@ impl Credentials {
 
     /// For a command that declares `--data-dir` itself.
     pub const fn of_data_dir(data_dir: Option<PathBuf>) -> Self {
-        Self { client_config: None, data_dir }
+        Self { source: Source::NONE, data_dir }
     }
 
     /// Reads the files that the options name.
     pub fn resolve(&self) -> Result<Access, Failure> {
-        match (&self.data_dir, self.client_config.as_deref()) {
-            (Some(directory), _) => {
-                Access::of_server(directory).map_err(|error| Failure::Usage(format!("--data-dir: {error}")))
-            }
-            (None, None) => Ok(Access::guess().unwrap_or_default()),
-            (None, path) => {
-                Ok(Access { file: client_config::read(path).map_err(Failure::usage)?, ..Access::default() })
-            }
+        self.resolve_or(|| Ok(None))
+    }
+
+    /// The same for a tool that connects to brokers, at `bootstrap` if that isn't empty: it also takes the
+    /// default profile.
+    pub fn resolve_for(&self, bootstrap: &[String]) -> Result<Access, Failure> {
+        self.resolve_or(|| client_config::default_profile(bootstrap))
+    }
+
+    fn resolve_or(
+        &self,
+        fallback: impl FnOnce() -> Result<Option<ClientConfigFile>, ClientConfigError>,
+    ) -> Result<Access, Failure> {
+        if let Some(directory) = &self.data_dir {
+            return Access::of_server(directory)
+                .map_err(|error| Failure::Usage(format!("--data-dir: {error}")));
         }
+        let file = self.source.read().transpose().or_else(|| fallback().transpose());
+        Ok(match file.transpose().map_err(Failure::usage)? {
+            Some(file) => Access { file, ..Access::default() },
+            None => Access::guess().unwrap_or_default(),
+        })
     }
 }
 

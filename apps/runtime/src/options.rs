@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, ValueEnum};
 use loggos_client::{Acks, ClientError, Cluster, OffsetSpec, ProducerConfig};
 use loggos_protocol::batch::Compression;
-use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 
 use crate::client_config::Target;
 use crate::credentials::{Access, Credentials};
@@ -22,6 +22,9 @@ pub struct Bootstrap {
     /// directory, or 127.0.0.1:9092]
     #[arg(
         long,
+        short = 'b',
+        visible_alias = "bootstrap-server",
+        aliases = ["bootstrap-servers", "broker-list"],
         env = "LOGGOS_BOOTSTRAP",
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
@@ -60,7 +63,7 @@ impl Bootstrap {
 
     /// Like [`cluster`](Self::cluster), with the identity that was accepted.
     pub async fn connect(&self) -> Result<(Cluster, Access), Failure> {
-        let mut access = self.credentials.resolve()?;
+        let mut access = self.credentials.resolve_for(&self.bootstrap)?;
         let mut cluster = self.reach(&access).await;
         if cluster.is_err() && access.is_guess {
             access = Access::default();
@@ -107,7 +110,7 @@ pub struct ProducerOptions {
     acks: AcksOption,
 
     /// How batches are compressed: none, gzip, snappy, lz4 or zstd
-    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = compression)]
+    #[arg(long, short = 'z', value_name = "CODEC", default_value = "none", value_parser = compression)]
     compression: Compression,
 
     /// How long a batch waits to be filled
@@ -151,6 +154,15 @@ pub fn topic_name(text: &str) -> Result<TopicName, String> {
     } else {
         Err("a topic's name is 1 to 249 of a-z A-Z 0-9 . _ -".to_owned())
     }
+}
+
+pub fn partition(text: &str) -> Result<PartitionId, &'static str> {
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|raw| *raw >= 0)
+        .map(PartitionId::new)
+        .ok_or("it must be a number from 0 up")
 }
 
 pub fn now() -> Timestamp {

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
+use loggos_client::admin::Admin;
+use loggos_client::{ClientError, Cluster, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use tokio::time::{Instant, sleep};
 
@@ -44,12 +45,24 @@ impl Ends {
     }
 }
 
-pub async fn partitions(
-    consumer: &SimpleConsumer,
+/// A consumer on the connections of `admin`.
+pub fn consumer(admin: &Admin) -> SimpleConsumer {
+    let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
+    SimpleConsumer::with_cluster(admin.cluster().clone(), config)
+}
+
+/// The partitions of a topic that have one of `numbers`, which must all exist; all if there are no numbers.
+pub async fn chosen_partitions(
+    cluster: &Cluster,
     topic: &TopicName,
+    numbers: &[PartitionId],
 ) -> Result<Vec<TopicPartition>, ClientError> {
-    let at = |partition: PartitionId| TopicPartition { topic: topic.clone(), partition };
-    Ok(consumer.cluster().partitions(topic).await?.into_iter().map(at).collect())
+    let all = cluster.partitions(topic).await?;
+    let at = |partition: &PartitionId| TopicPartition::new(topic.clone(), *partition);
+    match numbers.iter().find(|one| !all.contains(one)) {
+        Some(absent) => Err(ClientError::UnknownPartition { partition: at(absent) }),
+        None => Ok(all.iter().filter(|one| numbers.is_empty() || numbers.contains(one)).map(at).collect()),
+    }
 }
 
 /// Resolves `spec` in each of `partitions`.

@@ -2,12 +2,12 @@
 //!
 //! | file | command |
 //! |---|---|
-//! | `topic`, `reassign` | `loggos topic create, list, describe, alter, delete, reassign` |
+//! | `topic`, `reassign`, `topic_records` | `loggos topic create, list, describe, alter, delete, reassign, delete-records` |
 //! | `broker` | `loggos broker list, describe, drain` |
-//! | `produce`, `input_lines` | `loggos produce`: lines to records |
-//! | `group` | `loggos group list, describe, reset-offsets, delete` |
+//! | `produce` | `loggos produce`: lines to records |
+//! | `group`, `group_reset` | `loggos group list, describe, reset-offsets, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
-//! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
+//! | `consume`, `output`, `template` | `loggos consume`: records to lines; the printing; its templates |
 //! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
 //! | `http` | requests to the HTTP port |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
@@ -19,6 +19,7 @@
 //! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
 //! | `ends` | independent offset lookups in many partitions |
+//! | `preview` | dry runs, and what a change deletes, skips or replays |
 //! | `json` | output as JSON |
 //!
 //! All but `dump-log`, `ensemble` and `recover` are clients like any other: they see Kafka's wire, or
@@ -27,18 +28,18 @@
 mod broker;
 mod compaction;
 mod consume;
-mod consume_group;
 mod doctor;
 mod dump_log;
 mod ends;
 pub mod ensemble;
 mod group;
+mod group_reset;
 mod health;
 mod http;
-mod input_lines;
 pub mod json;
 mod output;
 mod perf;
+mod preview;
 mod produce;
 mod reassign;
 mod recover;
@@ -46,7 +47,9 @@ mod registry;
 mod registry_access;
 mod registry_user;
 mod security;
+mod template;
 mod topic;
+mod topic_records;
 mod transaction;
 mod user;
 
@@ -67,8 +70,10 @@ pub enum ClientTool {
     #[command(subcommand)]
     Broker(broker::Command),
     /// Send lines of files or of stdin to a topic, one record each
+    #[command(after_help = produce::EXAMPLES)]
     Produce(Box<produce::Options>),
-    /// Print a topic's records, one line each
+    /// Print the records of topics, one line each
+    #[command(after_help = consume::EXAMPLES)]
     Consume(Box<consume::Options>),
     /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]

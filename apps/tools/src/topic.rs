@@ -1,4 +1,4 @@
-//! `loggos topic`: create, list, describe, alter, delete; `reassign` is in the file of that name.
+//! `loggos topic`: create, list, describe, alter, delete; the rest is in `reassign` and `topic_records`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -6,17 +6,19 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
-use loggos_client::{ClientError, ConsumerConfig, OffsetSpec, SimpleConsumer};
+use loggos_client::{ClientError, OffsetSpec};
 use loggos_inspect::Inspector;
+use loggos_inspect::model::humanize;
+use loggos_inspect::model::topic::TopicSummary;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::options::{Bootstrap, pair, topic_name};
-use loggos_runtime::terminal;
+use loggos_runtime::{instant, terminal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::json::{self, Shown};
-use crate::{Failure, compaction, ends, reassign, table};
+use crate::{Failure, compaction, ends, preview, reassign, table, topic_records};
 
 /// How long a command waits for its change to show in the metadata; the timeout is not an error.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +37,9 @@ pub enum Command {
     Alter(Alter),
     /// Delete a topic and its records
     Delete(Named),
+    /// Show which records lie before an offset or a time, and delete them with --execute
+    #[command(alias = "trim-prefix")]
+    DeleteRecords(topic_records::Options),
     /// Move a topic's replicas to other brokers, or change its replication factor
     Reassign(reassign::Options),
 }
@@ -46,15 +51,15 @@ pub struct Create {
     named: Named,
 
     /// The number of partitions; by default the broker's num.partitions
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
     /// The number of replicas; by default default.replication.factor, or 3 in a cluster of three or more
-    #[arg(long, value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
+    #[arg(long, short = 'r', alias = "replicas", value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
 
-    /// A configuration, for instance retention.ms=86400000; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    /// A configuration, for instance retention.ms=86400000 or retention.ms=1d; may be given several times
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = config)]
     config: Vec<(String, String)>,
 
     /// Succeed if the topic exists, whatever its settings
@@ -68,6 +73,10 @@ pub struct List {
     /// Include internal topics
     #[arg(long)]
     internal: bool,
+
+    /// Also print the partitions, replicas, size, largest lag of a group, and retention
+    #[arg(long, short = 'l', alias = "wide")]
+    long: bool,
 
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -91,16 +100,27 @@ pub struct Alter {
     named: Named,
 
     /// The new total number of partitions
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
-    /// Set a configuration; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    /// Set a configuration, for instance retention.ms=7d; may be given several times
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = config)]
     config: Vec<(String, String)>,
 
     /// Reset a configuration to its default; may be given several times
     #[arg(long, value_name = "KEY")]
     delete_config: Vec<String>,
+
+    /// Only say what would change, and which records would be deleted
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// `KEY=VALUE`, where a key in milliseconds also takes a duration.
+fn config(text: &str) -> Result<(String, String), String> {
+    let (key, value) = pair(text)?;
+    let span = instant::duration(&value).ok().filter(|_| key.ends_with(".ms"));
+    Ok((key, span.map_or(value, |span| span.as_millis().to_string())))
 }
 
 pub async fn run(command: Command) -> Result<(), Failure> {
@@ -110,6 +130,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Describe(named) => describe(named).await,
         Command::Alter(options) => alter(options).await,
         Command::Delete(named) => delete(named).await,
+        Command::DeleteRecords(options) => topic_records::run(options).await,
         Command::Reassign(options) => reassign::run(options).await,
     }
 }
@@ -166,15 +187,16 @@ async fn await_metadata(
 
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
-    if json {
+    if json || options.long {
         let collect = async |inspector: &Inspector| {
             let mut topics = inspector.topics().await;
             topics.retain(|topic| options.internal || !topic.internal);
             inspector.add_retention(&mut topics).await;
             inspector.add_lag(&mut topics).await;
-            Ok(json!(topics))
+            Ok(topics)
         };
-        return json::print(&Inspector::collect(admin.cluster(), collect).await?);
+        let topics = Inspector::collect(admin.cluster(), collect).await?;
+        return if json { json::print(&json!(topics)) } else { print_long(&topics) };
     }
     let topics = admin.list_topics().await?;
     let topics = topics.iter().filter(|(_, topic)| options.internal || !topic.internal);
@@ -185,6 +207,22 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     Ok(out.flush()?)
 }
 
+fn print_long(topics: &[TopicSummary]) -> Result<(), Failure> {
+    let mut rows = vec![["topic", "partitions", "replicas", "size", "lag", "retention"].map(str::to_owned)];
+    rows.extend(topics.iter().map(|topic| {
+        let lag = topic.lag.zip(topic.lagging_group.as_ref());
+        [
+            topic.topic.to_string(),
+            topic.partitions.to_string(),
+            topic.replicas.to_string(),
+            topic.bytes.map_or("?".to_owned(), |bytes| humanize::bytes(bytes as f64)),
+            lag.map_or("-".to_owned(), |(lag, group)| format!("{lag} ({group})")),
+            topic.retention.clone().unwrap_or_else(|| "?".to_owned()),
+        ]
+    }));
+    Ok(table::print(&mut terminal::stdout(), &rows)?)
+}
+
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let (admin, name) = (Admin::new(named.bootstrap.cluster().await?), named.topic);
     let topic = admin.describe_topic(&name).await?;
@@ -193,8 +231,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
             Inspector::collect(admin.cluster(), async |inspector| inspector.topic(&name).await).await?;
         return json::print(&json!(topic));
     }
-    let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
-    let consumer = SimpleConsumer::with_cluster(admin.cluster().clone(), config);
+    let consumer = ends::consumer(&admin);
     let at = |partition: PartitionId| TopicPartition { topic: name.clone(), partition };
     // Only a leader knows a partition's offsets.
     let led: Vec<TopicPartition> = topic
@@ -254,8 +291,35 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         return Err(Failure::Usage(message.to_owned()));
     }
     let (admin, name) = (Admin::new(options.named.bootstrap.cluster().await?), options.named.topic);
+    let owner = ConfigOwner::Topic(name.clone());
+    let describe = async |inspector: &Inspector| {
+        let mut sentences = Vec::new();
+        for change in &changes {
+            let (key, value) = match change {
+                ConfigChange::Set(key, value) => (key, Some(value.as_str())),
+                ConfigChange::Delete(key) => (key, None),
+            };
+            sentences.extend(inspector.preview_config(&owner, key, value).await.sentences);
+        }
+        sentences
+    };
+    let effects = if changes.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
+    if options.dry_run {
+        let current = admin.describe_topic(&name).await?.partitions.len();
+        let steps = changes.iter().map(|change| match change {
+            ConfigChange::Set(key, value) => format!("Sets {key}={value}."),
+            ConfigChange::Delete(key) => format!("Resets {key} to its default."),
+        });
+        let growth =
+            options.partitions.map(|new| format!("Goes from {current} to {new} partitions; keys will move."));
+        return preview::report(
+            &Vec::from_iter(steps.chain(effects).chain(growth)),
+            Some("leave out --dry-run"),
+        );
+    }
     if !changes.is_empty() {
-        admin.alter_configs(&ConfigOwner::Topic(name.clone()), &changes).await?;
+        admin.alter_configs(&owner, &changes).await?;
+        preview::report(&effects, None)?;
     }
     if let Some(partitions) = options.partitions {
         admin.create_partitions(&name, partitions).await?;

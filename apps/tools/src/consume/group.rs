@@ -4,20 +4,27 @@
 //! ends.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use futures::stream::SelectAll;
 use futures::{FutureExt, StreamExt};
+use loggos_client::admin::Admin;
 use loggos_client::{
-    ConsumerConnector, ConsumerError, GroupConfig, GroupConsumer, Isolation, MessageStream, OffsetReset,
-    OffsetSpec, Received, SimpleConsumer, StreamsConfig, Subscription,
+    ClientError, Cluster, ConsumerConnector, ConsumerError, GroupConfig, GroupConsumer, Isolation, Marks,
+    MessageStream, OffsetReset, OffsetSpec, Received, SimpleConsumer, StreamsConfig, Uncommitted,
 };
-use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{GroupId, Offset, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::signals;
+use loggos_runtime::telemetry::complain;
 use tokio::time::{Instant, timeout};
 
+use super::last::fetch_existing;
+use super::topics::Topics;
 use crate::output::Output;
 use crate::{Failure, ends, registry_access};
 
@@ -30,7 +37,7 @@ const WAIT: Duration = Duration::from_millis(500);
 #[derive(Args)]
 pub struct Member {
     /// Join this consumer group: its members share the partitions, and resume at its committed offsets
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, short = 'g', short_alias = 'G', value_name = "GROUP")]
     pub group: Option<GroupId>,
 
     /// The group is run by its members, over this coordinator or ZooKeeper (the 2011 algorithm), and not by
@@ -45,14 +52,16 @@ pub struct Member {
 
 /// Which records are printed.
 pub struct Selection {
-    pub from: OffsetSpec,
+    pub topics: Topics,
+    /// `None` unless the user has chosen.
+    pub reset: Option<OffsetReset>,
     pub stop_at_end: bool,
     pub isolation: Isolation,
 }
 
 /// A member of either kind of group.
 enum Source {
-    Streams(ConsumerConnector, MessageStream),
+    Streams(ConsumerConnector, SelectAll<MessageStream>),
     Group(GroupConsumer),
 }
 
@@ -87,7 +96,7 @@ impl Source {
     }
 
     /// Whether this member has reached the initial end offsets of all its partitions.
-    fn is_at_end(&self, ends: &BTreeMap<PartitionId, Offset>) -> bool {
+    fn is_at_end(&self, ends: &BTreeMap<TopicPartition, Offset>) -> bool {
         let (is_stable, assigned): (bool, Vec<TopicPartition>) = match self {
             Self::Streams(consumer, _) => (
                 consumer.is_settled(),
@@ -101,7 +110,7 @@ impl Source {
         };
         // A partition that had no leader isn't waited for.
         let has_reached_end = |partition: &TopicPartition| {
-            let end = ends.get(&partition.partition);
+            let end = ends.get(partition);
             end.is_none_or(|end| self.position(partition).is_some_and(|position| position >= *end))
         };
         is_stable && assigned.iter().all(has_reached_end)
@@ -115,38 +124,71 @@ impl Source {
     }
 }
 
+/// Finds the marks of records, which a group's consumer doesn't deliver, by fetching them once more.
+struct Marker {
+    consumer: SimpleConsumer,
+    known: BTreeMap<TopicPartition, (Range<Offset>, Marks)>,
+}
+
+impl Marker {
+    async fn of(&mut self, id: &TopicPartition, offset: Offset) -> Result<Option<Uncommitted>, ClientError> {
+        if !self.known.get(id).is_some_and(|(offsets, _)| offsets.contains(&offset)) {
+            let (fetched, marks) = fetch_existing(&self.consumer, id, offset).await?;
+            self.known.insert(id.clone(), (offset..fetched.next, marks));
+        }
+        Ok(self.known[id].1.of(offset))
+    }
+}
+
+/// A member waits for topics that don't exist, which looks the same as a quiet topic.
+async fn report_absent(cluster: &Cluster, names: &[TopicName]) {
+    let Ok(metadata) = cluster.refresh_now(names).await else { return };
+    for name in names {
+        if metadata.topics.get(name).is_none_or(|topic| topic.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+        {
+            complain(&format!("topic '{name}' doesn't exist; waiting until it is created"));
+        }
+    }
+}
+
 /// Prints the records after the group's committed offsets, until the end or for ever.
 pub async fn run(
     member: Member,
     group: GroupId,
-    topic: TopicName,
-    Selection { from, stop_at_end, isolation }: Selection,
+    Selection { topics, reset, stop_at_end, isolation }: Selection,
     bootstrap: Bootstrap,
     output: Output,
 ) -> Result<(), Failure> {
-    let reset = match from {
-        OffsetSpec::Earliest => OffsetReset::Earliest,
-        OffsetSpec::Latest => OffsetReset::Latest,
-        _ => {
-            let why = "--from: a group begins at the beginning or at the end; rewind it to go elsewhere";
-            return Err(Failure::Usage(why.to_owned()));
-        }
-    };
     let (cluster, access) = bootstrap.connect().await?;
-    let mut config = GroupConfig { reset, auto_commit: None, ..GroupConfig::new("", group) };
+    let mut config = GroupConfig { auto_commit: None, ..GroupConfig::new("", group.clone()) };
+    config.reset = reset.unwrap_or(OffsetReset::Latest);
     config.fetch.isolation = isolation;
     config.fetch.cluster = cluster.config().clone();
     let security = cluster.security().clone();
+    let consumer = SimpleConsumer::with_cluster(cluster.clone(), config.fetch.clone());
+    let names = topics.names(&cluster).await?;
+    if names.is_empty() {
+        // Only the brokers' groups notice new topics that match.
+        topics.report_no_match(!stop_at_end && member.registry.is_none())?;
+    }
     let mut missing = None;
     let ends = if stop_at_end {
-        let consumer = SimpleConsumer::with_cluster(cluster, config.fetch.clone());
-        let partitions = ends::partitions(&consumer, &topic).await?;
+        let partitions = topics.partitions(&cluster, &[]).await?;
         let ends = ends::offsets(&consumer, partitions, OffsetSpec::Latest).await.or_error()?;
         missing = ends.missing();
-        Some(ends.known.into_iter().map(|(id, end)| (id.partition, end)).collect::<BTreeMap<_, _>>())
+        Some(ends.known)
     } else {
+        report_absent(&cluster, &names).await;
         None
     };
+    if stop_at_end
+        && reset.is_none()
+        && Admin::new(cluster).group_offsets(&group).await.is_ok_and(|offsets| offsets.is_empty())
+    {
+        complain(&format!("group '{group}' has no offsets, so it begins at the end; see --from beginning"));
+    }
+    let marker = (output.shows_marks() && isolation == Isolation::ReadUncommitted)
+        .then(|| Marker { consumer, known: BTreeMap::new() });
     let mut source = match member.registry {
         Some(registry) => {
             let config = StreamsConfig { group: config, ..StreamsConfig::new("", &registry, "") };
@@ -158,17 +200,20 @@ pub async fn run(
             )
             .await?;
             let consumer = ConsumerConnector::with_security(config, registry, security).await?;
-            let mut streams = consumer.create_message_streams(topic, 1).await?;
-            Source::Streams(consumer, streams.remove(0))
+            let mut streams = SelectAll::new();
+            for name in names {
+                streams.extend(consumer.create_message_streams(name, 1).await?);
+            }
+            Source::Streams(consumer, streams)
         }
         None => {
             let consumer = GroupConsumer::with_security(config, security);
-            consumer.subscribe(Subscription::topics([topic])).await?;
+            consumer.subscribe(topics.subscription()).await?;
             Source::Group(consumer)
         }
     };
     let printed = tokio::select! {
-        printed = print(&mut source, ends.as_ref(), output) => printed,
+        printed = print(&mut source, ends.as_ref(), marker, output) => printed,
         signal = signals::next() => signal.map(|_| ()).map_err(Failure::from),
     };
     let closed = source.close().await;
@@ -182,7 +227,8 @@ pub async fn run(
 
 async fn print(
     source: &mut Source,
-    ends: Option<&BTreeMap<PartitionId, Offset>>,
+    ends: Option<&BTreeMap<TopicPartition, Offset>>,
+    mut marker: Option<Marker>,
     mut output: Output,
 ) -> Result<(), Failure> {
     let mut committed = Instant::now();
@@ -205,7 +251,11 @@ async fn print(
         };
         let Some(message) = next else { break };
         let Received { partition, record } = message?;
-        output.print(partition.partition, &record)?;
+        let mark = match &mut marker {
+            Some(marker) => marker.of(&partition, record.offset).await?,
+            None => None,
+        };
+        output.print(&partition, &record, mark)?;
         if committed.elapsed() >= COMMIT_INTERVAL {
             output.flush()?;
             source.commit().await?;

@@ -1,0 +1,316 @@
+//! `loggos consume` without a group: reads its partitions from a start to an end, or for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use loggos_client::{
+    ClientError, ConsumerConfig, Fetched, Isolation, Marks, OffsetSpec, Reader, SimpleConsumer,
+};
+use loggos_protocol::ids::{Offset, PartitionId, TopicPartition};
+use loggos_runtime::instant::check_offset;
+use loggos_runtime::options::now;
+use loggos_runtime::telemetry::complain;
+use tokio::time::{Instant, timeout};
+
+use super::last;
+use super::range::Start;
+use super::topics::Topics;
+use crate::Failure;
+use crate::ends::{self, Ends};
+use crate::output::Output;
+
+const POLL: Duration = Duration::from_secs(1);
+/// How often a command that follows looks for new topics and partitions.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Which records are printed.
+pub struct Selection {
+    pub topics: Topics,
+    /// All if it is empty.
+    pub partitions: Vec<PartitionId>,
+    pub start: Start,
+    /// Begin with this many of the newest records instead.
+    pub last: Option<u64>,
+    pub until: Option<OffsetSpec>,
+    /// Whether to go on beyond the present end.
+    pub follows: bool,
+}
+
+struct Reading {
+    consumer: SimpleConsumer,
+    reader: Reader,
+    selection: Selection,
+    /// The partitions that are being read, or have been.
+    seen: BTreeSet<TopicPartition>,
+    /// The partitions that wait for a leader, and where they begin.
+    waiting: BTreeMap<TopicPartition, OffsetSpec>,
+    /// The ends that are known so far.
+    ends: BTreeMap<TopicPartition, Offset>,
+    /// Why some partitions can't be read.
+    missing: Vec<String>,
+}
+
+pub async fn run(
+    consumer: SimpleConsumer,
+    mut selection: Selection,
+    mut output: Output,
+) -> Result<(), Failure> {
+    selection.follows &= match selection.until {
+        None | Some(OffsetSpec::Exactly(_)) => true,
+        Some(OffsetSpec::At(time)) => time > now(),
+        Some(OffsetSpec::Earliest | OffsetSpec::Latest) => false,
+    };
+    let partitions = selection.topics.partitions(consumer.cluster(), &selection.partitions).await?;
+    if partitions.is_empty() {
+        selection.topics.report_no_match(selection.follows)?;
+    }
+    let mut reading = Reading {
+        reader: Reader::new(consumer.clone(), []),
+        consumer,
+        selection,
+        seen: partitions.iter().cloned().collect(),
+        waiting: BTreeMap::new(),
+        ends: BTreeMap::new(),
+        missing: Vec::new(),
+    };
+    reading.begin(partitions, &mut output).await?;
+    let mut discovered = Instant::now();
+    while !output.is_full() && !reading.is_at_end() {
+        if reading.selection.follows {
+            if discovered.elapsed() >= DISCOVERY_INTERVAL {
+                reading.discover().await;
+                discovered = Instant::now();
+            }
+            reading.start_waiting().await;
+            reading.stop_when_due().await?;
+        }
+        reading.poll(&mut output).await?;
+    }
+    output.flush()?;
+    if reading.missing.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!("some records are not here: {}", reading.missing.join("; "))))
+}
+
+impl Reading {
+    /// Looks up a position. Partitions without a leader are left out, or read from `later` when they have one.
+    async fn offsets(
+        &mut self,
+        partitions: Vec<TopicPartition>,
+        spec: OffsetSpec,
+        later: OffsetSpec,
+    ) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
+        let found = self.resolve(partitions, spec).await;
+        if !self.selection.follows {
+            let found = found.or_error()?;
+            self.missing.extend(found.missing());
+            return Ok(found.known);
+        }
+        if let Some(missing) = found.missing() {
+            complain(&format!("{missing}; it is read when it has one, the others are now"));
+        }
+        self.waiting.extend(found.unknown.into_keys().map(|id| (id, later)));
+        Ok(found.known)
+    }
+
+    /// An offset becomes the end of a partition that is shorter, since a fetch beyond the end fails.
+    async fn resolve(&self, partitions: Vec<TopicPartition>, spec: OffsetSpec) -> Ends {
+        let OffsetSpec::Exactly(offset) = spec else {
+            return ends::offsets(&self.consumer, partitions, spec).await;
+        };
+        let config =
+            ConsumerConfig { isolation: Isolation::ReadUncommitted, ..self.consumer.config().clone() };
+        let consumer = SimpleConsumer::with_cluster(self.consumer.cluster().clone(), config);
+        let mut found = ends::offsets(&consumer, partitions, OffsetSpec::Latest).await;
+        found.known.values_mut().for_each(|end| *end = offset.min(*end));
+        found
+    }
+
+    /// The ends that the partitions have now, or `--until` where that comes first.
+    async fn present_ends(
+        &mut self,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+        let ends = self.offsets(partitions, OffsetSpec::Latest, OffsetSpec::Latest).await?;
+        let Some(until) = self.selection.until else { return Ok(ends) };
+        if let (OffsetSpec::Exactly(offset), Some(end)) = (until, ends.values().max()) {
+            check_offset(offset, *end, now()).map_err(|error| Failure::Usage(format!("--until: {error}")))?;
+        }
+        let mut limits = self.offsets(ends.keys().cloned().collect(), until, OffsetSpec::Latest).await?;
+        limits.iter_mut().for_each(|(id, limit)| *limit = ends[id].min(*limit));
+        Ok(limits)
+    }
+
+    async fn begin(&mut self, partitions: Vec<TopicPartition>, output: &mut Output) -> Result<(), Failure> {
+        let Selection { start, last, follows, .. } = self.selection;
+        let is_open_ended = follows && last.is_none() && matches!(start, Start::At(_));
+        let ends =
+            if is_open_ended { BTreeMap::new() } else { self.present_ends(partitions.clone()).await? };
+        let starts = match (last, start) {
+            (Some(count), _) => {
+                last::print(&self.consumer, &ends, count, output).await?;
+                ends.clone()
+            }
+            (None, Start::Back(count)) => {
+                let tails = last::tails(&self.consumer, &ends, count).await?;
+                let first = |id: &TopicPartition| tails[id].first().map_or(ends[id], |(offset, _)| *offset);
+                ends.keys().map(|id| (id.clone(), first(id))).collect()
+            }
+            (None, Start::At(spec)) => {
+                let partitions = if follows { partitions } else { ends.keys().cloned().collect() };
+                let starts = self.offsets(partitions, spec, spec).await?;
+                if let (OffsetSpec::Exactly(offset), true) = (spec, self.waiting.is_empty()) {
+                    self.check_start(offset, &starts).await?;
+                }
+                starts
+            }
+        };
+        if !follows {
+            self.ends = ends;
+        }
+        starts.into_iter().for_each(|(id, offset)| self.start(id, offset));
+        Ok(())
+    }
+
+    /// An offset after the end of every partition is an error, not an empty result.
+    async fn check_start(
+        &self,
+        offset: Offset,
+        starts: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<(), Failure> {
+        match starts.iter().max_by_key(|(_, start)| **start) {
+            Some((id, &end)) if end < offset && self.missing.is_empty() => {
+                check_offset(offset, end, now())
+                    .map_err(|error| Failure::Failed(format!("--from: {error}")))?;
+                let log_start = self.consumer.offset(id, OffsetSpec::Earliest).await?;
+                Err(ClientError::OffsetOutOfRange { partition: id.clone(), offset, log_start, end }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn start(&mut self, id: TopicPartition, offset: Offset) {
+        if let Some(OffsetSpec::Exactly(until)) = self.selection.until {
+            self.ends.entry(id.clone()).or_insert(until);
+        }
+        if self.ends.get(&id).is_none_or(|end| offset < *end) {
+            self.reader.seek(id, offset);
+        }
+    }
+
+    fn is_at_end(&self) -> bool {
+        let may_get_more = self.selection.follows
+            && (self.selection.until.is_none() || self.seen.is_empty() || !self.waiting.is_empty());
+        !may_get_more && self.reader.positions().next().is_none()
+    }
+
+    /// All records of a new partition came after the command began, so it is read from its beginning.
+    async fn discover(&mut self) {
+        let (cluster, Selection { topics, partitions, start, .. }) =
+            (self.consumer.cluster(), &self.selection);
+        let find = async {
+            if let Topics::Named(names) = topics {
+                cluster.refresh(&Vec::from_iter(names.iter().cloned())).await?;
+            }
+            topics.partitions(cluster, partitions).await
+        };
+        // The reader reports what is wrong with the cluster, and the next round tries again.
+        let Ok(Ok(found)) = timeout(POLL, find).await else { return };
+        let spec = match start {
+            Start::At(time @ OffsetSpec::At(_)) => *time,
+            _ => OffsetSpec::Earliest,
+        };
+        for id in found {
+            if self.seen.insert(id.clone()) {
+                self.waiting.insert(id, spec);
+            }
+        }
+    }
+
+    /// Begins to read the partitions that have got a leader.
+    async fn start_waiting(&mut self) {
+        let known = self.consumer.cluster().known();
+        let is_led =
+            |(id, _): &(&TopicPartition, &OffsetSpec)| known.leader(&id.topic, id.partition).is_some();
+        let Some((_, &spec)) = self.waiting.iter().find(is_led) else { return };
+        let alike = self.waiting.iter().filter(is_led).filter(|(_, other)| **other == spec);
+        let partitions = alike.map(|(id, _)| id.clone()).collect();
+        for (id, offset) in self.resolve(partitions, spec).await.known {
+            self.waiting.remove(&id);
+            self.start(id, offset);
+        }
+    }
+
+    /// Once the time of `--until` has come, quiet partitions end too.
+    async fn stop_when_due(&mut self) -> Result<(), Failure> {
+        if !matches!(self.selection.until, Some(OffsetSpec::At(time)) if time <= now()) {
+            return Ok(());
+        }
+        self.selection.follows = false;
+        let waiting =
+            self.waiting.keys().map(|id| ClientError::NoLeader { partition: id.clone() }.to_string());
+        self.missing.extend(waiting);
+        let positions: BTreeMap<_, _> = self.reader.positions().map(|(id, at)| (id.clone(), at)).collect();
+        self.ends = self.present_ends(positions.keys().cloned().collect()).await?;
+        for (id, position) in &positions {
+            if self.ends.get(id).is_none_or(|end| position >= end) {
+                self.reader.remove(id);
+            }
+        }
+        Ok(())
+    }
+
+    async fn poll(&mut self, output: &mut Output) -> Result<(), Failure> {
+        let polled = if output.shows_marks() {
+            self.reader.poll_marked(POLL).await
+        } else {
+            let unmarked = |(id, fetched): (TopicPartition, Fetched)| (id, fetched, Marks::default());
+            self.reader.poll(POLL).await.map(|found| found.into_iter().map(unmarked).collect())
+        };
+        let found = match polled {
+            Ok(found) => found,
+            Err(error) => return self.recover(error),
+        };
+        let first = match self.selection.start {
+            Start::At(OffsetSpec::Exactly(offset)) => offset,
+            _ => Offset::ZERO,
+        };
+        let end_time = match self.selection.until {
+            Some(OffsetSpec::At(time)) => Some(time),
+            _ => None,
+        };
+        for (id, fetched, marks) in found {
+            let end = self.ends.get(&id).copied();
+            let mut has_ended = end.is_some_and(|end| fetched.next >= end);
+            for record in fetched.records.iter().skip_while(|record| record.offset < first) {
+                if end.is_some_and(|end| record.offset >= end)
+                    || end_time.is_some_and(|end| record.timestamp >= end)
+                {
+                    has_ended = true;
+                    break;
+                }
+                output.print(&id, record, marks.of(record.offset))?;
+            }
+            if has_ended {
+                self.reader.remove(&id);
+            }
+        }
+        output.flush()
+    }
+
+    /// If retention overtakes the reader, it continues at the log start offset. An explicit offset that is out
+    /// of range is an error.
+    fn recover(&mut self, error: ClientError) -> Result<(), Failure> {
+        let ClientError::OffsetOutOfRange { partition, offset, log_start, .. } = &error else {
+            return Err(error.into());
+        };
+        if self.selection.start == Start::At(OffsetSpec::Exactly(*offset)) || offset >= log_start {
+            return Err(error.into());
+        }
+        complain(&format!("records {offset} to before {log_start} of {partition} are gone; going on"));
+        self.reader.remove(partition);
+        self.start(partition.clone(), *log_start);
+        Ok(())
+    }
+}

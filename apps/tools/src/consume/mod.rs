@@ -1,0 +1,162 @@
+//! `loggos consume`: records to stdout, as text, as JSON or by a template.
+//!
+//! | file | job |
+//! |---|---|
+//! | `topics` | the topics, by name or by pattern |
+//! | `range` | the start and the end, as they are typed (pure) |
+//! | `assigned`, `last` | reading without a group; the last records |
+//! | `group` | reading as a member of a group |
+
+mod assigned;
+mod group;
+mod last;
+mod range;
+mod topics;
+
+use clap::Args;
+use loggos_client::{ConsumerConfig, Isolation, OffsetReset, OffsetSpec, SimpleConsumer};
+use loggos_protocol::ids::PartitionId;
+use loggos_runtime::options::{Bootstrap, now, partition, position};
+
+use self::range::{Bounds, Start};
+use crate::Failure;
+use crate::output::{self, Output};
+
+pub const EXAMPLES: &str = r"Examples:
+  loggos consume orders --last 10
+  loggos consume orders --from 15m                  the last quarter of an hour, and what follows
+  loggos consume orders --from '2024-01-31 12:00' --until '2024-01-31 13:00'
+  loggos consume -r '^orders\.' -e -f '%t[%p]@%o %k=%s\n'
+  loggos consume dead-letters -e --json | loggos produce orders --json";
+
+/// Options of `loggos consume`.
+#[derive(Args)]
+pub struct Options {
+    #[command(flatten)]
+    topics: topics::Options,
+
+    #[command(flatten)]
+    member: group::Member,
+
+    /// Only these partitions
+    #[arg(long, short = 'p', alias = "partitions", value_name = "P,...", value_delimiter = ',')]
+    #[arg(conflicts_with = "group", value_parser = partition)]
+    partition: Vec<PartitionId>,
+
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time: 15m,
+    /// '2024-01-31 12:00' (UTC), RFC 3339, @MILLISECONDS. In a group: beginning or end, for partitions without
+    /// a committed offset [default: end, or beginning if it stops at the end without a group]
+    #[arg(long, alias = "since", value_name = "POSITION", allow_hyphen_values = true)]
+    #[arg(value_parser = |text: &str| range::start(text, now()))]
+    from: Option<Start>,
+
+    /// The same as --from beginning
+    #[arg(long)]
+    from_beginning: bool,
+
+    /// Stop before this offset, or before the first record at or after this time; at the end at the latest,
+    /// unless --follow is given
+    #[arg(long, alias = "to", value_name = "POSITION", allow_hyphen_values = true, value_parser = position)]
+    until: Option<OffsetSpec>,
+
+    /// --from and --until as kcat and rpk spell them: -o -5, -o s@TIME -o e@TIME, -o 10:20, -o @-1h:end
+    #[arg(long, short = 'o', value_name = "RANGE", allow_hyphen_values = true)]
+    #[arg(value_parser = |text: &str| range::bounds(text, now()))]
+    offset: Vec<Bounds>,
+
+    /// The newest N records of all partitions together, in the order of time; then stop, unless --follow is
+    /// given
+    #[arg(long, alias = "tail", value_name = "N", conflicts_with = "group")]
+    last: Option<u64>,
+
+    /// Keep printing records as they arrive, which is the default without --last and --until
+    #[arg(long, conflicts_with = "stop_at_end")]
+    follow: bool,
+
+    /// Stop after the last record that existed when the command started
+    #[arg(long, short = 'e')]
+    stop_at_end: bool,
+
+    /// Stop after this many records
+    #[arg(long, short = 'n', short_alias = 'c', aliases = ["num", "max-messages"], value_name = "N")]
+    max: Option<u64>,
+
+    /// Whether to print the records of open and aborted transactions, which JSON marks: read_uncommitted, or
+    /// read_committed
+    #[arg(long, value_name = "LEVEL", default_value = "read_uncommitted", value_parser = isolation)]
+    isolation_level: Isolation,
+
+    /// The same as --isolation-level read_committed
+    #[arg(long, conflicts_with = "isolation_level")]
+    read_committed: bool,
+
+    #[command(flatten)]
+    output: output::Options,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+fn isolation(text: &str) -> Result<Isolation, &'static str> {
+    match text.to_ascii_lowercase().replace('-', "_").as_str() {
+        "read_uncommitted" => Ok(Isolation::ReadUncommitted),
+        "read_committed" => Ok(Isolation::ReadCommitted),
+        _ => Err("use read_committed or read_uncommitted"),
+    }
+}
+
+impl Options {
+    /// The start and the end, each of which has several spellings.
+    fn bounds(&self) -> Result<Bounds, Failure> {
+        let beginning = self.from_beginning.then_some(Start::At(OffsetSpec::Earliest));
+        let starts = self.offset.iter().map(|bounds| bounds.start).chain([self.from, beginning]);
+        let untils = self.offset.iter().map(|bounds| bounds.until).chain([self.until]);
+        let (starts, untils): (Vec<_>, Vec<_>) = (starts.flatten().collect(), untils.flatten().collect());
+        if starts.len() + usize::from(self.last.is_some()) > 1 || untils.len() > 1 {
+            return Err(Failure::usage("give one start (--from, --last or --offset) and one end at most"));
+        }
+        let is_empty = match (starts.first(), untils.first()) {
+            (Some(Start::At(OffsetSpec::At(from))), Some(OffsetSpec::At(until))) => from > until,
+            (Some(Start::At(OffsetSpec::Exactly(from))), Some(OffsetSpec::Exactly(until))) => from > until,
+            _ => false,
+        };
+        if is_empty {
+            return Err(Failure::usage(
+                "--until lies before --from; a duration such as 15m means that long ago",
+            ));
+        }
+        Ok(Bounds { start: starts.first().copied(), until: untils.first().copied() })
+    }
+}
+
+pub async fn run(options: Options) -> Result<(), Failure> {
+    let (topics, Bounds { start, until }) = (options.topics.topics()?, options.bounds()?);
+    let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
+    let output = Output::new(options.output, options.max)?;
+    if let Some(group) = options.member.group.clone() {
+        let reset = match (start, until) {
+            (None, None | Some(OffsetSpec::Latest)) => None,
+            (Some(Start::At(OffsetSpec::Earliest)), None | Some(OffsetSpec::Latest)) => {
+                Some(OffsetReset::Earliest)
+            }
+            (Some(Start::At(OffsetSpec::Latest)), None | Some(OffsetSpec::Latest)) => {
+                Some(OffsetReset::Latest)
+            }
+            (_, None) => {
+                let why = "--from: a group begins at the beginning or at the end; rewind it to go elsewhere";
+                return Err(Failure::usage(why));
+            }
+            _ => return Err(Failure::usage("--until: a group stops only with --stop-at-end or --max")),
+        };
+        let stop_at_end = options.stop_at_end || until.is_some();
+        let selection = group::Selection { topics, reset, stop_at_end, isolation };
+        return group::run(options.member, group, selection, options.bootstrap, output).await;
+    }
+    let follows = options.follow || !(options.stop_at_end || until.is_some() || options.last.is_some());
+    let start = start.unwrap_or(Start::At(if follows { OffsetSpec::Latest } else { OffsetSpec::Earliest }));
+    let cluster = options.bootstrap.cluster().await?;
+    let config = ConsumerConfig { cluster: cluster.config().clone(), isolation, ..ConsumerConfig::default() };
+    let (partitions, last) = (options.partition, options.last);
+    let selection = assigned::Selection { topics, partitions, start, last, until, follows };
+    assigned::run(SimpleConsumer::with_cluster(cluster, config), selection, output).await
+}

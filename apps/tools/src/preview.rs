@@ -1,0 +1,55 @@
+//! Says what a change deletes, skips or replays, in the console's words.
+
+use std::io::Write;
+use std::time::Duration;
+
+use clap::Args;
+use loggos_client::ClientError;
+use loggos_client::admin::Admin;
+use loggos_inspect::{Inspector, SeenCommits};
+use loggos_runtime::{telemetry, terminal};
+
+use crate::Failure;
+
+/// How long a preview waits for the other brokers, once one has responded.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The options of a command that is a dry run by default.
+#[derive(Args)]
+#[group(skip)]
+pub struct Execution {
+    /// Make the change; without this it is only shown
+    #[arg(long)]
+    pub execute: bool,
+
+    /// Only show the change, which is the default
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
+}
+
+impl Execution {
+    pub fn report(&self, effects: &[String]) -> Result<(), Failure> {
+        report(effects, (!self.execute).then_some("add --execute"))
+    }
+}
+
+/// The sentences that `describe` finds. Call it before the change.
+pub async fn effects(
+    admin: &Admin,
+    describe: impl AsyncFnOnce(&Inspector) -> Vec<String>,
+) -> Result<Vec<String>, ClientError> {
+    let inspector = Inspector::begin(admin.cluster(), BROKER_TIMEOUT, SeenCommits::default()).await?;
+    Ok(describe(&inspector).await)
+}
+
+/// Prints the effects of a dry run, and how to go on from it. After a change they go to stderr instead, since
+/// scripts read its stdout.
+pub fn report(effects: &[String], dry_run_advice: Option<&str>) -> Result<(), Failure> {
+    let Some(advice) = dry_run_advice else {
+        effects.iter().for_each(|sentence| telemetry::complain(sentence));
+        return Ok(());
+    };
+    let mut out = terminal::stdout();
+    effects.iter().try_for_each(|sentence| writeln!(out, "{sentence}"))?;
+    Ok(writeln!(out, "nothing was changed; {advice} to make it so")?)
+}

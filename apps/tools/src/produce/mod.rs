@@ -1,0 +1,405 @@
+//! `loggos produce`: one record for each line of files or of stdin. All are acknowledged before the command
+//! exits.
+//!
+//! | file | job |
+//! |---|---|
+//! | `lines` | splits the input into lines (pure) |
+//! | `decode` | turns a line into a record (pure) |
+
+mod decode;
+mod lines;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use indicatif::ProgressBar;
+use loggos_client::admin::{Admin, ConfigOwner};
+use loggos_client::{ClientError, Delivery, Producer};
+use loggos_inspect::model::humanize;
+use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::options::{Bootstrap, ProducerOptions, now, topic_name};
+use loggos_runtime::telemetry::complain;
+use tokio::sync::mpsc;
+
+use self::decode::{Addressed, Decoder};
+use self::lines::{Line, Splitter};
+use crate::Failure;
+
+/// Chunks of input that wait to be sent.
+const CHUNKS_AHEAD: usize = 4;
+/// The size of one read.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Lines that were not written are listed up to this number; the rest are counted.
+const LISTED_FAILURES: usize = 10;
+
+/// How often the producer is checked for retries.
+const RETRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// JSON writes a byte as six at most.
+const JSON_EXPANSION: usize = 6;
+
+pub const EXAMPLES: &str = r"Examples:
+  printf 'tea\t3\n' | loggos produce prices -K '\t'
+  echo | loggos produce prices --key tea --tombstone
+  loggos produce images --whole-file --key logo logo.png
+  loggos consume dead-letters -e --json | loggos produce orders --json";
+
+/// Options of `loggos produce`.
+#[derive(Args)]
+pub struct Options {
+    /// The topic; with JSON by default the one that each line names
+    #[arg(value_name = "TOPIC", required_unless_present_any = ["topic", "json", "format"])]
+    first: Option<PathBuf>,
+
+    /// Files to read; stdin when there's none. CR LF and byte-order marks are removed, and UTF-16 after one
+    /// becomes UTF-8
+    files: Vec<PathBuf>,
+
+    /// The topic, in which case all other arguments are files
+    #[arg(long, short = 't', value_name = "TOPIC", value_parser = topic_name)]
+    topic: Option<TopicName>,
+
+    #[command(flatten)]
+    input: decode::Options,
+
+    /// Split at LF only and keep every other byte: CR, byte-order marks, UTF-16
+    #[arg(long)]
+    raw: bool,
+
+    /// The largest record, 1 MiB by default; longer lines are skipped and listed at the end
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1024..=100 * 1024 * 1024))]
+    max_record_bytes: Option<u32>,
+
+    /// Print at the end how much was sent
+    #[arg(long)]
+    verbose: bool,
+
+    #[command(flatten)]
+    producer: ProducerOptions,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+/// The lines that one read has completed.
+struct Chunk {
+    lines: Vec<Line>,
+    first: LinePosition,
+    read: u64,
+}
+
+/// The index of a line's file, and the line's number from 1.
+type LinePosition = (usize, u64);
+
+/// The outcomes of the records.
+#[derive(Default)]
+struct Tally {
+    waiting: VecDeque<(LinePosition, Delivery)>,
+    sent: u64,
+    bytes: u64,
+    failed: u64,
+    listed: Vec<(LinePosition, String)>,
+    /// The topics so far, each with the oldest timestamp that the input has given it.
+    topics: BTreeMap<TopicName, Option<Timestamp>>,
+}
+
+impl Tally {
+    fn note<T>(&mut self, position: LinePosition, outcome: Result<T, impl Display>) {
+        if let Err(error) = outcome {
+            self.failed += 1;
+            if self.listed.len() < LISTED_FAILURES {
+                self.listed.push((position, error.to_string()));
+            }
+        }
+    }
+
+    /// Collects the completed deliveries, without waiting.
+    fn collect(&mut self) {
+        while let Some(&mut (position, ref mut delivery)) = self.waiting.front_mut()
+            && let Some(outcome) = delivery.try_outcome()
+        {
+            self.waiting.pop_front();
+            self.note(position, outcome);
+        }
+    }
+
+    /// Which lines were not written and why, if any.
+    fn failures(&mut self, files: &[PathBuf]) -> Option<(String, Vec<String>)> {
+        self.listed.sort();
+        let each = self
+            .listed
+            .iter()
+            .map(|((file, line), why)| format!("{}, line {line}: {why}", name(files, *file)));
+        let summary = format!("{} of {} records were not written:", self.failed, self.sent);
+        (self.failed > 0).then(|| (summary, each.collect()))
+    }
+}
+
+fn name(files: &[PathBuf], index: usize) -> String {
+    files.get(index).map_or_else(|| "stdin".to_owned(), |file| file.display().to_string())
+}
+
+pub async fn run(options: Options) -> Result<(), Failure> {
+    let started = Instant::now();
+    let (topic, files) = match (options.topic, options.first) {
+        (None, Some(first)) => {
+            let name = first.to_string_lossy();
+            (
+                Some(topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?),
+                options.files,
+            )
+        }
+        (topic, first) => (topic, first.into_iter().chain(options.files).collect()),
+    };
+    let (is_json, whole) = (options.input.is_json(), options.input.whole_file);
+    let decoder = Decoder::new(options.input, topic.is_some()).map_err(Failure::usage)?;
+    let bar = progress(&files)?;
+    let cluster = options.bootstrap.cluster().await?;
+    let mut config = options.producer.config(&cluster);
+    if let Some(limit) = options.max_record_bytes {
+        config.max_request_bytes = limit as usize;
+        config.batch_bytes = config.batch_bytes.min(limit as usize);
+    }
+    let (record_limit, raw) = (config.max_request_bytes, options.raw);
+    let framing = Framing { limit: record_limit * if is_json { JSON_EXPANSION } else { 1 }, raw, whole };
+    let producer = Producer::with_security(config, cluster.security().clone());
+    let mut sender = Sender { producer: &producer, topic, decoder, record_limit, tally: Tally::default() };
+    // Checks the topic first, so that a wrong name does not consume the input.
+    if let Some(topic) = sender.topic.clone() {
+        sender.open(&topic).await?;
+    }
+    let (chunks, mut ahead) = mpsc::channel(CHUNKS_AHEAD);
+    let names = files.clone();
+    let reading = tokio::task::spawn_blocking(move || read_all(&names, framing, &chunks));
+    let send_all = async {
+        while let Some(chunk) = ahead.recv().await {
+            bar.inc(chunk.read);
+            sender.send(chunk).await?;
+        }
+        producer.close().await
+    };
+    tokio::select! {
+        sent = send_all => sent?,
+        never = explain_retries(&producer, &bar) => match never {},
+    }
+    let input =
+        reading.await.map_err(|error| Failure::Failed(format!("reading the input failed: {error}")))?;
+    let Sender { mut tally, decoder, .. } = sender;
+    for (position, delivery) in std::mem::take(&mut tally.waiting) {
+        tally.note(position, delivery.await);
+    }
+    bar.finish_and_clear();
+    decoder.remarks().iter().for_each(|remark| complain(remark));
+    warn_of_retention(&Admin::new(cluster), &tally.topics).await;
+    // Lines read before a file failed are written; the failure is still reported.
+    let (summary, lines) = tally.failures(&files).unzip();
+    let failures: Vec<String> =
+        input.err().map(|error| error.to_string()).into_iter().chain(summary).collect();
+    if !failures.is_empty() {
+        return Err(Failure::Listed(failures.join("; "), lines.unwrap_or_default()));
+    }
+    if options.verbose {
+        let seconds = started.elapsed().as_secs_f64();
+        writeln!(io::stderr(), "{} records of {} bytes written in {seconds:.1} s", tally.sent, tally.bytes)?;
+    }
+    Ok(())
+}
+
+/// A progress bar over the files' sizes; hidden for stdin.
+fn progress(files: &[PathBuf]) -> Result<ProgressBar, Failure> {
+    if files.is_empty() {
+        return Ok(ProgressBar::hidden());
+    }
+    let mut total = 0;
+    for file in files {
+        let metadata = std::fs::metadata(file);
+        total += metadata.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?.len();
+    }
+    Ok(loggos_runtime::progress::bytes(total))
+}
+
+struct Sender<'a> {
+    producer: &'a Producer,
+    topic: Option<TopicName>,
+    decoder: Decoder,
+    record_limit: usize,
+    tally: Tally,
+}
+
+impl Sender<'_> {
+    /// Looks a topic up before its first record, and says so if that creates it: its name may be mistyped.
+    async fn open(&mut self, topic: &TopicName) -> Result<(), ClientError> {
+        let cluster = self.producer.cluster();
+        let before = cluster.refresh_now(std::slice::from_ref(topic)).await;
+        let is_new = before.is_ok_and(|metadata| {
+            metadata
+                .topics
+                .get(topic)
+                .is_none_or(|known| known.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+        });
+        let partitions = cluster.topic(topic).await?.partitions.len();
+        if is_new {
+            let size = humanize::count(partitions, "partition");
+            complain(&format!("topic '{topic}' didn't exist, and was created with {size}"));
+        }
+        self.tally.topics.insert(topic.clone(), None);
+        Ok(())
+    }
+
+    async fn send(&mut self, chunk: Chunk) -> Result<(), ClientError> {
+        for (number, line) in (chunk.first.1..).zip(chunk.lines) {
+            let position = (chunk.first.0, number);
+            let decoded = match line {
+                Line::Text(text) => self.decoder.decode(text).map_err(|error| error.to_string()),
+                Line::TooLong => {
+                    Err(format!("it is longer than {} bytes (--max-record-bytes)", self.record_limit))
+                }
+            };
+            match decoded {
+                Ok(None) => continue,
+                Ok(Some(record)) => self.queue(position, record).await?,
+                Err(why) => self.tally.note::<()>(position, Err(why)),
+            }
+            self.tally.sent += 1;
+        }
+        self.tally.collect();
+        Ok(())
+    }
+
+    async fn queue(&mut self, position: LinePosition, record: Addressed) -> Result<(), ClientError> {
+        let Addressed { topic, partition, message } = record;
+        if let Some(new) = topic.as_ref().filter(|topic| !self.tally.topics.contains_key(topic))
+            && let Err(error) = self.open(new).await
+        {
+            // What is queued for other topics is still written.
+            self.producer.flush().await?;
+            return Err(error);
+        }
+        let topic = topic.as_ref().or(self.topic.as_ref()).expect("the decoder requires one of the two");
+        if let Some(time) = message.timestamp
+            && let Some(oldest) = self.tally.topics.get_mut(topic)
+        {
+            *oldest = Some(oldest.map_or(time, |oldest| oldest.min(time)));
+        }
+        self.tally.bytes +=
+            [&message.key, &message.value].into_iter().flatten().map(|part| part.len() as u64).sum::<u64>();
+        match self.producer.queue(topic, partition, message).await {
+            Ok(delivery) => self.tally.waiting.push_back((position, delivery)),
+            // The next record may fit.
+            Err(error @ ClientError::RecordTooLarge { .. }) => self.tally.note::<()>(position, Err(error)),
+            Err(error @ ClientError::UnknownPartition { .. }) => {
+                self.producer.flush().await?;
+                return Err(error);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// Says once for each kind of error why records wait, unless a single retry gets past it.
+async fn explain_retries(producer: &Producer, bar: &ProgressBar) -> Infallible {
+    let (mut seen, mut said) = (BTreeSet::new(), BTreeSet::new());
+    loop {
+        tokio::time::sleep(RETRY_CHECK_INTERVAL).await;
+        if let Some(error) = producer.take_retry_reason()
+            && let kind = error.code().map(ErrorCode::raw)
+            && !seen.insert(kind)
+            && said.insert(kind)
+        {
+            bar.suspend(|| complain(&format!("{error}; retrying")));
+        }
+    }
+}
+
+/// Retention goes by the records' own timestamps, so a copy of old ones may vanish at once.
+async fn warn_of_retention(admin: &Admin, topics: &BTreeMap<TopicName, Option<Timestamp>>) {
+    for (topic, oldest) in topics {
+        let Some(age) = oldest.map(|oldest| humanize::elapsed_ms(oldest, now())) else { continue };
+        let configs = admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await.unwrap_or_default();
+        let value =
+            |name: &str| configs.iter().find(|one| one.name == name).and_then(|one| one.value.as_deref());
+        if let Some(retention) = value("retention.ms").and_then(|text| text.parse::<i64>().ok())
+            && (0..age).contains(&retention)
+            && value("cleanup.policy").is_some_and(|policy| policy.contains("delete"))
+            && value("message.timestamp.type") != Some("LogAppendTime")
+        {
+            let (age, retention) = (humanize::duration(age), humanize::duration(retention));
+            complain(&format!(
+                "records are up to {age} old, and topic '{topic}' deletes them after {retention}; see --new-timestamps"
+            ));
+        }
+    }
+}
+
+/// How the input divides into records.
+#[derive(Clone, Copy)]
+struct Framing {
+    limit: usize,
+    raw: bool,
+    whole: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{input}: {error}")]
+struct ReadError {
+    input: String,
+    #[source]
+    error: io::Error,
+}
+
+/// Reads the files or stdin on a blocking thread, and stops early if the receiver is dropped.
+fn read_all(files: &[PathBuf], framing: Framing, chunks: &mpsc::Sender<Chunk>) -> Result<(), ReadError> {
+    for index in 0..files.len().max(1) {
+        let mut splitter = Splitter::new(framing.limit, framing.raw);
+        let mut read = |input: &mut dyn Read| match framing.whole {
+            true => read_whole(input, index, framing.limit, chunks),
+            false => read_pieces(input, index, &mut splitter, chunks),
+        };
+        let outcome = match files.get(index) {
+            Some(file) => File::open(file).and_then(|mut file| read(&mut file)),
+            None => read(&mut io::stdin().lock()),
+        };
+        outcome.map_err(|error| ReadError { input: name(files, index), error })?;
+        if splitter.lossy {
+            complain(&format!("{}: invalid UTF-16 was replaced by U+FFFD", name(files, index)));
+        }
+    }
+    Ok(())
+}
+
+fn read_whole(input: impl Read, index: usize, limit: usize, chunks: &mpsc::Sender<Chunk>) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    let read = input.take(limit as u64 + 1).read_to_end(&mut bytes)?;
+    let line = if read > limit { Line::TooLong } else { Line::Text(bytes.into()) };
+    // The receiver is gone only if the command has failed.
+    let _ = chunks.blocking_send(Chunk { lines: vec![line], first: (index, 1), read: read as u64 });
+    Ok(())
+}
+
+fn read_pieces(
+    mut input: impl Read,
+    index: usize,
+    splitter: &mut Splitter,
+    chunks: &mpsc::Sender<Chunk>,
+) -> io::Result<()> {
+    let (mut chunk, mut number) = (vec![0; CHUNK_BYTES], 1);
+    loop {
+        let read = match input.read(&mut chunk) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            outcome => outcome?,
+        };
+        let lines = splitter.push(&chunk[..read]).map_err(io::Error::other)?;
+        let input_chunk = Chunk { lines, first: (index, number), read: read as u64 };
+        number += input_chunk.lines.len() as u64;
+        if chunks.blocking_send(input_chunk).is_err() || read == 0 {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! `loggos topic delete-records`: moves the log start offset of a topic's partitions.
+
+use clap::Args;
+use loggos_client::OffsetSpec;
+use loggos_client::admin::Admin;
+use loggos_inspect::Inspector;
+use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_runtime::instant::check_offset;
+use loggos_runtime::options::{Bootstrap, now, partition, position, topic_name};
+use loggos_runtime::terminal;
+
+use crate::{Failure, ends, preview, table};
+
+/// Options of `delete-records`.
+#[derive(Args)]
+pub struct Options {
+    /// The topic
+    #[arg(value_name = "NAME", value_parser = topic_name)]
+    topic: TopicName,
+
+    /// Delete the records before this offset, `end`, or time: 7d, '2024-01-31 12:00' (UTC), RFC 3339,
+    /// @MILLISECONDS
+    #[arg(long, short = 'o', aliases = ["offset", "until"], value_name = "POSITION", value_parser = position)]
+    before: OffsetSpec,
+
+    /// Only in these partitions
+    #[arg(long, short = 'p', alias = "partitions", value_name = "P,...", value_delimiter = ',')]
+    #[arg(value_parser = partition)]
+    partition: Vec<PartitionId>,
+
+    #[command(flatten)]
+    execution: preview::Execution,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+pub async fn run(options: Options) -> Result<(), Failure> {
+    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let consumer = ends::consumer(&admin);
+    let partitions = ends::chosen_partitions(consumer.cluster(), &options.topic, &options.partition).await?;
+    let look_up = |spec| ends::offsets(&consumer, partitions.iter().cloned(), spec);
+    // The ends first: a record that arrives in between must not be deleted.
+    let ends = look_up(OffsetSpec::Latest).await;
+    let (firsts, targets) = tokio::join!(look_up(OffsetSpec::Earliest), look_up(options.before));
+    if let Some(missing) = [&ends, &firsts, &targets].into_iter().find_map(ends::Ends::missing) {
+        return Err(Failure::Failed(format!("{missing}; nothing was deleted")));
+    }
+    let mut rows = vec![["partition", "first", "new"].map(str::to_owned)];
+    let mut ranges = Vec::new();
+    for id in &partitions {
+        let (first, end, target) = (firsts.known[id], ends.known[id], targets.known[id]);
+        if options.before == OffsetSpec::Exactly(target) && target > end {
+            check_offset(target, end, now()).map_err(|error| Failure::Usage(format!("--before: {error}")))?;
+            let advice = "choose partitions with --partition, or give a time or `end`";
+            return Err(Failure::Usage(format!("--before: {id} ends at offset {end}; {advice}")));
+        }
+        let new = target.min(end).max(first);
+        rows.push([id.partition.to_string(), first.to_string(), new.to_string()]);
+        ranges.extend((new > first).then(|| (id.clone(), first..new)));
+    }
+    let describe = async |inspector: &Inspector| vec![inspector.preview_deletion(&ranges).await];
+    let effects = preview::effects(&admin, describe).await?;
+    if options.execution.execute {
+        for (done, (id, range)) in ranges.iter().enumerate() {
+            admin.delete_records(id, range.end).await.map_err(|error| {
+                Failure::Failed(format!("{error}; {done} of {} partitions were done before", ranges.len()))
+            })?;
+        }
+    }
+    table::print(&mut terminal::stdout(), &rows)?;
+    options.execution.report(&effects)
+}
