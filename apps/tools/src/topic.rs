@@ -9,7 +9,7 @@ use loggos_client::metadata::TopicMetadata;
 use loggos_client::{ClientError, OffsetSpec};
 use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
-use loggos_inspect::model::topic::TopicSummary;
+use loggos_inspect::model::topic::{RETENTION_KEYS, TopicSummary};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::options::{Bootstrap, pair, topic_name};
@@ -292,18 +292,21 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     }
     let (admin, name) = (Admin::new(options.named.bootstrap.cluster().await?), options.named.topic);
     let owner = ConfigOwner::Topic(name.clone());
+    let settings = changes.iter().map(|change| match change {
+        ConfigChange::Set(key, value) => (key.as_str(), Some(value.as_str())),
+        ConfigChange::Delete(key) => (key.as_str(), None),
+    });
+    // Other changes may be repairs, which must not wait for brokers that are down.
+    let previewed =
+        Vec::from_iter(settings.filter(|(key, _)| options.dry_run || RETENTION_KEYS.contains(key)));
     let describe = async |inspector: &Inspector| {
         let mut sentences = Vec::new();
-        for change in &changes {
-            let (key, value) = match change {
-                ConfigChange::Set(key, value) => (key, Some(value.as_str())),
-                ConfigChange::Delete(key) => (key, None),
-            };
+        for &(key, value) in &previewed {
             sentences.extend(inspector.preview_config(&owner, key, value).await.sentences);
         }
         sentences
     };
-    let effects = if changes.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
+    let effects = if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
     if options.dry_run {
         let current = admin.describe_topic(&name).await?.partitions.len();
         let steps = changes.iter().map(|change| match change {

@@ -30,6 +30,22 @@ fn consume_obeys_the_isolation_level_and_dump_log_names_markers() {
 }
 
 #[test]
+fn a_copy_by_json_revives_no_aborted_record_and_the_last_records_are_no_markers() {
+    let (server, dir) = (server_with_history(), Scratch::new());
+    let at = format!("--bootstrap {}", server.bootstrap());
+    for (copy, member) in [("plain", ""), ("grouped", " --group g")] {
+        dir.write(copy, consume(&server, &format!("in --json{member}")).join("\n"));
+        dir.run(
+            &format!("produce {copy} --json {copy} {at}"),
+            0,
+            &["4 records of aborted", "1 record of open"],
+        );
+        assert_eq!(consume(&server, copy), COMMITTED);
+    }
+    dir.run(&format!("consume in --read-committed --last 2 -f <%s> {at}"), 0, &["<c><last>"]);
+}
+
+#[test]
 fn mirror_and_load_copy_committed_records_and_resume_after_a_marker() {
     let (source, target, dir) = (server_with_history(), Server::start(&STEADY), Scratch::new());
     let once = format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap());

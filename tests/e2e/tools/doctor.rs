@@ -118,6 +118,7 @@ fn bash_completes_commands_topics_and_groups() {
     for (line, expected) in [
         ("loggos doc", "doctor"),
         ("loggos consume or", "orders"),
+        ("loggos group reset-offsets g --topic or", "orders"),
         ("loggos group describe b", r"bill\ \$HOME"),
     ] {
         let mut bash = Command::new("bash");

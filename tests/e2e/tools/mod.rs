@@ -8,4 +8,5 @@ mod monitoring;
 mod operations;
 mod perf;
 mod produce;
+mod records;
 mod service;

@@ -274,7 +274,7 @@ impl Sender<'_> {
 
     async fn queue(&mut self, position: LinePosition, record: Addressed) -> Result<(), ClientError> {
         let Addressed { topic, partition, message } = record;
-        if let Some(new) = topic.as_ref().filter(|topic| !self.tally.topics.contains_key(topic))
+        if let Some(new) = topic.as_ref().filter(|topic| !self.tally.topics.contains_key(*topic))
             && let Err(error) = self.open(new).await
         {
             // What is queued for other topics is still written.
