@@ -21,8 +21,8 @@ use crate::{Failure, preview, table};
 #[derive(Args)]
 #[group(skip)]
 pub struct Options {
-    /// Only this topic, or some of its partitions as in orders:0,2; may be given several times. By default all
-    /// topics for which the group has committed offsets
+    /// Only this topic, or some of its partitions as in orders:0,2; may be given several times. By default
+    /// all topics for which the group has committed offsets
     #[arg(long = "topic", short = 't', value_name = "TOPIC[:P,...]", value_parser = topic_partitions)]
     topics: Vec<(TopicName, Vec<PartitionId>)>,
 

@@ -94,7 +94,8 @@ pub async fn run(
 }
 
 impl Reading {
-    /// Looks up a position. Partitions without a leader are left out, or read from `later` when they have one.
+    /// Looks up a position. Partitions without a leader are left out, or read from `later` when they have
+    /// one.
     async fn offsets(
         &mut self,
         partitions: Vec<TopicPartition>,
@@ -299,8 +300,8 @@ impl Reading {
         output.flush()
     }
 
-    /// If retention overtakes the reader, it continues at the log start offset. An explicit offset that is out
-    /// of range is an error.
+    /// If retention overtakes the reader, it continues at the log start offset. An explicit offset that is
+    /// out of range is an error.
     fn recover(&mut self, error: ClientError) -> Result<(), Failure> {
         let ClientError::OffsetOutOfRange { partition, offset, log_start, .. } = &error else {
             return Err(error.into());

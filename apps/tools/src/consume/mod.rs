@@ -43,9 +43,9 @@ pub struct Options {
     #[arg(conflicts_with = "group", value_parser = partition)]
     partition: Vec<PartitionId>,
 
-    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time: 15m,
-    /// '2024-01-31 12:00' (UTC), RFC 3339, @MILLISECONDS. In a group: beginning or end, for partitions without
-    /// a committed offset [default: end, or beginning if it stops at the end without a group]
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time:
+    /// 15m, '2024-01-31 12:00' (UTC), RFC 3339, @MILLISECONDS. In a group: beginning or end, for partitions
+    /// without a committed offset [default: end, or beginning if it stops at the end without a group]
     #[arg(long, alias = "since", value_name = "POSITION", allow_hyphen_values = true)]
     #[arg(value_parser = |text: &str| range::start(text, now()))]
     from: Option<Start>,
