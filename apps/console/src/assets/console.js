@@ -63,7 +63,7 @@ function showLocalTimes() {
 
 // Pages show local time, so a date that is typed without a zone is local too.
 function addZones(form) {
-  for (const input of form.querySelectorAll("[name=since], [name=until], [name=before], [action$=offsets] [name=to]")) {
+  for (const input of form.querySelectorAll("[name=since], [name=until], [name=offset], [name=before], [action$=offsets] [name=to]")) {
     const [, day, time = "00:00"] = input.value.trim().match(/^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?))?$/) ?? [];
     const date = new Date(`${day}T${time}`);
     if (day && input.type !== "hidden" && date.getTimezoneOffset()) input.value = `${day} ${time.padEnd(8, ":00")}${zone(date)}`;
