@@ -236,7 +236,7 @@ fn the_producers_in_a_checkpoint_of_version_0_1_move_to_a_snapshot() {
     let mut checkpoint = read();
     checkpoint.logs[0].producers = (0..40).map(released).collect();
     checkpoint.logs[0].producer_snapshot = None;
-    checkpoint.write(&disk, Path::new("/data")).unwrap();
+    Checkpoint::write(&disk, Path::new("/data"), checkpoint.lsn, &checkpoint.logs).unwrap();
     disk.remove_file(&files(&disk, ".producers")[0]).unwrap();
     for _ in 0..2 {
         let (_dir, log) = open(&disk);

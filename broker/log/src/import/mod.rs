@@ -116,7 +116,7 @@ fn write(
     })?;
     // After all writes, so that the first sync commits the names and lengths of all files.
     in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(ImportError::io("sync", path)))?;
-    let (records, imported) = written.into_iter().map(|(_, written)| written).unzip();
+    let (records, imported): (Vec<_>, _) = written.into_iter().map(|(_, written)| written).unzip();
     let identity = serde_json::json!({ "broker_id": import.broker_id, "cluster_id": import.cluster_id });
     let finish = || {
         let file = disk.open(&dir.join(IDENTITY_FILE), OpenMode { create: true, ..OpenMode::default() })?;
