@@ -1,8 +1,8 @@
 //! How large and how frequent the responses to a consumer with a backlog are (docs/decisions/0043). Pure.
 //!
 //! A near consumer gets small responses, which stay in its CPU's cache. One that then stops fetching for a
-//! second has overfilled its queue, and is paced below the rate that did so. Where neither helps, the consumer
-//! gets all that it requests.
+//! second has overfilled its queue, and is paced below the rate that did so. Where neither helps, the
+//! consumer gets all that it requests.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

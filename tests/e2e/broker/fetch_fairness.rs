@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use loggos_harness::wire::{Client, name};
 use loggos_harness::{Server, loggos_ok};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::ids::Timestamp;
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use crate::support::requests::written;
@@ -55,4 +58,46 @@ fn every_partition_is_first_in_its_turn() {
     for topics in [["two", "one", "three"], ["three", "two", "one"]] {
         assert_eq!(given(&client.call(11, &fetch(0, -1, &topics))), [topics[0]]);
     }
+}
+
+#[test]
+fn a_backlog_comes_in_whole_batches_from_each_partition_in_turn() {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server);
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder.push(&RecordView {
+        key: None,
+        value: Some(&vec![7; 600_000]),
+        headers: &[],
+        timestamp: Timestamp::NONE,
+    });
+    let batch = builder.build().to_bytes();
+    for topic in TOPICS {
+        loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
+        written(&mut client, topic, -1);
+        (0..3).for_each(|_| assert_eq!(client.produce(topic, batch.clone()), ErrorCode::NONE));
+    }
+    let request = |session, epoch, topics: &[&str]| {
+        let mut request = fetch(session, epoch, topics).with_max_bytes(50 << 20);
+        for topic in &mut request.topics {
+            (topic.partitions[0].fetch_offset, topic.partitions[0].partition_max_bytes) = (1, 1 << 20);
+        }
+        request
+    };
+    let mut call = |request: FetchRequest| {
+        let response = client.call(11, &request);
+        for topic in &response.responses {
+            let len = topic.partitions[0].records.as_ref().map_or(0, |records| records.len());
+            assert!([0, batch.len()].contains(&len), "{len} bytes are not one batch");
+        }
+        (given(&response), response.session_id)
+    };
+    let all: BTreeSet<_> = TOPICS.map(str::to_owned).into();
+    // This client neither has a session nor rotates the order.
+    assert_eq!((0..3).flat_map(|_| call(request(0, -1, &TOPICS)).0).collect::<BTreeSet<_>>(), all);
+    let (first, session) = call(request(0, 0, &TOPICS));
+    let later = (1..3).flat_map(|epoch| call(request(session, epoch, &[])).0);
+    assert_eq!(later.chain(first).collect::<BTreeSet<_>>(), all);
+    // `fetch.min.bytes` still holds.
+    assert_eq!(call(request(0, -1, &TOPICS).with_min_bytes(3 << 20)).0.len(), TOPICS.len());
 }
