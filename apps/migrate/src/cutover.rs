@@ -16,7 +16,7 @@ use crate::migration::{Direction, Migration, Until, problems, selection_of};
 use crate::model::{APPEND_OFFSETS, Names, OPEN, Phase, Snapshot, Stage};
 use crate::output::{self, count};
 use crate::side::{IN_FLIGHT, Side};
-use crate::{checks, groups, plan, state};
+use crate::{checks, plan, state};
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -139,7 +139,9 @@ async fn attempt(
     let (records, differing) = migration.compare(direction, &source, &target).await;
     check(differing)?;
     let commits = stream::iter(&source.groups).map(|(id, group)| {
-        groups::commit_unless_active(to, id, checks::offsets_to_commit(group, target.groups.get(id)))
+        let offsets = checks::offsets_to_commit(group, target.groups.get(id));
+        // A group that has members keeps its offsets, which the verification then reports.
+        async move { to.retrying(|| to.groups.commit_unless_active(id.as_str(), &offsets)).await.map(drop) }
     });
     commits.buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
     let (last, target) = tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;

@@ -1,8 +1,8 @@
-//! Reads and sets the offsets of one cluster's groups.
+//! Reads the offsets and the activity of one cluster's groups.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::ClientError;
-use loggos_client::group_admin::{CommittedOffsets, GroupListing, is_other_kind};
+use loggos_client::group_admin::{GroupListing, is_other_kind};
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::messages::OffsetFetchRequest;
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
@@ -19,9 +19,6 @@ const INTERNAL: &str = "__loggos_";
 pub const SHARE: &str = "share";
 /// The first version of OffsetFetch with a list of groups.
 const BATCHED_VERSION: i16 = 8;
-/// The errors with which a group that has members rejects a commit from outside.
-const HAS_MEMBERS: [ErrorCode; 3] =
-    [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::ILLEGAL_GENERATION, ErrorCode::REBALANCE_IN_PROGRESS];
 
 pub async fn list(side: &Side) -> Result<Vec<GroupListing>, MigrateError> {
     let mut groups = side.retrying(|| side.admin.list_groups()).await?;
@@ -45,7 +42,7 @@ async fn describe(side: &Side, listing: &GroupListing, topics: &Names) -> Result
     let id = &listing.id;
     // Before the offsets, so that a transaction that ends in between is in one of the two.
     let has_pending_offsets = has_pending_offsets(side, id, topics).await?;
-    let mut offsets = side.admin.group_coordinator(id).await?.group_offsets(id).await?;
+    let mut offsets = side.groups.committed(id.as_str()).await?;
     offsets.retain(|partition, _| topics.contains(&partition.topic));
     let has_members = match listing.state.as_str() {
         "Empty" | "Dead" => false,
@@ -78,32 +75,4 @@ async fn has_pending_offsets(side: &Side, id: &GroupId, topics: &Names) -> Resul
         topics.contains(&TopicName::from(topic.name.as_str()))
             && topic.partitions.iter().any(|one| one.error_code == ErrorCode::UNSTABLE_OFFSET_COMMIT.raw())
     }))
-}
-
-pub async fn committed(side: &Side, id: &GroupId) -> Result<CommittedOffsets, MigrateError> {
-    side.retrying(|| async { side.admin.group_coordinator(id).await?.group_offsets(id).await }).await
-}
-
-pub async fn commit(side: &Side, id: &GroupId, offsets: &CommittedOffsets) -> Result<(), MigrateError> {
-    if offsets.is_empty() {
-        return Ok(());
-    }
-    side.retrying(|| async { side.admin.group_coordinator(id).await?.commit_offsets(id, offsets).await })
-        .await
-}
-
-/// A group that has members keeps its offsets, which the verification then reports.
-pub async fn commit_unless_active(
-    side: &Side,
-    id: &GroupId,
-    offsets: CommittedOffsets,
-) -> Result<(), MigrateError> {
-    match commit(side, id, &offsets).await {
-        Err(MigrateError::Client { source, .. })
-            if source.code().is_some_and(|code| HAS_MEMBERS.contains(&code)) =>
-        {
-            Ok(())
-        }
-        outcome => outcome,
-    }
 }

@@ -8,6 +8,7 @@ use futures::future::{join_all, try_join_all};
 use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, EARLIEST, LATEST, Results};
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_mirror::Groups;
 use loggos_protocol::acl::{Acl, AclFilter, PatternFilter, PatternType};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -41,13 +42,14 @@ pub struct Side {
     pub name: &'static str,
     pub target: Target,
     pub admin: Admin,
+    pub groups: Groups,
 }
 
 impl Side {
     pub fn new(name: &'static str, mut target: Target) -> Self {
         target.cluster.auto_create_topics = false;
         let admin = Admin::new(Cluster::with_security(target.cluster.clone(), target.security.clone()));
-        Self { name, target, admin }
+        Self { name, target, groups: Groups::of(admin.cluster()), admin }
     }
 
     pub fn error(&self, source: ClientError) -> MigrateError {

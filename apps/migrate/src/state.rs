@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
-use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::error::MigrateError;
-use crate::groups;
 use crate::model::{Cutover, Names, Snapshot, Stage};
 use crate::side::Side;
 
@@ -32,7 +31,7 @@ struct Stored {
 /// The cutovers of topics that have come from `cluster`.
 pub async fn read(new: &Side, cluster: &str) -> Result<BTreeMap<TopicName, Cutover>, MigrateError> {
     let mut cutovers = BTreeMap::new();
-    for (partition, committed) in groups::committed(new, &GroupId::new(CUTOVERS_GROUP)).await? {
+    for (partition, committed) in new.retrying(|| new.groups.committed(CUTOVERS_GROUP)).await? {
         let stored = serde_json::from_str::<Stored>(&committed.metadata).ok();
         if let Some(Stored { stage, topic_id, .. }) = stored.filter(|stored| stored.cluster == cluster) {
             let cutover = Cutover { stage, topic_id, ends: BTreeMap::new() };
@@ -56,7 +55,7 @@ pub async fn store(new: &Side, cluster: &str, stage: Stage, topics: &Snapshot) -
             offsets.insert(partition, OffsetAndMetadata { offset, metadata: metadata.clone() });
         }
     }
-    groups::commit(new, &GroupId::new(CUTOVERS_GROUP), &offsets).await
+    new.retrying(|| new.groups.commit(CUTOVERS_GROUP, &offsets)).await
 }
 
 /// Keeps a second `reverse` away from the same topics, because Apache Kafka can't fence a second mirror. The
@@ -114,7 +113,7 @@ impl<'a> Lease<'a> {
     }
 
     async fn held(&self) -> Result<CommittedOffsets, MigrateError> {
-        let mut held = groups::committed(self.new, &GroupId::new(LEASE_GROUP)).await?;
+        let mut held = self.new.retrying(|| self.new.groups.committed(LEASE_GROUP)).await?;
         held.retain(|partition, one| self.topics.contains(&partition.topic) && !one.metadata.is_empty());
         Ok(held)
     }
@@ -123,6 +122,7 @@ impl<'a> Lease<'a> {
         let entry = OffsetAndMetadata { offset: Offset::new(count), metadata: holder.to_owned() };
         let first =
             |topic: &TopicName| (TopicPartition::new(topic.clone(), PartitionId::new(0)), entry.clone());
-        groups::commit(self.new, &GroupId::new(LEASE_GROUP), &self.topics.iter().map(first).collect()).await
+        let offsets = self.topics.iter().map(first).collect();
+        self.new.retrying(|| self.new.groups.commit(LEASE_GROUP, &offsets)).await
     }
 }

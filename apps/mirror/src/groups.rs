@@ -37,17 +37,28 @@ impl Groups {
         self.0.group_coordinator(&group).await?.group_offsets(&group).await
     }
 
-    /// Commits offsets. Returns `false` if the group has members, and so keeps its own.
-    pub async fn commit(&self, group: &str, offsets: &CommittedOffsets) -> Result<bool, ClientError> {
+    pub async fn commit(&self, group: &str, offsets: &CommittedOffsets) -> Result<(), ClientError> {
+        if offsets.is_empty() {
+            return Ok(());
+        }
         let group = GroupId::new(group);
-        match self.0.group_coordinator(&group).await?.commit_offsets(&group, offsets).await {
+        self.0.group_coordinator(&group).await?.commit_offsets(&group, offsets).await
+    }
+
+    /// The same, but returns `false` if the group has members, and so keeps its own offsets.
+    pub async fn commit_unless_active(
+        &self,
+        group: &str,
+        offsets: &CommittedOffsets,
+    ) -> Result<bool, ClientError> {
+        match self.commit(group, offsets).await {
             Err(error) if error.code().is_some_and(|code| HAS_MEMBERS.contains(&code)) => Ok(false),
             result => result.map(|()| true),
         }
     }
 
     /// Copies a group's offsets to `target`, never beyond a copy's end and never backwards. `copies` has the
-    /// name and the end of each source partition's copy. Returns as [`commit`](Self::commit).
+    /// name and the end of each source partition's copy. Returns `false` if it has members there.
     pub async fn mirror(
         &self,
         group: &str,
@@ -64,6 +75,6 @@ impl Groups {
             let known = target.committed(group).await?;
             offsets.retain(|copy, new| known.get(copy).is_none_or(|known| known.offset < new.offset));
         }
-        if offsets.is_empty() { Ok(true) } else { target.commit(group, &offsets).await }
+        target.commit_unless_active(group, &offsets).await
     }
 }

@@ -49,6 +49,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::error::MirrorError;
+pub use self::groups::Groups;
 pub use self::origin::ORIGINS_GROUP;
 pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;

@@ -359,7 +359,7 @@ impl Session<'_> {
         if origins.is_empty() {
             return Ok(());
         }
-        match Groups::of(&self.to).commit(ORIGINS_GROUP, &origins).await {
+        match Groups::of(&self.to).commit_unless_active(ORIGINS_GROUP, &origins).await {
             // That concerns single topics, and the others' origins are stored.
             Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
                 self.group_errors.insert(ORIGINS_GROUP.to_owned(), error);
