@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, EARLIEST, LATEST, Results};
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
-use loggos_mirror::Groups;
+use loggos_mirror::{Groups, list_offsets};
 use loggos_protocol::acl::{Acl, AclFilter, PatternFilter, PatternType};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -139,20 +139,10 @@ impl Side {
         spec: OffsetSpec,
         isolation: Isolation,
     ) -> Results<TopicPartition, Offset> {
-        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
-        for one in partitions {
-            if let Some(leader) = metadata.leader(&one.topic, one.partition) {
-                by_leader.entry(leader).or_default().push(one.clone());
-            }
-        }
         let at = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
-        let requests = by_leader.iter().map(|(leader, led)| {
-            self.admin.broker(*leader).with_timeout(LEADER_TIMEOUT).list_offsets(led, at, isolation)
-        });
-        let listed = join_all(requests).await.into_iter().flatten().flatten();
-        let mut found: Results<_, _> =
-            listed.filter_map(|(partition, result)| Some((partition, Ok(result.ok()?.0)))).collect();
-        let rest: Vec<_> = partitions.iter().filter(|one| !found.contains_key(*one)).cloned().collect();
+        let mut found = list_offsets(&self.admin, metadata, partitions, at, isolation, LEADER_TIMEOUT).await;
+        let rest: Vec<_> =
+            found.iter().filter(|(_, offset)| offset.is_err()).map(|(id, _)| id.clone()).collect();
         found.extend(self.consumer(isolation).offsets_of(rest, spec, LEADER_TIMEOUT).await);
         found
     }

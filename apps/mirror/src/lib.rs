@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `spec`, `plan` (pure) | what is mirrored; topic selection |
 //! | `session` | one source: a pass every few seconds, and when it is done |
-//! | `survey` | what a cluster holds at the start of a pass |
+//! | `survey`, `offsets` | what a cluster holds at the start of a pass |
 //! | `topic`, `settings` (pure) | whether a topic is mirrored; its copy's configs |
 //! | `origin` (pure), `recreated` (pure) | where a copy has come from; topics that were created again |
 //! | `partition`, `compare` | where a partition resumes, and the checks of its copy |
@@ -19,6 +19,7 @@ mod copier;
 mod error;
 mod groups;
 mod left_behind;
+mod offsets;
 mod origin;
 mod partition;
 mod plan;
@@ -50,6 +51,7 @@ use tokio::task::JoinSet;
 
 pub use self::error::MirrorError;
 pub use self::groups::Groups;
+pub use self::offsets::list_offsets;
 pub use self::origin::ORIGINS_GROUP;
 pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;

@@ -10,13 +10,14 @@ use futures::{StreamExt, stream};
 use loggos_client::admin::{EARLIEST, LATEST, Results};
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, Isolation};
-use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ApiKey, StrBytes};
 
 use crate::error::Trouble;
 use crate::groups::Groups;
+use crate::offsets::list_offsets;
 use crate::origin::{ORIGINS_GROUP, Origin};
 use crate::shape::Gaps;
 
@@ -70,18 +71,14 @@ impl Survey {
 
     /// Reads the log starts and high watermarks of partitions, without retries.
     pub async fn read_ranges(&mut self, partitions: Vec<TopicPartition>) {
-        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
-        for partition in partitions {
-            if let Some(leader) = self.metadata.leader(&partition.topic, partition.partition) {
-                by_leader.entry(leader).or_default().push(partition);
+        let (admin, metadata, isolation) = (&self.admin, &self.metadata, Isolation::ReadUncommitted);
+        let list = |at| list_offsets(admin, metadata, &partitions, at, isolation, BROKER_TIMEOUT);
+        let (starts, mut ends) = tokio::join!(list(EARLIEST), list(LATEST));
+        for (partition, start) in starts {
+            if let Some(end) = ends.remove(&partition) {
+                self.ranges.insert(partition, start.and_then(|start| end.map(|end| start.min(end)..end)));
             }
         }
-        let mut reads = Vec::new();
-        for (leader, partitions) in by_leader {
-            reads.push(ranges(&self.admin, leader, partitions));
-        }
-        let found = join_all(reads).await;
-        self.ranges.extend(found.into_iter().flatten());
     }
 
     /// From a partition's log start to its high watermark.
@@ -116,22 +113,4 @@ impl Survey {
             Gaps::Fillers
         })
     }
-}
-
-async fn ranges(
-    admin: &Admin,
-    leader: BrokerId,
-    partitions: Vec<TopicPartition>,
-) -> Results<TopicPartition, Range<Offset>> {
-    let broker = admin.broker(leader).with_timeout(BROKER_TIMEOUT);
-    let list = |at| broker.list_offsets(&partitions, at, Isolation::ReadUncommitted);
-    let listed = tokio::try_join!(list(EARLIEST), list(LATEST));
-    let range = |partition: &TopicPartition| {
-        let (starts, ends) = listed.as_ref().map_err(Clone::clone)?;
-        let missing = || ClientError::NoLeader { partition: partition.clone() };
-        let (start, _) = starts.get(partition).cloned().ok_or_else(missing)??;
-        let (end, _) = ends.get(partition).cloned().ok_or_else(missing)??;
-        Ok::<_, ClientError>(start.min(end)..end)
-    };
-    partitions.iter().map(|partition| (partition.clone(), range(partition))).collect()
 }
