@@ -1,13 +1,12 @@
 //! The two clusters and the selection, and what several steps do with them.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
 use futures::{StreamExt, stream};
 use loggos_client::ClientError;
-use loggos_mirror::{Report, Selection, Spec, TopicState, whole};
+use loggos_mirror::{Report, RouteOptions, Selection, Spec, TopicState, whole};
 use loggos_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::client_config::{self, Target};
@@ -30,29 +29,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub struct MigrationOptions {
-    /// Brokers of the old cluster
-    #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "from_config")]
-    from: Option<String>,
-
-    /// Brokers of the new cluster, which is Loggos
-    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
-    to: Option<String>,
-
-    /// Addresses, TLS and login of the old cluster, in a properties file for Java or librdkafka
-    #[arg(long, value_name = "FILE")]
-    from_config: Option<PathBuf>,
-
-    /// The same for the new cluster
-    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
-    to_config: Option<PathBuf>,
-
-    /// Which topics: a regular expression that matches the whole name
-    #[arg(long, value_name = "REGEX", default_value = ".*")]
-    topics: String,
-
-    /// Topics to exclude, by such an expression
-    #[arg(long, value_name = "REGEX")]
-    exclude: Option<String>,
+    #[command(flatten)]
+    route: RouteOptions,
 
     /// Which consumer groups' offsets move with the topics
     #[arg(long, value_name = "REGEX", default_value = ".*")]
@@ -86,15 +64,15 @@ pub struct Migration<'a> {
 
 impl<'a> Migration<'a> {
     pub async fn connect(options: &'a MigrationOptions) -> Result<Self, MigrateError> {
-        let from = client_config::read(options.from_config.as_deref())?;
-        if options.from.is_none() && from.bootstrap().is_none() {
+        let from = client_config::read(options.route.from_config.as_deref())?;
+        if options.route.from.is_none() && from.bootstrap().is_none() {
             return Err(MigrateError::NoSourceAddress);
         }
-        let to = client_config::read(options.to_config.as_deref())?;
-        let selection = Selection::new(&options.topics, options.exclude.as_deref(), "")?;
+        let to = client_config::read(options.route.to_config.as_deref())?;
+        let selection = Selection::new(&options.route.topics, options.route.exclude.as_deref(), "")?;
         let groups = whole("groups", &options.groups)?;
-        let old = Side::new("the old cluster", Target::new(&from, options.from.as_deref()));
-        let new = Side::new("the new cluster", Target::new(&to, options.to.as_deref()));
+        let old = Side::new("the old cluster", Target::new(&from, options.route.from.as_deref()));
+        let new = Side::new("the new cluster", Target::new(&to, options.route.to.as_deref()));
         let (old_cluster_id, new_cluster_id) = tokio::try_join!(cluster_id(&old), cluster_id(&new))?;
         if old_cluster_id == new_cluster_id && shares_brokers(&old, &new) {
             return Err(MigrateError::SameCluster);
@@ -106,7 +84,7 @@ impl<'a> Migration<'a> {
     }
 
     pub const fn has_target_config(&self) -> bool {
-        self.options.to_config.is_some()
+        self.options.route.to_config.is_some()
     }
 
     pub fn is_selected(&self, topic: &TopicName) -> bool {
@@ -115,8 +93,8 @@ impl<'a> Migration<'a> {
 
     /// The selection without these topics.
     pub fn selection_without(&self, topics: &Names) -> Result<Selection, MigrateError> {
-        let exclude = self.options.exclude.iter().cloned().chain(topics.iter().map(literal));
-        Ok(Selection::new(&self.options.topics, Some(&exclude.collect::<Vec<_>>().join("|")), "")?)
+        let exclude = self.options.route.exclude.iter().cloned().chain(topics.iter().map(literal));
+        Ok(Selection::new(&self.options.route.topics, Some(&exclude.collect::<Vec<_>>().join("|")), "")?)
     }
 
     /// The source and the target.

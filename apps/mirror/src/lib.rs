@@ -78,32 +78,40 @@ pub fn copy(
     Box::pin(session::run(Source::new(DEFAULT_SOURCE.to_owned(), spec), stop, progress))
 }
 
-/// Options of `loggos mirror`.
+/// The two clusters and the topics, for `loggos mirror` and `loggos migrate`.
 #[derive(Args, Clone, Debug)]
-pub struct Options {
-    /// Brokers of the source
-    #[arg(long, value_name = "HOST:PORT,...", required_unless_present_any = ["config", "from_config"])]
-    from: Option<String>,
+pub struct RouteOptions {
+    /// Brokers of the source; in every step of a migration, the old cluster
+    #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "from_config")]
+    pub from: Option<String>,
 
-    /// Brokers of the target
+    /// Brokers of the target; in a migration, the new cluster, which is Loggos
     #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
-    to: Option<String>,
+    pub to: Option<String>,
 
     /// Addresses, TLS and login of the source, in a properties file for Java or librdkafka
     #[arg(long, value_name = "FILE")]
-    from_config: Option<PathBuf>,
+    pub from_config: Option<PathBuf>,
 
     /// The same for the target
     #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
-    to_config: Option<PathBuf>,
+    pub to_config: Option<PathBuf>,
 
     /// Which topics: a regular expression that matches the whole name
     #[arg(long, value_name = "REGEX", default_value = ".*")]
-    topics: String,
+    pub topics: String,
 
     /// Topics to exclude, by such an expression
     #[arg(long, value_name = "REGEX")]
-    exclude: Option<String>,
+    pub exclude: Option<String>,
+}
+
+/// Options of `loggos mirror`.
+#[derive(Args, Clone, Debug)]
+#[command(mut_arg("from", |from| from.required_unless_present("config")))]
+pub struct Options {
+    #[command(flatten)]
+    route: RouteOptions,
 
     /// The prefix of topic names in the target
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -216,7 +224,7 @@ fn everything() -> String {
 impl Options {
     /// The sources and the target.
     fn resolve(&self) -> Result<(Vec<SourceConfig>, Target), MirrorError> {
-        let (mut to, mut to_config) = (self.to.clone(), self.to_config.clone());
+        let (mut to, mut to_config) = (self.route.to.clone(), self.route.to_config.clone());
         let mut sources = Vec::new();
         if let Some(path) = &self.config {
             let file = config_file::read(path, |root| File::deserialize(root))?;
@@ -224,13 +232,13 @@ impl Options {
             to_config = to_config.or(file.to_config);
             sources = file.sources;
         }
-        if self.from.is_some() || self.from_config.is_some() {
+        if self.route.from.is_some() || self.route.from_config.is_some() {
             sources.push(SourceConfig {
                 name: DEFAULT_SOURCE.to_owned(),
-                from: self.from.clone(),
-                from_config: self.from_config.clone(),
-                topics: self.topics.clone(),
-                exclude: self.exclude.clone(),
+                from: self.route.from.clone(),
+                from_config: self.route.from_config.clone(),
+                topics: self.route.topics.clone(),
+                exclude: self.route.exclude.clone(),
                 prefix: self.prefix.clone(),
                 groups: self.groups.clone(),
                 on_recreated: None,
