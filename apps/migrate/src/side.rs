@@ -12,7 +12,6 @@ use loggos_mirror::{Groups, list_offsets};
 use loggos_protocol::acl::{Acl, AclFilter, PatternFilter, PatternType};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
 use loggos_runtime::client_config::Target;
 use tokio::time::{Instant, sleep};
 
@@ -31,10 +30,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a partition without a leader delays a snapshot.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const SAMPLE_BYTES: usize = 16 * 1024;
-/// Kafka's config sources: the topic, a broker and all brokers at run time, and the default.
-const SOURCE_TOPIC: i8 = 1;
+/// Kafka's sources of configs that were set at run time, for a broker and for all brokers.
 const SOURCES_DYNAMIC: [i8; 2] = [2, 3];
-const SOURCE_DEFAULT: i8 = 5;
 
 #[derive(Debug)]
 pub struct Side {
@@ -259,16 +256,11 @@ async fn topic_configs(
     if topics.is_empty() {
         return Ok(Results::new());
     }
-    let value = |config: &DescribeConfigsResourceResult| ConfigValue {
-        name: config.name.to_string(),
-        value: config.value.as_ref().map(ToString::to_string),
-        is_default: config.config_source == SOURCE_DEFAULT,
-        is_own: config.config_source == SOURCE_TOPIC,
-        read_only: config.read_only,
-    };
     let owners: Vec<_> = topics.iter().cloned().map(ConfigOwner::Topic).collect();
     let described = broker.describe_configs(&owners, &[], false).await?.into_iter();
-    Ok(described.map(|(name, result)| (name, result.map(|all| all.iter().map(value).collect()))).collect())
+    Ok(described
+        .map(|(name, result)| (name, result.map(|all| all.iter().map(ConfigValue::from).collect())))
+        .collect())
 }
 
 fn result_of<K: Ord, V: Clone>(results: &Results<K, V>, key: &K) -> Result<V, ClientError> {

@@ -260,7 +260,7 @@ impl Admin {
         };
         let broker = BrokerAdmin::new(&self.cluster, broker);
         let results = broker.describe_configs(std::slice::from_ref(owner), &[], false).await?;
-        Ok(only(results)?.iter().map(config_value).collect())
+        Ok(only(results)?.iter().map(ConfigValue::from).collect())
     }
 
     /// Changes some configurations, and leaves the others alone.
@@ -358,12 +358,14 @@ impl BrokerAdmin<'_> {
     }
 }
 
-fn config_value(config: &DescribeConfigsResourceResult) -> ConfigValue {
-    ConfigValue {
-        name: config.name.to_string(),
-        value: config.value.as_ref().map(ToString::to_string),
-        is_default: config.config_source == SOURCE_DEFAULT,
-        is_own: config.config_source == SOURCE_TOPIC,
-        read_only: config.read_only,
+impl From<&DescribeConfigsResourceResult> for ConfigValue {
+    fn from(config: &DescribeConfigsResourceResult) -> Self {
+        Self {
+            name: config.name.to_string(),
+            value: config.value.as_ref().map(ToString::to_string),
+            is_default: config.config_source == SOURCE_DEFAULT,
+            is_own: config.config_source == SOURCE_TOPIC,
+            read_only: config.read_only,
+        }
     }
 }
