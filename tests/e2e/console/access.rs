@@ -113,6 +113,7 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
         ("topics/inbox/records", 403),
         ("topics/inbox/records/0/0", 403),
         ("cell", 403),
+        ("users", 403),
     ] {
         assert_eq!(alice.request(&format!("/api/{page}"), None).0, status, "{page}");
     }
@@ -121,6 +122,17 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
     assert!(
         admin.text("/api/clients").contains("User:alice") && admin.text("/metrics/kafka").contains("hush")
     );
+    let users = admin.get("users?q=alice");
+    assert_eq!(users["users"][0]["mechanisms"], json!(["SCRAM-SHA-256", "SCRAM-SHA-512"]));
+    assert!(
+        users["acls"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|acl| acl["name"] == "inbox" && acl["operation"] == "write"),
+        "{users}"
+    );
+    assert!(admin.text("/ui/users").contains("User:alice") && !alice.text("/ui/").contains("./users"));
     assert_eq!(admin.get("cell")["missing"], json!([]));
     alice.post("topics/public/resend", json!({ "to": "inbox" }));
     alice.expect_status(403, "topics/public/records", json!({ "value": "x" }));

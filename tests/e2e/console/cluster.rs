@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use loggos_harness::wire::{Client, name};
-use loggos_harness::{STEADY, Server, combined, eventually, free_port};
+use loggos_harness::{STEADY, Server, combined, eventually, free_port, loggos};
 use loggos_protocol::kafka::messages::AlterPartitionReassignmentsRequest;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -73,8 +73,32 @@ fn every_page_says_what_is_missing_when_one_of_three_servers_is_lost() {
     });
     assert_eq!(api.request("/api/topics/lone/records?format=csv", None).0, 503);
 
+    api.wait_text("/metrics", |text| {
+        text.contains("loggos_brokers_expected 3\n") && text.contains("loggos_brokers_live 2\n")
+    });
+
     servers[2].restart();
     api.wait("groups/readers", |group| group["lag"] == 3);
+    assert_eq!(api.get("clients")["clients"].as_array().unwrap().last().unwrap()["user"], "Server");
+
+    servers[1..].iter_mut().for_each(|server| server.kill());
+    a_lost_quorum_comes_first(&servers[0]);
+}
+
+fn a_lost_quorum_comes_first(survivor: &Server) {
+    let api = Api::of(survivor);
+    let now = api.wait("now", |now| now["findings"][0]["reason"] == "no_quorum");
+    assert!(now["findings"][0]["sentence"].to_string().contains("Writes have stopped"), "{now}");
+    assert!(
+        now["groups"].is_null() && now["rates"].is_null() && api.get("groups")["total"].is_null(),
+        "{now}"
+    );
+    let doctor = loggos(&["doctor", "--json", "--bootstrap", &api.bootstrap]);
+    let checks: Value = serde_json::from_slice(&doctor.stdout).expect("JSON");
+    assert_eq!((doctor.status.code(), &checks[0]["name"]), (Some(2), &json!("no_quorum")));
+    let metrics = api.wait_text("/metrics", |text| text.contains("loggos_broker_quorum 0"));
+    assert!(!metrics.contains("state=\"no_leader\"") && !metrics.contains("NaN"), "{metrics}");
+    assert!(!api.text("/metrics/kafka").contains("under_replicated"));
 }
 
 #[test]

@@ -134,7 +134,7 @@ impl Api {
         fill(&self.producer(&[]), name, 0..records);
     }
 
-    fn config(&self, settings: &[(&str, &str)]) -> ClientConfig {
+    pub fn config(&self, settings: &[(&str, &str)]) -> ClientConfig {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", &self.bootstrap);
         config.extend(settings.iter().map(|(key, value)| (key.to_string(), value.to_string())));

@@ -3,6 +3,8 @@
 mod access;
 mod cluster;
 mod fixture;
+mod healthy_groups;
 mod interop;
+mod previews;
 mod records;
 mod stuck_groups;

@@ -149,6 +149,22 @@ fn groups_that_are_not_stuck_get_a_remark() {
 }
 
 #[test]
+fn partitions_that_wait_for_a_slow_member_are_not_blamed() {
+    let (_server, api) = start(&["--set", "loggos.group.stall.ms=4000"]);
+    api.topic("clicks", 3, 0);
+    let producer = api.producer(&[]);
+    for number in 0..3000 {
+        producer.send(BaseRecord::<(), _>::to("clicks").partition(number % 3).payload("x")).unwrap();
+    }
+    producer.flush(DEADLINE).unwrap();
+    let _member = api.member("clicks", Slow, &[]);
+    let is_queued =
+        |group: &Value| column(&group["partitions"], "reason").to_string().matches("queued").count() == 2;
+    let group = api.wait("groups/clicks", is_queued);
+    assert!(!group["findings"].to_string().contains("skip_record"), "{group}");
+}
+
+#[test]
 fn lag_is_exact_survives_a_restart_and_ends_with_its_group() {
     const GROUP: &str = "groups/a%2F..%23%22%40%5C";
     let (mut server, api) = start(&[]);

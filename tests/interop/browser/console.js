@@ -47,6 +47,10 @@ function flaws() {
     return colour === "rgba(0, 0, 0, 0)" ? background(element.parentElement) : colour;
   };
   const found = document.documentElement.scrollWidth > innerWidth ? ["the page is wider than the window"] : [];
+  for (const heading of document.querySelectorAll("th")) {
+    const isHidden = heading.getBoundingClientRect().right > innerWidth;
+    if (isHidden && /^(Lag|Worst lag|Disk)/.test(heading.textContent)) found.push(`out of view: ${heading.textContent}`);
+  }
   if (window.hacked) found.push("a record ran as a script");
   for (const element of document.querySelectorAll("body *:not(svg *)")) {
     const ratio = luminance(getComputedStyle(element).color) / luminance(background(element));
@@ -60,7 +64,7 @@ async function everyPage(page) {
   const broker = `brokers/${(await api("brokers")).brokers[0].broker}`;
   const paths = ["now", "topics", "topics/orders", `topics/${"x".repeat(249)}`, "topics/orders/records", "topics/orders/configs",
     "topics/cities/records?columns=city,zip", "topics/pay/records", "topics/pay/records/0/2",
-    "topics/made/records", "topics/made/records/0/0", "groups", "groups/billing", "brokers", broker, "cell", "cell/tree?path=/controller", "clients"];
+    "topics/made/records", "topics/made/records/0/0", "groups", "groups/billing", "brokers", broker, "cell", "cell/tree?path=/controller", "clients", "users"];
   for (const path of paths) {
     assert.equal((await page.goto(`${base}ui/${path}`)).status(), 200, path);
     for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
@@ -71,6 +75,18 @@ async function everyPage(page) {
       faults.push(...(await page.evaluate(flaws)).map((flaw) => `${path}, ${colorScheme}: ${flaw}`));
     }
   }
+}
+
+async function localTime(page) {
+  const { timestamp } = (await api("topics/made/records")).records[0];
+  const local = new Date(timestamp + 330 * 60000).toISOString().replace("T", " ");
+  await page.goto(`${base}ui/topics/made/records`);
+  await page.locator("time", { hasText: local.replace("Z", " +05:30") }).first().waitFor();
+  await page.goto(`${base}ui/groups/billing`);
+  await page.locator("summary", { hasText: "Set offsets" }).click();
+  await page.locator("details[open] [name=to]").fill("2024-01-31 12:00");
+  await page.locator("details[open] button").click();
+  await page.getByText("That is 2024-01-31 06:30:00 UTC").waitFor();
 }
 
 async function confirm(page) {
@@ -120,7 +136,7 @@ async function keyboard(page) {
     await page.waitForURL(url);
   };
   await page.goto(base);
-  for (const [key, path] of Object.entries({ g: "groups", b: "brokers", c: "cell", l: "clients", n: "", t: "topics" })) {
+  for (const [key, path] of Object.entries({ g: "groups", b: "brokers", c: "cell", l: "clients", u: "users", n: "", t: "topics" })) {
     await type(`g${key}`, `${base}ui/${path}`);
   }
   await type("/ord\n", /q=ord/);
@@ -159,6 +175,7 @@ proxy.listen(0, "127.0.0.1", async () => {
   try {
     await inPage({ javaScriptEnabled: false }, withoutScripts);
     for (const test of [everyPage, keyboard, liveParts]) await inPage({}, test);
+    await inPage({ timezoneId: "Asia/Kolkata" }, localTime);
     const assets = ["console.css", "console.js", "icon.svg"].map(async (name) => (await fetch(`${base}ui/${name}`)).text());
     assert(Buffer.byteLength((await Promise.all(assets)).join("")) < 30 * 1024);
   } catch (error) {
