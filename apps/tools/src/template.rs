@@ -209,7 +209,7 @@ mod tests {
             ("%h %H %h{%k:%v{hex}%}}", "h=1,h=NULL 2 h:31}h:-}"),
             (r#"{"at":"%d{iso}","o":%o} 100%%"#, r#"{"at":"1970-01-01T00:00:01.500Z","o":3} 100%"#),
         ] {
-            let (mut out, id) = (Vec::new(), TopicPartition::new("t".into(), PartitionId::new(1)));
+            let (mut out, id) = (Vec::new(), TopicPartition::new("t", PartitionId::new(1)));
             Template::parse(text).unwrap().write(&mut out, &id, &record, "-").unwrap();
             assert_eq!(String::from_utf8(out).unwrap(), expected);
         }

@@ -136,7 +136,7 @@ mod tests {
     fn the_newest_are_merged_by_time_and_keep_their_order_in_a_partition() {
         let partition = |(number, times): (i32, &[i64])| {
             let records = (0..).zip(times).map(|(offset, time)| (Offset::new(offset), Timestamp::new(*time)));
-            (TopicPartition::new("t".into(), PartitionId::new(number)), records.collect())
+            (TopicPartition::new("t", PartitionId::new(number)), records.collect())
         };
         let tails: Tails = [(0, &[1, 9, 5][..]), (1, &[2, 7]), (2, &[])].into_iter().map(partition).collect();
         let chosen = |count| -> Vec<_> {
