@@ -215,6 +215,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         trust: trust.clone(),
         metadata: metadata.clone(),
         departed: Arc::default(),
+        far_followers: crate::api::FarFollowers::default(),
         registry: registry.clone(),
         admin: admin.clone(),
         security: Arc::clone(&security),

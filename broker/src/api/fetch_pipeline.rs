@@ -2,6 +2,7 @@
 //! reports of flushes count on arrival, as producers wait for them.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::FetchRequest;
@@ -17,6 +18,27 @@ use crate::partition::pipelining::{Header, Pipeline, is_report};
 use crate::partition::{FetchOrigin, ReadRequest};
 use crate::security::Principal;
 
+/// What a producer's connection may have in flight in addition, while its records cross a long link.
+const FAR_BYTES: usize = 8 << 20;
+
+/// The followers with a long round trip, as a bit for each broker id modulo 64.
+#[derive(Default)]
+pub struct FarFollowers(AtomicU64);
+
+impl FarFollowers {
+    fn set(&self, follower: BrokerId, is_far: bool) {
+        let bit = 1_u64 << follower.raw().rem_euclid(64);
+        if (self.0.load(Ordering::Relaxed) & bit != 0) != is_far {
+            self.0.fetch_xor(bit, Ordering::Relaxed);
+        }
+    }
+
+    /// The bytes that they add to each connection's requests in flight. Flushed records take no memory.
+    pub fn connection_bytes(&self) -> usize {
+        if self.0.load(Ordering::Relaxed) == 0 { 0 } else { FAR_BYTES }
+    }
+}
+
 /// The state that the pipelined fetches of one connection share.
 #[derive(Default)]
 pub(super) struct FetchPipeline {
@@ -29,6 +51,7 @@ pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: Fetc
     let FetchOrigin::Follower(follower, _) = origin else { return None };
     let header = Header::of(body).filter(|_| context.connection.identity().principal == Principal::Server)?;
     let number = context.connection.fetch_pipeline.arrive(context, follower, header);
+    context.far_followers.set(follower, header.is_far);
     for topic in &body.topics {
         for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {
             let (topic, id) = (TopicId::new(topic.topic_id), PartitionId::new(entry.partition));

@@ -96,6 +96,7 @@ pub use connection::Connection;
 pub use context::Context;
 use context::RequestContext;
 pub use departed::DepartedBrokers;
+pub use fetch_pipeline::FarFollowers;
 use table::Handled;
 
 table::api_keys! {

@@ -132,17 +132,18 @@ impl Window {
         }
         // Reports pile up behind a request that waits, and must never find the window closed.
         let is_urgent = news == News::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
-        let (min_bytes, max_wait) = match self.round_trip {
+        let is_far = round_trip >= LONG_ROUND_TRIP;
+        let (min_bytes, max_wait) = if news == News::Starts {
             // Its response measures the round trip, and lets the next partitions start.
-            _ if news == News::Starts => (1, Duration::ZERO),
+            (1, Duration::ZERO)
+        } else if is_far {
             // All waits together are shorter than the round trip, so that an overestimate corrects itself.
-            Some(long) if long >= LONG_ROUND_TRIP => {
-                (RESPONSE_BYTES, FETCH_WAIT.min(long / (depth + 2 * SPARE_REQUESTS) as u32))
-            }
-            _ => (1, FETCH_WAIT),
+            (RESPONSE_BYTES, FETCH_WAIT.min(round_trip / (depth + 2 * SPARE_REQUESTS) as u32))
+        } else {
+            (1, FETCH_WAIT)
         };
         Some(Terms {
-            header: Some(Header { received: self.received, is_urgent }),
+            header: Some(Header { received: self.received, is_urgent, is_far }),
             max_bytes: if allows_records { RESPONSE_BYTES } else { 0 },
             min_bytes,
             max_wait,

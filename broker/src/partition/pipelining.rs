@@ -23,16 +23,24 @@ pub struct Header {
     pub received: u64,
     /// Whether the earlier requests are to stop waiting for records.
     pub is_urgent: bool,
+    /// Whether the follower measures a long round trip.
+    pub is_far: bool,
 }
 
 impl Header {
     pub fn of(request: &FetchRequest) -> Option<Self> {
         let (received, flags) = request.unknown_tagged_fields.get(&PIPELINING_TAG)?.split_first_chunk()?;
-        Some(Self { received: u64::from_be_bytes(*received), is_urgent: *flags.first()? != 0 })
+        let flags = *flags.first()?;
+        Some(Self {
+            received: u64::from_be_bytes(*received),
+            is_urgent: flags & 1 != 0,
+            is_far: flags & 2 != 0,
+        })
     }
 
     pub(super) fn add_to(self, request: &mut FetchRequest) {
-        let value = [&self.received.to_be_bytes()[..], &[u8::from(self.is_urgent)]].concat();
+        let mut value = self.received.to_be_bytes().to_vec();
+        value.push(u8::from(self.is_urgent) | u8::from(self.is_far) << 1);
         request.unknown_tagged_fields.insert(PIPELINING_TAG, value.into());
     }
 }
@@ -140,15 +148,17 @@ mod tests {
     use super::*;
 
     const fn header(received: u64, is_urgent: bool) -> Header {
-        Header { received, is_urgent }
+        Header { received, is_urgent, is_far: !is_urgent }
     }
 
     #[test]
     fn a_header_is_read_back_and_a_short_one_is_none() {
         let mut request = FetchRequest::default();
         assert_eq!(Header::of(&request), None);
-        header(7, true).add_to(&mut request);
-        assert_eq!(Header::of(&request), Some(header(7, true)));
+        for header in [header(7, true), header(8, false)] {
+            header.add_to(&mut request);
+            assert_eq!(Header::of(&request), Some(header));
+        }
         request.unknown_tagged_fields.insert(PIPELINING_TAG, vec![0; 8].into());
         assert_eq!(Header::of(&request), None);
     }

@@ -157,7 +157,9 @@ impl Reader<'_, '_> {
             }
         }
         // A client that sends faster than the disk writes waits here, which bounds its memory.
-        let slot = self.window.reserve(frame.len(), self.context.backpressure.connection_bytes_max()).await;
+        let Context { backpressure, far_followers, .. } = self.context.as_ref();
+        let bytes_max = backpressure.connection_bytes_max() + far_followers.connection_bytes();
+        let slot = self.window.reserve(frame.len(), bytes_max).await;
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
         if request.header.key() == ApiKey::Produce {
