@@ -228,7 +228,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         listeners: listeners.clone(),
         dialer: dialer.clone(),
     });
-    tasks.push(tokio::spawn(Arc::clone(&context.departed).follow(metadata.clone())));
+    tasks.push(tokio::spawn(Arc::clone(&context.departed).follow(metadata.clone(), dialer.clone())));
     tasks.push(tokio::spawn(crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions))));
     tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);

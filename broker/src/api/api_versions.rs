@@ -17,6 +17,7 @@ const GROUP_VERSION: &str = "group.version";
 
 pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
     context.connection.client.set_software(&request.client_software_name, &request.client_software_version);
+    context.departed.subscribe(&request.client_software_name, &context.connection.knows_silent);
     let offered = super::served().filter(|api| super::telemetry::is_offered(context, &request, api.key));
     let keys = offered.map(|api| {
         ApiVersion::default()

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::LocalEndpoint;
+use super::departed::KnownSilences;
 use super::early_batches::EarlyBatches;
 use super::fetch_backlog::Backlog;
 use super::fetch_pipeline::FetchPipeline;
@@ -25,6 +26,7 @@ pub struct Connection {
     identity: Mutex<Arc<Identity>>,
     pub(super) throttle: Mutex<Throttle>,
     pub(super) client: Arc<Client>,
+    pub(super) knows_silent: KnownSilences,
     pub(super) order: RequestOrder,
     pub(super) early_batches: Mutex<EarlyBatches>,
     pub(super) fetch_sessions: FetchSessions,
@@ -47,6 +49,7 @@ impl Connection {
             identity: Mutex::default(),
             throttle: Mutex::default(),
             client: Arc::default(),
+            knows_silent: KnownSilences::default(),
             order: RequestOrder::default(),
             early_batches: Mutex::default(),
             fetch_sessions: FetchSessions::default(),

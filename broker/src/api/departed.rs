@@ -4,29 +4,52 @@
 //! librdkafka drops a broker that Metadata omits, but keeps it cached as a group's coordinator.
 //! `send_offsets_to_transaction` then waits for it for ever (librdkafka#5511). For a broker that is listed
 //! and unreachable, it finds the new coordinator.
+//!
+//! One that has left without closing its connections is *silent*. It is listed with port 0, because a changed
+//! address makes librdkafka give up the requests that it has in flight there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use loggos_client::connection::Connection;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::messages::MetadataRequest;
 use parking_lot::Mutex;
 
+use crate::dialer::Dialer;
 use crate::metadata::{BrokerView, Metadata, View};
 
 /// How long a broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused cache
 /// entry expires.
 const LISTED_FOR: Duration = Duration::from_secs(15 * 60);
+/// A departed broker that neither responds nor refuses a connection within this time is silent.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The brokers of earlier views.
 #[derive(Default)]
-pub struct DepartedBrokers(Mutex<BTreeMap<BrokerId, Known>>);
+pub struct DepartedBrokers {
+    known: Mutex<BTreeMap<BrokerId, Known>>,
+    /// How often one has gone silent.
+    silences: AtomicU64,
+}
+
+/// How many of those silences a connection's client can know of.
+pub(super) struct KnownSilences(AtomicU64);
+
+impl Default for KnownSilences {
+    /// For a client that is told of none.
+    fn default() -> Self {
+        Self(AtomicU64::new(u64::MAX))
+    }
+}
 
 struct Known {
     broker: BrokerView,
     /// When it left; `None` while it is live.
     left: Option<Instant>,
+    is_silent: bool,
 }
 
 impl Known {
@@ -35,49 +58,87 @@ impl Known {
     }
 }
 
-/// Whether a request is from librdkafka or one of its bindings. Its admin calls name no topics, and get only
-/// the live brokers.
+/// Whether a client is librdkafka or one of its bindings.
+fn is_librdkafka(software: &str) -> bool {
+    ["rdkafka", "confluent-kafka", "karafka", "waterdrop"].iter().any(|name| software.contains(name))
+}
+
+/// Whether a request is from librdkafka. Its admin calls name no topics, and get only the live brokers.
 pub(super) fn are_listed_for(software: &str, request: &MetadataRequest) -> bool {
-    let is_librdkafka =
-        ["rdkafka", "confluent-kafka", "karafka", "waterdrop"].iter().any(|name| software.contains(name));
-    is_librdkafka && request.topics.as_ref().is_some_and(|topics| !topics.is_empty())
+    is_librdkafka(software) && request.topics.as_ref().is_some_and(|topics| !topics.is_empty())
 }
 
 impl DepartedBrokers {
     /// Follows the views until the task is ended.
-    pub async fn follow(self: Arc<Self>, metadata: Metadata) {
+    pub async fn follow(self: Arc<Self>, metadata: Metadata, dialer: Dialer) {
         let mut views = metadata.changes();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            self.update(&view, Instant::now());
+            for (id, broker) in self.update(&view, Instant::now()) {
+                tokio::spawn(Arc::clone(&self).probe(id, broker, dialer.clone()));
+            }
             if views.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    fn update(&self, view: &View, now: Instant) {
-        let mut known = self.0.lock();
+    /// Returns the brokers that have just left.
+    fn update(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView)> {
+        let (mut known, mut left) = (self.known.lock(), Vec::new());
         known.retain(|_, one| !one.is_expired(now));
-        for (_, one) in known.iter_mut().filter(|(id, _)| !view.brokers.contains_key(id)) {
-            one.left.get_or_insert(now);
+        for (id, one) in
+            known.iter_mut().filter(|(id, one)| one.left.is_none() && !view.brokers.contains_key(id))
+        {
+            one.left = Some(now);
+            left.push((*id, one.broker.clone()));
         }
         for (id, broker) in &view.brokers {
             if known.get(id).is_none_or(|one| one.left.is_some() || one.broker != *broker) {
-                known.insert(*id, Known { broker: broker.clone(), left: None });
+                known.insert(*id, Known { broker: broker.clone(), left: None, is_silent: false });
             }
+        }
+        left
+    }
+
+    async fn probe(self: Arc<Self>, id: BrokerId, broker: BrokerView, dialer: Dialer) {
+        let (client_id, security) = (dialer.client_id(), dialer.security());
+        let later = tokio::time::Instant::now() + 2 * PROBE_TIMEOUT;
+        let opening = Connection::open_with_security(&broker.replication, &client_id, &security, later);
+        if tokio::time::timeout(PROBE_TIMEOUT, opening).await.is_err()
+            && let Some(one) = self.known.lock().get_mut(&id).filter(|one| one.left.is_some())
+        {
+            tracing::info!(broker = %id, "a broker has left and does not respond; clients are made to refresh their metadata");
+            one.is_silent = true;
+            self.silences.fetch_add(1, Ordering::AcqRel);
         }
     }
 
-    /// The recent brokers that `view` lacks, except those whose address a live broker has taken.
-    pub(super) fn missing_from(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView)> {
+    /// Has a client told of later silences, if it is one that by default retries until its records time out.
+    pub(super) fn subscribe(&self, software: &str, known: &KnownSilences) {
+        if is_librdkafka(software) || software == "apache-kafka-java" {
+            known.0.store(self.silences.load(Ordering::Acquire), Ordering::Release);
+        }
+    }
+
+    /// Whether a broker is silent that was not when this was last called for the connection.
+    pub(super) fn take_news(&self, known: &KnownSilences) -> bool {
+        let silences = self.silences.load(Ordering::Acquire);
+        known.0.load(Ordering::Acquire) < silences
+            && known.0.fetch_max(silences, Ordering::AcqRel) < silences
+            && self.known.lock().values().any(|one| one.is_silent)
+    }
+
+    /// The recent brokers that `view` lacks, except those whose address a live broker has taken, each with
+    /// whether it is silent.
+    pub(super) fn missing_from(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView, bool)> {
         let is_replaced = |old: &BrokerView| {
             view.brokers.values().any(|live| (&live.host, live.port) == (&old.host, old.port))
         };
-        let known = self.0.lock();
+        let known = self.known.lock();
         let missing = known.iter().filter(|(id, one)| {
             !view.brokers.contains_key(id) && !one.is_expired(now) && !is_replaced(&one.broker)
         });
-        missing.map(|(id, one)| (*id, one.broker.clone())).collect()
+        missing.map(|(id, one)| (*id, one.broker.clone(), one.is_silent)).collect()
     }
 }

@@ -23,7 +23,7 @@ use super::fetch_session::{CachedPartition, FetchPartition, FetchSessions, Parti
 use super::guard::{Check, Verdict};
 use super::{
     Call, Context, EarlyExit, Outcome, Progress, READ_COMMITTED, RequestContext, fetch_pipeline,
-    leader_hints, names, throttling,
+    leader_hints, names, stale_clients, throttling,
 };
 use crate::log::LogSlice;
 use crate::offsets_topic;
@@ -169,6 +169,7 @@ async fn handle(
     if let Err(outcome) = verify_slices(context, &session, &limits, &connection.backlog, &mut results).await {
         return outcome;
     }
+    stale_clients::fail_one_partition(context, &mut session, &mut results);
     if has_quota || pipelined.is_some() {
         let bytes = keep_whole_batches(&session, &mut results);
         throttle.charge(QuotaType::Fetch, bytes as f64);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use loggos_protocol::acl::Operation::{ClusterAction, Read};
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{Offset, TopicId, TopicName};
+use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
 use tokio::time::Instant;
@@ -193,17 +193,11 @@ fn read_due(
     must_respond
 }
 
-fn read(
-    context: &Context,
-    CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
-    (left, at_least_one): (usize, bool),
-    limits: &Limits,
-) -> FetchResult {
+pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> FetchResult {
     let none = Offset::new(-1);
-    let mut transactions = Transactions { last_stable_offset: none, aborted: None };
-    let mut result = FetchedPartition {
-        partition: requested.partition,
-        error: ErrorCode::NONE,
+    let result = FetchedPartition {
+        partition,
+        error,
         high_watermark: none,
         log_start: none,
         diverging: None,
@@ -211,6 +205,16 @@ fn read(
         preferred: None,
         records: None,
     };
+    (result, Transactions { last_stable_offset: none, aborted: None })
+}
+
+fn read(
+    context: &Context,
+    CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
+    (left, at_least_one): (usize, bool),
+    limits: &Limits,
+) -> FetchResult {
+    let (mut result, mut transactions) = without_records(requested.partition, ErrorCode::NONE);
     if !may_read(context, requested, partition.as_deref(), limits) {
         result.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
         return (result, transactions);

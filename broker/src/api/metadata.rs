@@ -90,6 +90,8 @@ fn deny_topic(
 }
 
 pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
+    // This response tells the client.
+    context.departed.take_news(&context.connection.knows_silent);
     let mut view = context.metadata.view();
     let mut topics = Vec::new();
     // Version 0 has no null list, so an empty one means all topics.
@@ -147,7 +149,9 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
     }
     if departed::are_listed_for(&context.connection.client.software().0, &request) {
         let departed = context.departed.missing_from(&view, Instant::now());
-        brokers.extend(departed.iter().filter_map(|(id, broker)| listed(*id, broker)));
+        brokers.extend(departed.iter().filter_map(|(id, broker, is_silent)| {
+            listed(*id, broker).map(|listed| if *is_silent { listed.with_port(0) } else { listed })
+        }));
     }
     MetadataResponse::default()
         .with_brokers(brokers)

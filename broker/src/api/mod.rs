@@ -72,6 +72,7 @@ mod produce_transaction;
 mod record_errors;
 mod replicas;
 mod request_order;
+mod stale_clients;
 mod sync_group;
 mod table;
 mod telemetry;
@@ -97,6 +98,7 @@ pub use context::Context;
 use context::RequestContext;
 pub use departed::DepartedBrokers;
 pub use fetch_pipeline::FarFollowers;
+pub use stale_clients::must_reconnect;
 use table::Handled;
 
 table::api_keys! {

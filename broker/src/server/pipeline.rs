@@ -15,6 +15,7 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use super::gate::{Gate, Verdict};
@@ -30,6 +31,8 @@ use crate::rejection_log::{Kind, Reason};
 const JOINED_BYTES: usize = 16 << 10;
 /// How long a rejected client has to close first. kafka-python drops a response that comes with the close.
 const LINGER: Duration = Duration::from_millis(500);
+/// How long a client has to read its last responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct InFlight {
     progress: Progress,
@@ -68,12 +71,25 @@ pub(super) async fn run(
         reason = reader.read(stream) => {
             connection.hang_up();
             window.close();
-            reason.and(writing.await)?;
+            let written = writing.await;
+            if matches!(reason, Err(End::Quiet(_))) {
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain(stream.tcp())).await;
+            }
+            reason.and(written)?;
             let _ = tokio::time::timeout(LINGER, Received::default().fill(stream, 0)).await;
             Ok(())
         }
         reason = &mut writing => reason,
     }
+}
+
+/// Ends the responses, and discards requests until the client closes too. Unread ones would turn the close into
+/// a reset, which can destroy responses that the client has yet to read.
+async fn drain(tcp: &TcpStream) -> io::Result<()> {
+    socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Write)?;
+    let mut discarded = vec![0; JOINED_BYTES];
+    while tcp.async_io(Interest::READABLE, || tcp.try_read(&mut discarded)).await? > 0 {}
+    Ok(())
 }
 
 /// The reading half. Its steps return whether the connection stays open.
@@ -155,6 +171,9 @@ impl Reader<'_, '_> {
                 Ok(verdict) => return Ok(self.follow(verdict).await),
                 Err(error) => return self.reject(&frame, &error).await,
             }
+        }
+        if api::must_reconnect(self.context, self.connection, &request) {
+            return Err(End::Quiet("another broker is silent, so the client needs new metadata".to_owned()));
         }
         // A client that sends faster than the disk writes waits here, which bounds its memory.
         let Context { backpressure, far_followers, .. } = self.context.as_ref();

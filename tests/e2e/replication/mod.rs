@@ -14,6 +14,7 @@ mod rolling_restart;
 mod safe_defaults;
 mod secured_faults;
 mod sick_disks;
+mod silent_broker;
 mod stale_fetch;
 mod topic_deletion;
 mod without_a_quorum;

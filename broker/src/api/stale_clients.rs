@@ -1,0 +1,37 @@
+//! Makes clients refresh their metadata when a broker has gone silent (docs/decisions/0044).
+//!
+//! A paused or unplugged broker closes no connection, and Kafka's clients look for new leaders only after an
+//! error. So each of their connections to this broker gets one harmless error, at its next Produce or Fetch.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::kafka::messages::ProduceRequest;
+use loggos_protocol::kafka::{ApiKey, ErrorCode, Request};
+
+use super::fetch_read::{FetchResult, without_records};
+use super::fetch_session::{PartitionKey, Session};
+use super::{Connection, Context, RequestContext};
+
+/// Whether the connection is to be closed instead of beginning `request`.
+///
+/// An error for one batch would let later ones overtake it. After a close, the producer sends all that has no
+/// response again, in order, and none of that was appended.
+pub fn must_reconnect(context: &Context, connection: &Connection, request: &Request) -> bool {
+    request.header.key() == ApiKey::Produce
+        && context.departed.take_news(&connection.knows_silent)
+        && request.decode::<ProduceRequest>().is_ok_and(|produce| produce.acks != 0)
+}
+
+/// Fails one partition of a consumer's response with an error that it retries.
+pub(super) fn fail_one_partition(
+    context: &RequestContext,
+    session: &mut Session,
+    results: &mut BTreeMap<PartitionKey, FetchResult>,
+) {
+    if let Some(key @ (.., partition)) = session.partitions.keys().next()
+        && context.departed.take_news(&context.connection.knows_silent)
+    {
+        results.insert(key.clone(), without_records(*partition, ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        session.due.insert(key.clone());
+    }
+}

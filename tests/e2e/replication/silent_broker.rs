@@ -1,0 +1,84 @@
+//! A paused broker closes no connection, so the others make Kafka's clients look for the new leaders.
+
+use std::time::Duration;
+
+use loggos_harness::cluster::Cluster;
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::{Server, eventually};
+use loggos_protocol::kafka::messages::*;
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{Offset, TopicPartitionList};
+
+use crate::support::requests::{create_on, end, write, written};
+
+/// The topics that the surviving broker and the paused one lead.
+const TOPICS: [&str; 2] = ["stays", "moves"];
+
+fn client(server: &Server, software: &str) -> Client {
+    let mut client = Client::connect(server);
+    let request = ApiVersionsRequest::default()
+        .with_client_software_name(text(software))
+        .with_client_software_version(text("1"));
+    assert_eq!(client.call(3, &request).error_code, 0);
+    client
+}
+
+fn port_of_11(client: &mut Client) -> Option<i32> {
+    let topic = metadata_request::MetadataRequestTopic::default().with_name(Some(name("stays")));
+    let response = client.call(9, &MetadataRequest::default().with_topics(Some(vec![topic])));
+    response.brokers.iter().find(|broker| broker.node_id.0 == 11).map(|broker| broker.port)
+}
+
+#[test]
+fn librdkafka_moves_to_the_new_leader_without_its_own_timeouts() {
+    let cluster = Cluster::combined(&["--set", "auto.leader.rebalance.enable=false"]);
+    let (sleeper, survivor) = (&cluster.brokers[0], &cluster.brokers[1]);
+    create_on(survivor, "stays", &[12], "1");
+    create_on(survivor, "moves", &[11, 12], "1");
+    eventually("both are in sync", || cluster.in_sync("moves") == Some(2));
+    let mut config = ClientConfig::new();
+    // No timeout or periodic refresh of the client's own may end the wait.
+    config.set("bootstrap.servers", cluster.bootstrap()).set("socket.timeout.ms", "300000");
+    let producer: BaseProducer = config.create().expect("a producer");
+    let consumer: BaseConsumer = config.set("group.id", "unused").create().expect("a consumer");
+    let mut assignment = TopicPartitionList::new();
+    for topic in TOPICS {
+        assignment.add_partition_offset(topic, 0, Offset::Beginning).expect("an offset");
+    }
+    consumer.assign(&assignment).expect("assigned");
+    let send = |topic| producer.send(BaseRecord::<(), _>::to(topic).payload("v")).expect("queued");
+    let (mut sent, mut consumed) = (0, 0);
+    let mut settle = |total| {
+        eventually("all is acknowledged and consumed", || {
+            producer.poll(Duration::ZERO);
+            consumed += std::iter::from_fn(|| consumer.poll(Duration::ZERO)).flatten().count();
+            producer.in_flight_count() == 0 && consumed >= total
+        });
+    };
+    TOPICS.into_iter().for_each(send);
+    settle(2);
+
+    let [mut java, mut refreshed, mut other] =
+        ["apache-kafka-java", "librdkafka", "kafka-python"].map(|software| client(survivor, software));
+    sleeper.pause();
+    send("moves");
+    eventually("the paused broker is silent", || port_of_11(&mut refreshed) == Some(0));
+    eventually("the record in flight reaches the new leader", || {
+        send("stays");
+        sent += 1;
+        end(survivor, "moves") >= 2
+    });
+    settle(3 + sent);
+    assert_eq!(end(survivor, "stays"), 1 + sent as i64, "the close neither loses nor repeats a record");
+
+    assert!(java.try_call(9, &write("stays", -1)).is_err(), "its connection is closed");
+    assert_eq!(end(survivor, "stays"), 1 + sent as i64, "without an append");
+    written(&mut client(survivor, "apache-kafka-java"), "stays", -1);
+    written(&mut other, "stays", -1);
+    port_of_11(&mut refreshed);
+    written(&mut refreshed, "stays", -1);
+    sleeper.resume();
+    eventually("it has its port again", || port_of_11(&mut refreshed).is_some_and(|port| port > 0));
+}
