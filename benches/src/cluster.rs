@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,17 @@ impl Cluster {
 
     /// Starts one of `size` servers.
     pub fn of_size(size: usize, kind: &Kind, peers: &Path, settings: &[(&str, &str)]) -> io::Result<Self> {
+        Self::with_flags(size, kind, peers, settings, |_| Ok(Vec::new()))
+    }
+
+    /// The same, with more flags for the server of Loggos that listens at an address.
+    pub fn with_flags(
+        size: usize,
+        kind: &Kind,
+        peers: &Path,
+        settings: &[(&str, &str)],
+        flags: impl Fn(SocketAddr) -> io::Result<Vec<String>>,
+    ) -> io::Result<Self> {
         let dir = TempDir::with_prefix("loggos-bench-")?;
         let settings = kind.settings(settings);
         let peer_ports: Vec<u16> = (0..size).map(|_| free_port()).collect();
@@ -91,6 +103,7 @@ impl Cluster {
                     ANY_PORT,
                 ]);
                 command.args(["--peer-listen", peer_address, "--servers", &peer_addresses.join(",")]);
+                command.args(flags(address)?);
                 command
             };
             cluster.servers.push(Daemon::new(command, address, &own));

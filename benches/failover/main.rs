@@ -4,6 +4,10 @@
 //! own, over all partitions and runs.
 //!
 //! `cargo bench -p loggos-benches --bench failover -- --runs 30 --events killed,paused,stopped loggos kafka`
+//!
+//! `--client librdkafka` or `--client java`, with `--partitions 100`, measures those on their defaults.
+
+mod producers;
 
 use std::io;
 use std::path::PathBuf;
@@ -12,19 +16,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
-use futures::stream::{FuturesUnordered, StreamExt};
 use loggos_benches::broker::Kind;
 use loggos_benches::cluster::{Cluster, SERVERS};
 use loggos_benches::load::{self, Latencies, Shape, TIMEOUT, latencies};
 use loggos_benches::table::markdown;
-use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
-use loggos_protocol::ids::{PartitionId, TopicName};
+
+use producers::{Client, Load, RECORD_BYTES};
 
 /// The quiet time before and after each event.
 const CALM: Duration = Duration::from_secs(2);
 const TOPIC: &str = "gaps";
 
-#[derive(Clone, Parser)]
+#[derive(Parser)]
 struct Options {
     /// Which clusters
     #[arg(value_enum, default_value = "loggos")]
@@ -42,7 +45,13 @@ struct Options {
     /// Records a second, over all partitions
     #[arg(long, default_value_t = 4_000)]
     rate: u64,
-    /// The producer's first pause before a retry, in ms; Kafka's clients default to 100
+    /// The producer
+    #[arg(long, value_enum, default_value = "loggos")]
+    client: Client,
+    /// A setting of librdkafka or Java, as name=value
+    #[arg(long = "set")]
+    settings: Vec<String>,
+    /// Our producer's first pause before a retry, in ms; Kafka's clients default to 100
     #[arg(long, default_value_t = 10)]
     retry_backoff_ms: u64,
     /// A directory that keeps the servers' logs (LOGGOS_BENCH_LOG sets their level)
@@ -69,15 +78,21 @@ struct Known {
     waited_from: Option<Instant>,
     /// When the longest gap ended.
     over: Option<Instant>,
+    /// How many records are acknowledged, and how many there are up to the last of those. A producer that is not
+    /// idempotent can leave some with the old leader.
+    acknowledged: u64,
+    reached: u64,
 }
 
 type Partitions = Arc<Mutex<Vec<Known>>>;
 
 /// Notes an acknowledgement.
-fn acknowledged(partitions: &Partitions, partition: usize, sent: Instant) {
+fn acknowledged(partitions: &Partitions, number: u64, sent: Instant) {
     let now = Instant::now();
     let mut partitions = partitions.lock().expect("no panic holds it");
-    let known = &mut partitions[partition];
+    let count = partitions.len() as u64;
+    let known = &mut partitions[(number % count) as usize];
+    (known.acknowledged, known.reached) = (known.acknowledged + 1, known.reached.max(number / count + 1));
     if now - sent > known.wait {
         (known.wait, known.waited_from) = (now - sent, Some(sent));
     }
@@ -86,52 +101,6 @@ fn acknowledged(partitions: &Partitions, partition: usize, sent: Instant) {
         (known.gap, known.over) = (gap, Some(now));
     }
     known.last = Some(now);
-}
-
-/// Produces until stopped. It uses our own client, because librdkafka sends one request per partition, five
-/// at a time, and so falls behind on a thousand replicated partitions even without a failure.
-fn produce(
-    bootstrap: &str,
-    options: &Options,
-    partitions: &Partitions,
-    stop: &AtomicBool,
-) -> Result<(), String> {
-    let (count, rate) = (options.partitions, options.rate);
-    let cluster = ClusterConfig {
-        retry_backoff: Duration::from_millis(options.retry_backoff_ms),
-        retry_backoff_max: Duration::from_millis(5 * options.retry_backoff_ms),
-        ..ClusterConfig::new(bootstrap)
-    };
-    let topic = TopicName::new(TOPIC);
-    let record = Message { value: Some(vec![7; 200].into()), ..Message::default() };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async {
-        let producer = Producer::new(ProducerConfig { cluster, ..ProducerConfig::default() });
-        let (began, mut sent) = (Instant::now(), 0_u64);
-        let mut deliveries = FuturesUnordered::new();
-        while !stop.load(Ordering::Acquire) {
-            let due = began.elapsed().as_millis() as u64 * rate / 1_000;
-            while sent < due {
-                let (partition, at) = ((sent % count as u64) as i32, Instant::now());
-                let delivery = producer.queue(&topic, Some(PartitionId::new(partition)), &record).await;
-                let delivery = delivery.map_err(|error| error.to_string())?;
-                deliveries.push(async move { (partition as usize, at, delivery.await) });
-                sent += 1;
-            }
-            let pause = tokio::time::sleep(Duration::from_millis(1));
-            let mut pause = std::pin::pin!(pause);
-            loop {
-                tokio::select! {
-                    () = &mut pause => break,
-                    Some((partition, at, outcome)) = deliveries.next() => {
-                        outcome.map_err(|error| error.to_string())?;
-                        acknowledged(partitions, partition, at);
-                    }
-                }
-            }
-        }
-        Ok(())
-    })
 }
 
 /// Gaps and waits of many events.
@@ -178,7 +147,7 @@ impl Run<'_> {
         self.cluster.wait(observer, TOPIC, "whole again", |topic_state| {
             topic_state.is_healthy() && topic_state.led.len() == SERVERS
         })?;
-        std::thread::sleep(CALM);
+        self.await_acknowledgements(Instant::now() + CALM, "before the event")?;
         let leaders = self.cluster.topic_state(observer, TOPIC)?.leaders;
         for known in self.lock().iter_mut() {
             (known.gap, known.wait) = (Duration::ZERO, Duration::ZERO);
@@ -192,14 +161,7 @@ impl Run<'_> {
             }
             _ => {}
         }
-        let calm_again =
-            || self.lock().iter().all(|known| known.last.is_some_and(|last| last > began + CALM));
-        while !calm_again() {
-            if began.elapsed() > TIMEOUT {
-                return Err(io::Error::other(format!("{event}: not every partition is acknowledged again")));
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        self.await_acknowledgements(began + CALM, event)?;
         let known = self.lock().clone();
         self.seen.note(&known, &leaders, id);
         report_event(event, id, (at, began), &known, &leaders);
@@ -215,6 +177,19 @@ impl Run<'_> {
                 self.cluster.restart(victim)?;
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Waits until every partition has had an acknowledgement after `time`, and misses no earlier record.
+    fn await_acknowledgements(&self, time: Instant, what: &str) -> io::Result<()> {
+        let is_calm =
+            |known: &Known| known.last.is_some_and(|last| last > time) && known.acknowledged == known.reached;
+        while !self.lock().iter().all(is_calm) {
+            if time.elapsed() > TIMEOUT {
+                return Err(io::Error::other(format!("{what}: not every partition is acknowledged")));
+            }
+            std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
     }
@@ -263,15 +238,28 @@ fn measure(kind: &Kind, options: &Options, rows: &mut Rows) -> Result<(), String
     let settings =
         [("leader.imbalance.check.interval.seconds", "1"), ("auto.leader.rebalance.enable", "true")];
     let mut cluster = Cluster::start(kind, &options.peers, &settings).map_err(|error| error.to_string())?;
-    let shape =
-        Shape { topic: TOPIC.to_owned(), partitions: options.partitions, record_bytes: 200, linger_ms: 1 };
+    let shape = Shape {
+        topic: TOPIC.to_owned(),
+        partitions: options.partitions,
+        record_bytes: RECORD_BYTES,
+        linger_ms: 1,
+    };
     load::create_replicated(&cluster.bootstrap(), &shape, SERVERS as i32)?;
     let partitions: Partitions = Arc::new(Mutex::new(vec![Known::default(); options.partitions as usize]));
     let stop = Arc::new(AtomicBool::new(false));
     let producing = {
-        let (bootstrap, partitions, stop) = (cluster.bootstrap(), Arc::clone(&partitions), Arc::clone(&stop));
-        let options = options.clone();
-        std::thread::spawn(move || produce(&bootstrap, &options, &partitions, &stop))
+        let load = Load {
+            bootstrap: cluster.bootstrap(),
+            topic: TOPIC,
+            partitions: options.partitions as u64,
+            rate: options.rate,
+            retry_backoff: Duration::from_millis(options.retry_backoff_ms),
+            settings: options.settings.clone(),
+            peers: options.peers.clone(),
+        };
+        let (client, partitions, stop) = (options.client, Arc::clone(&partitions), Arc::clone(&stop));
+        let report = Box::new(move |number, sent| acknowledged(&partitions, number, sent));
+        std::thread::spawn(move || load.run(client, report, &stop))
     };
     let mut outcome = Ok(());
     for event in &options.events {
@@ -313,7 +301,8 @@ fn main() {
         }
     }
     println!(
-        "{} partitions, {} records/s; p50 / p99 / max, ms\n\n{}",
+        "{:?}, {} partitions, {} records/s; p50 / p99 / max, ms\n\n{}",
+        options.client,
         options.partitions,
         options.rate,
         markdown(
