@@ -12,7 +12,7 @@
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | copies of truncated records |
 //! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
-//! | `reader` | reads, which return slices of files |
+//! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
 //! | `times` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
@@ -28,6 +28,7 @@
 mod aside;
 mod break_even;
 mod checkpoint;
+mod checksums;
 mod commit;
 mod compaction;
 mod dir;

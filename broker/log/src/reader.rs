@@ -10,11 +10,12 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use loggos_protocol::batch::{self, BatchHeader};
+use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::fetch_response::Records;
-use loggos_storage::disk::{self, DiskFile};
+use loggos_storage::disk::DiskFile;
 
+use crate::checksums::{Checked, Checksums};
 use crate::segment::Segment;
 use crate::segment::{BatchPosition, EmptyPairs, is_corruption};
 use crate::{Log, LogError};
@@ -226,17 +227,6 @@ impl LogSlice {
         (in_segment == 0 || !next.is_checked()).then(|| ReadAhead(Self { len: bytes, ..next }))
     }
 
-    /// Reads the bytes, with zeros for what the disk can't read, which then fails its checksum.
-    fn read_lossy(&self) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; self.len];
-        let unreadable = disk::read_lossy(self.file.as_ref(), &mut bytes, self.position)?;
-        if let Some(first) = unreadable.first() {
-            let position = self.position + first.start as u64;
-            tracing::error!(path = %self.path().display(), position, "disk read error in a segment; treating the range as corrupt");
-        }
-        Ok(bytes)
-    }
-
     /// Marks these bytes to be checked before they are sent again, because the disk couldn't read them.
     pub fn invalidate(&self) {
         self.segment.unchecked.lock().invalidate(self.position, self.position + self.len as u64);
@@ -256,20 +246,23 @@ impl LogSlice {
     /// Checks as [`LogSlice::check`] does, and returns the offset after the last intact batch.
     pub(super) fn verify(&mut self) -> Result<Offset, LogError> {
         let log = self.log.upgrade().ok_or(LogError::Closed)?;
-        let bytes = self.read_lossy().map_err(|error| LogError::io("read", self.path(), error));
-        let bytes = bytes.inspect_err(|error| log.report(error))?;
         let epochs = log.writer.lock().epochs.clone();
-        let (mut intact, mut next, mut is_corrupt) = (0, self.base, false);
+        let range = self.position..self.position + self.len as u64;
+        let mut checksums = Checksums::new(self.file.as_ref(), self.segment.path(), range);
+        let (mut intact, mut next) = (0, self.base);
         let mut empty_pairs = EmptyPairs::default();
-        for view in batch::scan(&bytes) {
-            let view = view.ok().filter(|view| view.check_crc().is_ok() && epochs.admits(&view.header));
-            let Some(view) = view.filter(|view| self.segment.follows(next, view.header.base_offset)) else {
-                is_corrupt = true;
-                break;
-            };
-            empty_pairs.note(&BatchPosition { position: self.position + intact as u64, header: view.header });
-            (intact, next) = (intact + view.bytes.len(), view.header.next_offset());
-        }
+        let is_corrupt = loop {
+            let checked = checksums.next_batch().map_err(|error| LogError::io("read", self.path(), error));
+            match checked.inspect_err(|error| log.report(error))? {
+                Checked::Intact(header)
+                    if epochs.admits(&header) && self.segment.follows(next, header.base_offset) =>
+                {
+                    empty_pairs.note(&BatchPosition { position: self.position + intact as u64, header });
+                    (intact, next) = (intact + header.total_len(), header.next_offset());
+                }
+                checked => break checked != Checked::End,
+            }
+        };
         let end = self.position + intact as u64;
         self.segment.empty_pairs.lock().merge(empty_pairs, end);
         self.segment.unchecked.lock().note(self.position, end);

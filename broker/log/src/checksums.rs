@@ -1,0 +1,127 @@
+//! Compares the batches in a range of a file with their checksums, in steps that fit the CPU's cache.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use loggos_protocol::batch::{BatchHeader, CRC_START, HEADER_LEN};
+use loggos_protocol::error::BatchError;
+use loggos_storage::disk::{self, DiskFile};
+
+const STEP_BYTES: usize = 256 << 10;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Checked {
+    Intact(BatchHeader),
+    Corrupt,
+    /// The range has no further whole batch.
+    End,
+}
+
+pub(super) struct Checksums<'a> {
+    file: &'a dyn DiskFile,
+    path: &'a Path,
+    left: Range<u64>,
+    buffer: Vec<u8>,
+    buffered: Range<u64>,
+}
+
+impl<'a> Checksums<'a> {
+    /// `range` starts with a batch.
+    pub(super) fn new(file: &'a dyn DiskFile, path: &'a Path, range: Range<u64>) -> Self {
+        let buffer = vec![0; STEP_BYTES.min((range.end - range.start) as usize)];
+        Self { file, path, buffered: range.start..range.start, left: range, buffer }
+    }
+
+    pub(super) fn next_batch(&mut self) -> io::Result<Checked> {
+        let start = self.left.start;
+        let header = match BatchHeader::decode(self.bytes_from(start, HEADER_LEN)?) {
+            Ok(header) => header,
+            Err(BatchError::Cut { .. }) => return Ok(Checked::End),
+            Err(_) => return Ok(Checked::Corrupt),
+        };
+        let (mut at, end) = (start + CRC_START as u64, start + header.total_len() as u64);
+        if end > self.left.end {
+            return Ok(Checked::End);
+        }
+        let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+        while at < end {
+            let bytes = self.bytes_from(at, 1)?;
+            let bytes = &bytes[..bytes.len().min((end - at) as usize)];
+            crc.update(bytes);
+            at += bytes.len() as u64;
+        }
+        self.left.start = end;
+        Ok(if crc.finalize() as u32 == header.crc { Checked::Intact(header) } else { Checked::Corrupt })
+    }
+
+    /// At least `len` bytes, unless the range ends first. What the disk can't read is zeros, which then fail
+    /// their checksum.
+    fn bytes_from(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
+        if self.buffered.end < self.left.end.min(position + len as u64) {
+            let len = self.buffer.len().min((self.left.end - position) as usize);
+            if let Some(first) = disk::read_lossy(self.file, &mut self.buffer[..len], position)?.first() {
+                let position = position + first.start as u64;
+                tracing::error!(path = %self.path.display(), position, "disk read error in a segment; treating the range as corrupt");
+            }
+            self.buffered = position..position + len as u64;
+        }
+        let Range { start, end } = self.buffered;
+        Ok(&self.buffer[(position - start) as usize..(end - start) as usize])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::IoSlice;
+
+    use loggos_protocol::batch::{self, BatchBuilder, BatchOptions, RecordView};
+    use loggos_protocol::ids::Timestamp;
+    use loggos_storage::disk::{Disk, FsDisk, OpenMode};
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn it_agrees_with_a_scan_in_memory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("segment");
+        let file = FsDisk.open(&path, OpenMode { create: true, ..OpenMode::default() }).expect("opens");
+        for seed in 0..60 {
+            let (mut rng, mut bytes) = (SmallRng::seed_from_u64(seed), Vec::new());
+            for _ in 0..4 {
+                // Headers and payloads cross the ends of steps.
+                let len = rng.random_range(0..3) * (STEP_BYTES - 150) + rng.random_range(0..100);
+                let (mut builder, value) = (BatchBuilder::new(BatchOptions::default()), vec![7; len]);
+                builder.push(&RecordView {
+                    key: None,
+                    value: Some(&value),
+                    headers: &[],
+                    timestamp: Timestamp::NONE,
+                });
+                bytes.extend_from_slice(&builder.build().to_bytes());
+            }
+            let at = rng.random_range(0..bytes.len());
+            match seed % 3 {
+                0 => bytes[at] ^= 1,
+                1 => bytes.truncate(at),
+                _ => {}
+            }
+            file.write_all_at(&[IoSlice::new(&bytes)], 9).expect("written");
+            let mut checksums = Checksums::new(file.as_ref(), &path, 9..9 + bytes.len() as u64);
+            let mut scan = batch::scan(&bytes);
+            loop {
+                let expected = match scan.next() {
+                    Some(Ok(view)) if view.check_crc().is_ok() => Checked::Intact(view.header),
+                    Some(_) => Checked::Corrupt,
+                    None => Checked::End,
+                };
+                assert_eq!(checksums.next_batch().expect("read"), expected, "seed {seed}");
+                if !matches!(expected, Checked::Intact(_)) {
+                    break;
+                }
+            }
+        }
+    }
+}
