@@ -204,8 +204,8 @@ fn corruption_before_the_end_is_reported_and_what_follows_is_replayed() {
     assert_eq!((found, corruptions), (vec![0], 1));
 }
 
-/// Entries 0 to 3 were written one at a time, 4 to 6 in flight together, then `later` more. The group of entry 4
-/// is lost.
+/// Entries 0 to 3 were written one at a time, 4 to 6 in flight together, then `later` more. The group of
+/// entry 4 is lost.
 fn disk_without_an_overtaken_group(later: u64) -> SimDisk {
     let disk = SimDisk::new(1, Faults::default());
     let journal = open(&disk, true, None).0.expect("opens");

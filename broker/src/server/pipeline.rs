@@ -83,8 +83,8 @@ pub(super) async fn run(
     }
 }
 
-/// Ends the responses, and discards requests until the client closes too. Unread ones would turn the close into
-/// a reset, which can destroy responses that the client has yet to read.
+/// Ends the responses, and discards requests until the client closes too. Unread ones would turn the close
+/// into a reset, which can destroy responses that the client has yet to read.
 async fn drain(tcp: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Write)?;
     let mut discarded = vec![0; JOINED_BYTES];

@@ -1,5 +1,6 @@
-//! The bounded queue between a connection's reader and its writer. Both are in one task, which polls the reader
-//! first, so the writer needs no waker: a task that wakes itself is queued again, and wakes a second thread.
+//! The bounded queue between a connection's reader and its writer. Both are in one task, which polls the
+//! reader first, so the writer needs no waker: a task that wakes itself is queued again, and wakes a second
+//! thread.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -39,8 +40,8 @@ impl<T> Window<T> {
         }))
     }
 
-    /// Waits until a request of `bytes` fits into `bytes_max`. A larger one runs alone, except for requests below
-    /// a KiB, such as a waiting fetch.
+    /// Waits until a request of `bytes` fits into `bytes_max`. A larger one runs alone, except for requests
+    /// below a KiB, such as a waiting fetch.
     pub(super) fn reserve(&self, bytes: usize, bytes_max: usize) -> impl Future<Output = Slot> {
         let kib = bytes >> 10;
         poll_fn(move |task| {

@@ -117,7 +117,8 @@ pub(super) struct Scan<'a> {
     /// read.
     pub is_strict: bool,
     suspect: Option<Suspect>,
-    /// The groups after the suspect that may have overtaken it. They count only if it proves to be corruption.
+    /// The groups after the suspect that may have overtaken it. They count only if it proves to be
+    /// corruption.
     overtaking: Vec<Intact>,
     visit: &'a mut dyn FnMut(Replayed),
 }
