@@ -2,8 +2,10 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,39 +18,71 @@ const SAMPLES: usize = 5;
 /// Neither size is a multiple of a page, as a batch's hardly ever is.
 const SMALL_BYTES: usize = 10_000;
 const LARGE_BYTES: usize = 1_000_000;
+/// A faster sync is mostly CPU time, which overlapping doesn't save.
+const OVERLAP_FROM: Duration = Duration::from_micros(500);
 
 /// The fastest durable appends seen so far, of a small and of a large size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendCost {
     small: Option<Duration>,
     large: Option<Duration>,
+    /// The disk's time for each small one, when several files get them at once.
+    overlapped: Option<Duration>,
 }
 
 impl AppendCost {
-    /// Times small appends to a scratch file at `path`: 50 kB in all.
-    pub fn measure_latency(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
-        sample(&mut self.small, ScratchFile::create(disk, path)?, SMALL_BYTES)
+    /// Times 50 kB of small appends to a scratch file at `path`; on a slow disk also to `files` of them at
+    /// once.
+    pub fn measure_latency(&mut self, disk: &dyn Disk, path: &Path, files: usize) -> io::Result<()> {
+        sample(&mut self.small, ScratchFile::create(disk, path)?, SMALL_BYTES)?;
+        if self.small < Some(OVERLAP_FROM) {
+            return Ok(());
+        }
+        let scratch = (0..files).map(|_| ScratchFile::create(disk, path)).collect::<io::Result<Vec<_>>>()?;
+        let began = Instant::now();
+        std::thread::scope(|scope| {
+            let spawn =
+                |file| Builder::new().spawn_scoped(scope, move || sample(&mut None, file, SMALL_BYTES));
+            let threads = scratch.into_iter().map(spawn).collect::<io::Result<Vec<_>>>()?;
+            threads
+                .into_iter()
+                .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })?;
+        keep_fastest(&mut self.overlapped, began.elapsed() / (files * SAMPLES) as u32);
+        Ok(())
     }
 
-    /// The same with large ones: 5 MB in all.
+    /// Times large appends: 5 MB in all.
     pub fn measure_bandwidth(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         sample(&mut self.large, ScratchFile::create(disk, path)?, LARGE_BYTES)
     }
 
-    /// The bandwidth-delay product: writing this many bytes takes as long as one more sync.
+    /// What the disk writes in the time of one sync.
+    pub fn bandwidth_delay_product(&self) -> Option<usize> {
+        self.bytes_in(self.small?)
+    }
+
+    /// Writing this many bytes takes the disk as long as one more sync beside others.
     pub fn break_even_bytes(&self) -> Option<usize> {
+        self.bytes_in(self.small?.min(self.overlapped.unwrap_or(Duration::MAX)))
+    }
+
+    fn bytes_in(&self, time: Duration) -> Option<usize> {
         let transfer = self.large?.saturating_sub(self.small?).max(Duration::from_micros(1));
-        Some(((LARGE_BYTES - SMALL_BYTES) as f64 * self.small?.div_duration_f64(transfer)) as usize)
+        Some(((LARGE_BYTES - SMALL_BYTES) as f64 * time.div_duration_f64(transfer)) as usize)
     }
 }
 
 fn sample(fastest: &mut Option<Duration>, mut file: ScratchFile, len: usize) -> io::Result<()> {
     let bytes = incompressible(len);
     for _ in 0..SAMPLES {
-        let took = file.append(bytes.clone())?;
-        *fastest = Some(fastest.map_or(took, |known| known.min(took)));
+        keep_fastest(fastest, file.append(bytes.clone())?);
     }
     Ok(())
+}
+
+fn keep_fastest(fastest: &mut Option<Duration>, took: Duration) {
+    *fastest = Some(fastest.map_or(took, |known| known.min(took)));
 }
 
 /// A file without a name, so that its space is freed however the process ends.
@@ -131,7 +165,7 @@ mod tests {
     fn a_disk_with_slow_syncs_breaks_even_later() {
         let break_even = |small, large| {
             let [small, large] = [small, large].map(|micros| Some(Duration::from_micros(micros)));
-            AppendCost { small, large }.break_even_bytes().expect("both are known")
+            AppendCost { small, large, overlapped: None }.break_even_bytes().expect("both are known")
         };
         assert!((49_000..51_000).contains(&break_even(50, 1_040)), "NVMe");
         assert!((1_990_000..2_010_000).contains(&break_even(20_000, 29_900)), "a rotating disk");
@@ -139,10 +173,20 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_that_overlaps_syncs_breaks_even_sooner() {
+        let [small, large, overlapped] =
+            [2_000, 2_990, 700].map(|micros| Some(Duration::from_micros(micros)));
+        let cost = AppendCost { small, large, overlapped };
+        let kilobytes = |bytes: Option<usize>| bytes.map(|bytes| (bytes + 500) / 1000);
+        assert_eq!(kilobytes(cost.bandwidth_delay_product()), Some(2000));
+        assert_eq!(kilobytes(cost.break_even_bytes()), Some(700));
+    }
+
+    #[test]
     fn a_measurement_leaves_no_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut cost, path) = (AppendCost::default(), dir.path().join("probe"));
-        cost.measure_latency(&FsDisk, &path).expect("measured");
+        cost.measure_latency(&FsDisk, &path, 3).expect("measured");
         assert_eq!(cost.break_even_bytes(), None);
         cost.measure_bandwidth(&FsDisk, &path).expect("measured");
         assert!(cost.break_even_bytes().is_some());

@@ -1,6 +1,7 @@
 //! The backlog from which a log bypasses the journal. Journalling writes its bytes a second time; bypassing
-//! costs a sync of its own. The two are equal at the disk's bandwidth-delay product. The latency is measured
-//! soon after the start, when the disk is most likely idle, and both again while large appends come.
+//! costs a sync of its own. The two are equal at the disk's bandwidth-delay product, or at a part of it if
+//! the disk overlaps syncs. The latency is measured soon after the start, when the disk is most likely idle,
+//! and both again while large appends come.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -27,6 +28,7 @@ const FILE: &str = "probe";
 
 pub(super) struct BreakEven {
     bytes: AtomicUsize,
+    bandwidth_delay_product: AtomicUsize,
     /// Whether a backlog was large enough for the measurement to matter.
     is_needed: AtomicBool,
     /// `None` if the size is fixed.
@@ -44,6 +46,7 @@ impl BreakEven {
     pub(super) fn new(fixed: Option<usize>) -> Self {
         Self {
             bytes: AtomicUsize::new(fixed.unwrap_or(BYTES_ASSUMED)),
+            bandwidth_delay_product: AtomicUsize::new(0),
             is_needed: AtomicBool::new(false),
             history: fixed.is_none().then(Mutex::default),
         }
@@ -56,13 +59,13 @@ impl BreakEven {
         backlog >= self.bytes.load(Ordering::Relaxed)
     }
 
-    /// In bytes; 0 if the size is fixed, and the disk is not measured.
+    /// In bytes; 0 while the disk is not measured.
     pub(super) fn bandwidth_delay_product(&self) -> usize {
-        if self.history.is_some() { self.bytes.load(Ordering::Relaxed) } else { 0 }
+        self.bandwidth_delay_product.load(Ordering::Relaxed)
     }
 
-    /// Measures the disk under `dir`, if that is due. Waits for the disk.
-    pub(super) fn refresh(&self, disk: &dyn Disk, dir: &Path) {
+    /// Measures the disk under `dir` for so many `syncs` in flight, if that is due. Waits for the disk.
+    pub(super) fn refresh(&self, disk: &dyn Disk, dir: &Path, syncs: usize) {
         let Some(mut history) = self.history.as_ref().map(Mutex::lock) else { return };
         let History { cost, last, pause } = &mut *history;
         if last.is_some_and(|last| last.elapsed() < *pause) {
@@ -73,7 +76,7 @@ impl BreakEven {
             return;
         }
         let path = dir.join(FILE);
-        let mut measured = cost.measure_latency(disk, &path);
+        let mut measured = cost.measure_latency(disk, &path, syncs);
         if is_needed && measured.is_ok() {
             measured = cost.measure_bandwidth(disk, &path);
         }
@@ -83,6 +86,8 @@ impl BreakEven {
         if let Some(bytes) = cost.break_even_bytes() {
             self.bytes.store(bytes.clamp(BYTES_MIN, BYTES_MAX), Ordering::Relaxed);
         }
+        let product = cost.bandwidth_delay_product().unwrap_or(0);
+        self.bandwidth_delay_product.store(product.min(BYTES_MAX), Ordering::Relaxed);
         JOURNAL_BYPASS_THRESHOLD_BYTES.set(self.bytes.load(Ordering::Relaxed) as f64);
         (*last, *pause) = (Some(Instant::now()), (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX));
     }

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::Inner;
-use crate::LogError;
+use crate::{LogError, sync_pool};
 
 /// The thread's interval while a flush or writeback is pending, and otherwise.
 const TICK: Duration = Duration::from_millis(10);
@@ -48,7 +48,7 @@ impl Inner {
                 }
                 schedule.is_requested |= erasure.finish(journal);
                 self.checkpoint_if_due(&mut schedule);
-                self.commit.break_even.refresh(self.disk.as_ref(), &self.path);
+                self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::THREADS);
             }
             pause = if is_waiting || is_busy { TICK } else { TICK_IDLE };
         }
