@@ -1,6 +1,6 @@
-//! One partition with three replicas whose brokers are far apart: a proxy delays all that they send each other.
-//! Clients and the coordinator stay near, and TCP's windows play no part. Prints a Markdown table of medians
-//! with their ranges.
+//! One partition with three replicas whose brokers are far apart: a proxy delays all that they send each
+//! other. Clients and the coordinator stay near, and TCP's windows play no part. Prints a Markdown table of
+//! medians with their ranges.
 //!
 //! `cargo bench -p loggos-benches --bench long_link -- --runs 3 loggos`
 

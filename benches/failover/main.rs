@@ -78,8 +78,8 @@ struct Known {
     waited_from: Option<Instant>,
     /// When the longest gap ended.
     over: Option<Instant>,
-    /// How many records are acknowledged, and how many there are up to the last of those. A producer that is not
-    /// idempotent can leave some with the old leader.
+    /// How many records are acknowledged, and how many there are up to the last of those. A producer that is
+    /// not idempotent can leave some with the old leader.
     acknowledged: u64,
     reached: u64,
 }

@@ -1,5 +1,5 @@
-//! The producers of the failover bench. Each sends to the partitions in turn at a fixed rate until it is stopped,
-//! and reports the number of each acknowledged record and when it was sent.
+//! The producers of the failover bench. Each sends to the partitions in turn at a fixed rate until it is
+//! stopped, and reports the number of each acknowledged record and when it was sent.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;

@@ -61,8 +61,8 @@ impl Partition {
         if self.config.read().exposes_appended() { self.log.log_end() } else { self.log.flushed_end() }
     }
 
-    /// Where fetching starts: the log end, once all of it is flushed, because the leader takes the fetch offset
-    /// as the flushed end.
+    /// Where fetching starts: the log end, once all of it is flushed, because the leader takes the fetch
+    /// offset as the flushed end.
     pub(super) fn start_position(&self) -> Option<FetchOffset> {
         Some(self.end_position()).filter(|end| self.reportable_end() >= end.offset)
     }

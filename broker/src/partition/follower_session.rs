@@ -65,8 +65,8 @@ struct Stream {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pace {
     ReadAhead,
-    /// One response with records for each start: from an older leader, or for a topic with lazy flushes, whose
-    /// records would keep their responses in memory.
+    /// One response with records for each start: from an older leader, or for a topic with lazy flushes,
+    /// whose records would keep their responses in memory.
     Once,
     Throttled,
 }

@@ -121,8 +121,8 @@ impl Pipeline {
         request + 1 < self.urgent
     }
 
-    /// The bytes for the response to a request with `max_bytes`. Responses have whole batches, so the next one
-    /// makes up for what one has too few or too many.
+    /// The bytes for the response to a request with `max_bytes`. Responses have whole batches, so the next
+    /// one makes up for what one has too few or too many.
     pub fn allowance(&mut self, max_bytes: usize) -> usize {
         let max_bytes = i64::from(i32::try_from(max_bytes).unwrap_or(i32::MAX));
         if max_bytes == 0 {

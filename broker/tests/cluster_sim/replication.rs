@@ -217,8 +217,8 @@ impl World {
         self.serve(leader, connection, None);
     }
 
-    /// Responds to a connection's requests in order, until one has to wait. `timed_out` is the session epoch of
-    /// one whose wait has ended.
+    /// Responds to a connection's requests in order, until one has to wait. `timed_out` is the session epoch
+    /// of one whose wait has ended.
     pub fn serve(&mut self, leader: BrokerId, connection: u64, timed_out: Option<i32>) {
         loop {
             let process = self.process(leader);
