@@ -24,7 +24,7 @@ pub fn search_orders(api: &Api) {
         ("text=zo%C3%8B-1234", json!([1234])),
         ("where=$.id=12345678901234561001", json!([1001])),
         ("since=@1100&until=@1102&from=oldest", json!([1100, 1101, 1102])),
-        ("where=id>=12345678901234561598%20or%20who=Zo%C3%AB-1000", json!([1599, 1598, 1000])),
+        ("where=id%3E=12345678901234561598%20or%20who=Zo%C3%AB-1000", json!([1599, 1598, 1000])),
         ("offset=@1101&limit=2", json!([1101, 1100])),
         ("since=15m", json!([])),
     ] {
