@@ -123,7 +123,8 @@ fn produce_reads_what_consume_and_load_write() {
         site.run(&format!("produce -t {format} --json {}", file.display()), 0, &[]);
         assert_eq!(all(format), before);
     }
-    site.produce("--json", r#"{"topic":"old","value":"v","timestamp":1}"#, &["--new-timestamps"]);
+    site.produce("old --json", r#"{"value":"v","timestamp":1}"#, &["--new-timestamps"]);
+    site.run("produce --json input", 2, &["is a file"]);
     site.dir.write("bad", "{\"value\":\"good\"}\n{\"id\":1}\n");
     site.run("produce copy --json bad", 1, &["1 of 2", "bad, line 2"]);
 

@@ -26,6 +26,7 @@ use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::options::{Bootstrap, ProducerOptions, now, topic_name};
 use loggos_runtime::telemetry::complain;
+use rustix::fs::FileType;
 use tokio::sync::mpsc;
 
 use self::decode::{Addressed, Decoder};
@@ -150,6 +151,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let (topic, files) = match (options.topic, options.first) {
         (None, Some(first)) => {
             let name = first.to_string_lossy();
+            if options.input.is_json() && options.files.is_empty() && first.is_file() && !has_redirected_stdin() {
+                let advice = "name a topic before it, or send it to stdin for the topics that its lines name";
+                return Err(Failure::Usage(format!("'{name}' is a file, but stands for the topic; {advice}")));
+            }
             (
                 Some(topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?),
                 options.files,
@@ -209,6 +214,12 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         writeln!(io::stderr(), "{} records of {} bytes written in {seconds:.1} s", tally.sent, tally.bytes)?;
     }
     Ok(())
+}
+
+/// Whether stdin is neither a terminal nor /dev/null.
+fn has_redirected_stdin() -> bool {
+    let kind = rustix::fs::fstat(io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    kind != Ok(FileType::CharacterDevice)
 }
 
 /// A progress bar over the files' sizes; hidden for stdin.
