@@ -7,11 +7,15 @@ use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
 use loggos_client::{ClientError, OffsetSpec};
-use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
 use loggos_inspect::model::topic::{RETENTION_KEYS, TopicSummary};
+use loggos_inspect::{Inspector, wire_text};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::IncrementalAlterConfigsRequest;
+use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use loggos_runtime::options::{Bootstrap, pair, topic_name};
 use loggos_runtime::{instant, terminal};
 use serde_json::json;
@@ -309,6 +313,11 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     let effects = if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
     if options.dry_run {
         let current = admin.describe_topic(&name).await?.partitions.len();
+        validate(&admin, &name, &previewed).await?;
+        if options.partitions.is_some_and(|new| new as usize <= current) {
+            let size = humanize::count(current, "partition");
+            return Err(Failure::Failed(format!("topic {name} has {size}, and can only grow")));
+        }
         let steps = changes.iter().map(|change| match change {
             ConfigChange::Set(key, value) => format!("Sets {key}={value}."),
             ConfigChange::Delete(key) => format!("Resets {key} to its default."),
@@ -336,6 +345,35 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         await_metadata(&admin, &name, has_them).await;
     }
     Ok(())
+}
+
+/// Has a broker check settings without applying them; `None` resets a key.
+async fn validate(
+    admin: &Admin,
+    topic: &TopicName,
+    settings: &[(&str, Option<&str>)],
+) -> Result<(), ClientError> {
+    const TOPIC_RESOURCE: i8 = 2;
+    let config = |&(key, value): &(&str, Option<&str>)| {
+        let config = AlterableConfig::default().with_name(wire_text(key)).with_value(value.map(wire_text));
+        config.with_config_operation(i8::from(value.is_none()))
+    };
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(wire_text(topic.as_str()))
+        .with_configs(settings.iter().map(config).collect());
+    let request =
+        IncrementalAlterConfigsRequest::default().with_resources(vec![resource]).with_validate_only(true);
+    let cluster = admin.cluster();
+    let response = cluster.any().await?.call(&request, cluster.config().request_timeout).await?;
+    match response.responses.iter().find(|result| result.error_code != 0) {
+        Some(result) => Err(ClientError::Refused {
+            what: format!("changing the configuration of '{topic}'"),
+            code: ErrorCode::new(result.error_code),
+            message: result.error_message.as_ref().map(ToString::to_string),
+        }),
+        None => Ok(()),
+    }
 }
 
 async fn delete(named: Named) -> Result<(), Failure> {

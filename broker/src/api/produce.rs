@@ -36,7 +36,7 @@ const LEADER_HINTS: i16 = 10;
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// The most partitions that are appended to while other tasks wait for the thread.
 const INLINE_PARTITIONS: usize = 256;
-const FENCED: &str = "the topic is a mirror's copy, and takes records once loggos.append.offsets is assigned";
+const FENCED: &str = "the topic is a mirror's copy; it takes records once loggos.append.offsets is assigned";
 
 /// What all batches of a request have in common.
 #[derive(Clone, Copy)]

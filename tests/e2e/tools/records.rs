@@ -157,6 +157,8 @@ fn changes_say_what_they_skip_replay_and_delete() {
     reset("--to-earliest", 0, &["has members"]);
 
     site.run("topic alter t -c retention.ms=7 --dry-run", 0, &["5 records", "nothing was changed"]);
+    site.run("topic alter t -c retention.ms=7x --dry-run", 1, &["retention.ms"]);
+    assert!(!site.out("topic describe t").contains("retention.ms"));
     site.run("topic alter t -c retention.ms=2d", 0, &["2 days"]);
     assert!(site.out("topic describe t").contains("retention.ms=172800000"));
     site.run("topic delete-records t --before 150m", 0, &["3 records", "nothing was changed"]);

@@ -151,9 +151,15 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let (topic, files) = match (options.topic, options.first) {
         (None, Some(first)) => {
             let name = first.to_string_lossy();
-            if options.input.is_json() && options.files.is_empty() && first.is_file() && !has_redirected_stdin() {
+            if options.input.is_json()
+                && options.files.is_empty()
+                && first.is_file()
+                && !has_redirected_stdin()
+            {
                 let advice = "name a topic before it, or send it to stdin for the topics that its lines name";
-                return Err(Failure::Usage(format!("'{name}' is a file, but stands for the topic; {advice}")));
+                return Err(Failure::Usage(format!(
+                    "'{name}' is a file, but stands for the topic; {advice}"
+                )));
             }
             (
                 Some(topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?),
