@@ -24,6 +24,13 @@ loggos_metrics::declare! {
 
 /// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Those checks take at most one part in this many of the time, so that tens of thousands leave the processors
+/// to the followers that they wait for.
+const REST_FACTOR: u32 = 8;
+const REST_MAX: Duration = Duration::from_secs(1);
+/// From this many replicas on, idle partitions let the controller's elections go first, at most for so long.
+const MANY_REPLICAS: usize = 5000;
+const ELECTIONS_FIRST_MAX: Duration = Duration::from_secs(5);
 /// All partitions are checked this often per `replica.lag.time.max.ms`, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
 /// The most states in one registry write.
@@ -36,6 +43,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     let (mut applied, subscription) = (table.applied(), table.subscribe());
     let (mut pending, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
     let (mut next_check, mut swept) = (Instant::now(), Instant::now());
+    let mut idle = Idle { partitions: Vec::new(), until: Instant::now() };
     loop {
         tokio::select! {
             () = tokio::time::sleep_until(next_check) => {}
@@ -43,19 +51,34 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         }
         let lag = table.configs().replica_lag_time_max;
         let (mut candidates, view) = (subscription.take(), metadata.view());
-        if Instant::now() >= next_check {
-            next_check = Instant::now() + CHECK_INTERVAL;
+        let began = Instant::now();
+        let is_check_due = began >= next_check;
+        if is_check_due {
             // Where both have a partition, the subscription has the newer replica.
             pending.append(&mut candidates);
             candidates = std::mem::take(&mut pending);
         }
-        let candidates = if view.brokers != brokers || swept.elapsed() >= lag / SWEEPS_PER_LAG {
+        if view.brokers != brokers {
+            idle.until = began + ELECTIONS_FIRST_MAX;
+        }
+        let is_sweep = view.brokers != brokers || swept.elapsed() >= lag / SWEEPS_PER_LAG;
+        let mut candidates: Vec<_> = if is_sweep {
+            idle.partitions.clear();
             (brokers, swept) = (view.brokers.clone(), Instant::now());
             table.all()
         } else {
             candidates.into_values().collect()
         };
+        let is_electing = || table.leaders().iter().any(|leader| !view.brokers.contains_key(leader));
+        if (is_sweep && candidates.len() >= MANY_REPLICAS) || !idle.partitions.is_empty() {
+            idle.sort_out(&mut candidates, began < idle.until && is_electing(), is_check_due);
+        }
         let mut due = check(&view, candidates, lag, &mut pending).await;
+        if is_check_due {
+            let rest =
+                if pending.len() < STATES_MAX { Duration::ZERO } else { began.elapsed() * REST_FACTOR };
+            next_check = began + rest.clamp(CHECK_INTERVAL, REST_MAX);
+        }
         let mut chunks = Vec::new();
         while !due.is_empty() {
             chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));
@@ -63,6 +86,44 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         let (registry, table) = (&registry, &table);
         let changes = chunks.into_iter().map(|chunk| write(registry, table, chunk));
         futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).collect::<()>().await;
+    }
+}
+
+/// Partitions whose ISR change can wait, because no record does. Those without a leader serve nobody, and
+/// their elections share the registry with these changes.
+struct Idle {
+    partitions: Vec<Arc<Partition>>,
+    until: Instant,
+}
+
+impl Idle {
+    /// Takes the idle ones out of `candidates` while they `must_wait`, and returns those that no longer do.
+    fn sort_out(&mut self, candidates: &mut Vec<Arc<Partition>>, must_wait: bool, is_check_due: bool) {
+        let is_idle = |partition: &Partition| partition.high_watermark() >= partition.log().log_end();
+        if !must_wait && self.partitions.is_empty() {
+            return;
+        }
+        if !must_wait {
+            // One change must not be written twice at once.
+            let mut all = PartitionSet::new();
+            changes::add(
+                &mut all,
+                std::mem::take(&mut self.partitions).into_iter().chain(candidates.drain(..)),
+            );
+            return candidates.extend(all.into_values());
+        }
+        let mut busy = PartitionSet::new();
+        if is_check_due {
+            changes::add(&mut busy, self.partitions.extract_if(.., |partition| !is_idle(partition)));
+        }
+        for partition in candidates.drain(..).filter(|partition| partition.leads()) {
+            if is_idle(&partition) {
+                self.partitions.push(partition);
+            } else {
+                changes::add(&mut busy, [partition]);
+            }
+        }
+        candidates.extend(busy.into_values());
     }
 }
 

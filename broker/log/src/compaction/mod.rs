@@ -139,12 +139,12 @@ impl Compaction {
 
 impl Log {
     fn planner(&self) -> Option<Planner> {
-        let config = TopicConfig::clone(&self.config());
+        let config = self.config();
         if !config.cleanup_policy.compact {
             return None;
         }
         let segments = self.segments.read().iter().map(|segment| segment.facts()).collect();
-        Some(Planner { segments, progress: self.compaction.progress(), config })
+        Some(Planner { segments, progress: self.compaction.progress(), config: TopicConfig::clone(&config) })
     }
 
     /// How far the log is compacted; `None` if its policy has no `compact`.
