@@ -202,7 +202,7 @@ impl Log {
         dir: PathBuf,
         files: Arc<OpenFiles>,
         commit: Arc<Commit>,
-        config: TopicConfig,
+        config: Arc<TopicConfig>,
     ) -> Arc<Self> {
         let core = Core::new(id);
         let writer = Writer {
@@ -216,7 +216,7 @@ impl Log {
             files,
             commit,
             me: me.clone(),
-            config: RwLock::new(Arc::new(config)),
+            config: RwLock::new(config),
             writer: Mutex::new(writer),
             producers: Mutex::default(),
             producer_files: Mutex::default(),
@@ -480,7 +480,7 @@ impl Log {
             let sealed = self.files.blocking(|| active.seal());
             sealed.map_err(|error| LogError::io("close", active.path(), error))?;
         }
-        let made = Segment::create(&self.files, &self.dir, base);
+        let made = self.files.blocking(|| Segment::create(&self.files, &self.dir, base));
         let segment = Arc::new(made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?);
         let mut segments = self.segments.write();
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {

@@ -290,7 +290,7 @@ impl SegmentFile {
         if let Some(file_system) = &self.files.file_system
             && self.is_unsynced()
             && !file.has_queued()
-            && file_system.covers(&self.path)
+            && self.is_covered_by(file_system)
         {
             let (Some(_syncing), Some(mut slot)) = (self.syncing.try_lock(), self.slot.try_lock()) else {
                 return false;
@@ -308,6 +308,13 @@ impl SegmentFile {
         let Some(mut slot) = self.slot.try_lock() else { return false };
         // No other thread can get it while the slot is locked, so all writes through it are recorded.
         slot.take_if(|_| is_idle() && !self.is_unsynced() && self.check().is_ok()).is_some()
+    }
+
+    /// Whether a sync of the file system can make it durable. Its path is looked up once.
+    pub(super) fn is_covered_by(&self, file_system: &FileSystemSync) -> bool {
+        // Only a file that was covered has ever awaited such a sync.
+        let was_covered = self.awaited_sync.load(Ordering::Acquire) > 0;
+        if was_covered { !file_system.has_failed() } else { file_system.covers(&self.path) }
     }
 
     /// Performs a change of the open `file`, which has to wait for the disk if a direct write is in flight.

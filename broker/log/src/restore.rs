@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader};
@@ -26,6 +26,8 @@ use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_corruptio
 use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
+/// What all logs have until the metadata is read.
+static CONFIG: LazyLock<Arc<TopicConfig>> = LazyLock::new(Arc::default);
 
 pub(super) struct Recovering {
     pub(super) id: LogId,
@@ -420,7 +422,7 @@ impl Recovering {
         self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
         has_changed |= self.replace_lost_files(files)?;
         self.compare_with_checkpoint().map_err(&failed)?;
-        let interval = TopicConfig::default().index_interval_bytes;
+        let interval = CONFIG.index_interval_bytes;
         if let Some(active) = self.segments.last() {
             match active.reopen_index(interval) {
                 Err(error) if is_corruption(&error) => drop(self.integrity.reported.insert(active.base)),
@@ -498,7 +500,7 @@ impl Recovering {
         for pair in self.segments.windows(2) {
             let mut listed = self.closed.range(pair[0].base..pair[1].base);
             let Some((base, len)) = listed.next() else { continue };
-            let (file_len, interval) = (pair[0].len(), TopicConfig::default().index_interval_bytes);
+            let (file_len, interval) = (pair[0].len(), CONFIG.index_interval_bytes);
             let len = len.unwrap_or(file_len);
             if *base == pair[0].base && listed.next().is_none() && len <= file_len {
                 if len == file_len {
@@ -553,7 +555,7 @@ impl Recovering {
 
     pub(super) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {
         let log =
-            Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), TopicConfig::default());
+            Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
         *log.integrity.lock() = self.integrity;
         *log.segments.write() = self.segments;
         *log.producers.lock() = self.producers;

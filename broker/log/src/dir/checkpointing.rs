@@ -184,10 +184,8 @@ fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec
     let begin = |log: &Log| {
         let segments = log.dirty_segments();
         (!segments.is_empty() || file_system.covers(&log.dir)).then_some(())?;
-        let begun = segments.into_iter().map(|segment| {
-            file_system.covers(segment.path()).then_some(())?;
-            Some((segment.begin_shared_sync()?, segment))
-        });
+        let begun =
+            segments.into_iter().map(|segment| Some((segment.begin_shared_sync(file_system)?, segment)));
         let begun: Vec<_> = begun.collect::<Option<_>>()?;
         log.write_producer_snapshot_unsynced().ok().map(|()| begun)
     };

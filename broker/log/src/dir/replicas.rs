@@ -40,7 +40,7 @@ impl LogDir {
         if !entries.is_empty() {
             inner.commit.changes(entries)?;
         }
-        let mut logs = Vec::with_capacity(made.len());
+        let (mut logs, config) = (Vec::with_capacity(made.len()), Arc::new(config.clone()));
         for id in made {
             let path = match replica_dir::create(inner.disk.as_ref(), &inner.path, &id) {
                 Ok(path) => path,
@@ -50,8 +50,13 @@ impl LogDir {
                 }
             };
             let replica = id.replica();
-            let log =
-                Log::assemble(id, path, Arc::clone(&inner.files), Arc::clone(&inner.commit), config.clone());
+            let log = Log::assemble(
+                id,
+                path,
+                Arc::clone(&inner.files),
+                Arc::clone(&inner.commit),
+                Arc::clone(&config),
+            );
             inner.logs.write().insert(replica, Arc::clone(&log));
             logs.push(log);
         }

@@ -4,6 +4,7 @@
 mod one_log;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,8 +46,8 @@ pub(super) struct Recovery {
     pending_bytes: usize,
     /// Whether the logs were all found as the checkpoint and the journal describe them, or longer.
     is_plain: bool,
-    /// The last replica to own each directory.
-    owners: HashMap<PathBuf, Replica>,
+    /// The last replica to own each directory. A path would be hashed by its components, which is slow.
+    owners: HashMap<OsString, Replica>,
     /// The logs that are as the checkpoint describes them.
     untouched: BTreeSet<Replica>,
     changed: bool,
@@ -61,7 +62,7 @@ pub(super) struct Recovery {
     /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
     /// Those of them that are listed ahead of the journal entry that creates them.
-    listed: HashMap<PathBuf, Listed>,
+    listed: HashMap<OsString, Listed>,
     /// The segments have the effect of all journal entries before it.
     fence: Lsn,
     now: Timestamp,
@@ -138,7 +139,7 @@ impl Recovery {
                 if let Err(error) = recovery.files.disk().remove_dir_all(&log_path) {
                     tracing::warn!(%error, dir = %log_path.display(), "can't remove a deleted replica's directory; retrying at the next start");
                 }
-            } else if !recovery.owners.contains_key(&log_path) {
+            } else if !recovery.owners.contains_key(log_path.as_os_str()) {
                 recovery.undescribed.push(log_path);
             }
         }
@@ -152,7 +153,7 @@ impl Recovery {
             let is_here = |identity: &ReplicaFile| {
                 replica_dir::path_of(path, &identity.topic, identity.partition) == *dir
             };
-            Some((dir.clone(), one_log::list(&recovery.files, dir, is_here).ok()??))
+            Some((dir.clone().into_os_string(), one_log::list(&recovery.files, dir, is_here).ok()??))
         });
         let listed = listed.flatten().collect();
         Ok(Self { listed, ..recovery })
@@ -162,7 +163,7 @@ impl Recovery {
     fn suspect(&mut self) -> Result<(), LogError> {
         self.mark_suspect()?;
         for log_path in std::mem::take(&mut self.undescribed) {
-            if !self.owners.contains_key(&log_path) {
+            if !self.owners.contains_key(log_path.as_os_str()) {
                 self.adopt(&log_path)?;
             }
         }
@@ -190,7 +191,7 @@ impl Recovery {
     /// Scans a directory that only its `replica.json` describes, as all are when the checkpoint is corrupt.
     fn adopt(&mut self, log_path: &Path) -> Result<(), LogError> {
         let failed = |error| LogError::io("read", log_path, error);
-        self.listed.remove(log_path);
+        self.listed.remove(log_path.as_os_str());
         let identity = match ReplicaFile::read(self.files.disk().as_ref(), log_path) {
             // It isn't ours, like the `lost+found` of a file system.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
@@ -285,7 +286,10 @@ impl Recovery {
             // The directory belongs to a later topic of this name.
             (None, Change::Create(topic)) if is_fenced => {
                 let dir = replica_dir::path_of(&self.path, topic, replica.partition);
-                self.owners.get(&dir).and_then(|owner| self.logs.get(owner)).is_some_and(|log| log.is_adopted)
+                self.owners
+                    .get(dir.as_os_str())
+                    .and_then(|owner| self.logs.get(owner))
+                    .is_some_and(|log| log.is_adopted)
             }
             (None, _) => false,
         }
@@ -331,11 +335,11 @@ impl Recovery {
         };
         let dir = replica_dir::path_of(&self.path, topic, replica.partition);
         // An older incarnation of the same name was deleted, in the journal or before it.
-        if let Some(older) = self.owners.get(&dir) {
+        if let Some(older) = self.owners.get(dir.as_os_str()) {
             self.logs.remove(older);
         }
         let disk = self.files.disk().as_ref();
-        let listed = match self.listed.remove(&dir).filter(|listed| listed.replica == replica) {
+        let listed = match self.listed.remove(dir.as_os_str()).filter(|listed| listed.replica == replica) {
             Some(listed) => Ok(Some(listed)),
             None => one_log::list(&self.files, &dir, |identity| identity.replica() == Some(replica)),
         };
@@ -358,7 +362,7 @@ impl Recovery {
     }
 
     fn insert(&mut self, log: Box<Recovering>) {
-        self.owners.insert(log.dir.clone(), log.id.replica());
+        self.owners.insert(log.dir.clone().into(), log.id.replica());
         self.logs.insert(log.id.replica(), log);
     }
 
@@ -376,7 +380,7 @@ impl Recovery {
             // A creation is in the journal before its directory is created, so the journal has lost these.
             let known = self.logs.len();
             for log_path in std::mem::take(&mut self.undescribed) {
-                if !self.owners.contains_key(&log_path) {
+                if !self.owners.contains_key(log_path.as_os_str()) {
                     self.adopt(&log_path)?;
                 }
             }

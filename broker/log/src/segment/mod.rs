@@ -19,6 +19,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
 use parking_lot::Mutex;
 
+use crate::file_system_sync::FileSystemSync;
 use crate::index::Index;
 use crate::open_files::{OpenFiles, SegmentFile, Unsynced};
 use crate::policy::SegmentFacts;
@@ -330,7 +331,8 @@ impl Segment {
     }
 
     /// Before a sync of the file system: what that will cover. `None` if it needs a sync of its own.
-    pub(super) fn begin_shared_sync(&self) -> Option<(Unsynced, u32)> {
+    pub(super) fn begin_shared_sync(&self, file_system: &FileSystemSync) -> Option<(Unsynced, u32)> {
+        self.file.is_covered_by(file_system).then_some(())?;
         self.store_index().ok()?;
         Some((self.file.begin_shared_sync()?, self.name_changes.load(Ordering::Acquire)))
     }
