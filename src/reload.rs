@@ -1,4 +1,4 @@
-//! What SIGHUP does to a server's options: it applies `log`, and names the other changes, which need a restart.
+//! What SIGHUP does to a server's options: it applies `log`, and names the changes that need a restart.
 
 use std::collections::BTreeMap;
 

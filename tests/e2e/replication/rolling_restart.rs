@@ -53,7 +53,8 @@ fn a_restarted_server_is_ready_for_the_next_restart_once_it_is_in_sync() {
     check(&plan, &load.end());
 
     // The last server in sync stays down, and the others must not wait for it.
-    servers.iter_mut().for_each(|server| assert_eq!(server.stop(), Some(0)));
+    servers[..2].iter_mut().for_each(|server| assert_eq!(server.stop(), Some(0)));
+    servers[2].kill();
     let logs = [servers[0].spawn(), servers[1].spawn()];
     servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
     servers[..2].iter().for_each(await_sync);
