@@ -21,7 +21,7 @@ pub fn readable(bytes: &[u8]) -> Option<&str> {
         .filter(|text| !text.contains(|c: char| c.is_control() && !"\t\r\n".contains(c)))
 }
 
-/// The big-endian integer that four or eight bytes are, unless they are text. Kafka's serializers write these.
+/// Four or eight bytes that are not text, as the big-endian integer that Kafka's serializers write.
 pub fn integer(bytes: &[u8]) -> Option<i64> {
     let short = || Some(i32::from_be_bytes(bytes.try_into().ok()?).into());
     bytes.try_into().ok().map(i64::from_be_bytes).or_else(short).filter(|_| readable(bytes).is_none())

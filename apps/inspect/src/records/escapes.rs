@@ -1,6 +1,7 @@
 //! Decodes JSON's escapes in text that need not be valid JSON, for searches and for display. Pure.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// The character that the escape at the start of `bytes` stands for, and the escape's length.
 fn escape(bytes: &[u8]) -> Option<(char, usize)> {
@@ -66,6 +67,21 @@ pub fn decode(text: &str) -> Cow<'_, str> {
 /// The same JSON with `ö` for `\u00f6`. Quotes, backslashes and invisible characters stay escaped.
 pub fn legible(json: &str) -> Cow<'_, str> {
     replace_in_text(json, |character| character == '\'' || character.escape_debug().len() == 1)
+}
+
+/// A pattern for every escape that may stand for a character of `text`, in either case.
+pub(super) fn pattern_for(text: &str) -> String {
+    let mut patterns = BTreeSet::new();
+    for character in text.chars().flat_map(|one| [one.to_ascii_lowercase(), one.to_ascii_uppercase()]) {
+        patterns.insert(match character.is_ascii() {
+            true => format!("u00(?i:{:02x})", u32::from(character)),
+            false => "u".to_owned(),
+        });
+        let is_short = |letter: &u8| escape(&[b'\\', *letter]).is_some_and(|(own, _)| own == character);
+        patterns
+            .extend(b"bfnrt\"\\/".iter().copied().find(is_short).map(|letter| format!(r"\x{letter:02x}")));
+    }
+    format!(r"\\(?:{})", Vec::from_iter(patterns).join("|"))
 }
 
 /// Whether `is_match` accepts `bytes` as they are, or decoded. JSON within a JSON string is decoded again.

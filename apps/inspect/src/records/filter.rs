@@ -108,24 +108,30 @@ impl Header {
 #[derive(Debug)]
 pub struct Text {
     pattern: Regex,
+    /// An escape of one of its characters. Without one, decoding can't add a match.
+    escaped: Regex,
     is_number: bool,
 }
 
 impl Text {
     pub fn new(text: &str) -> Result<Self, SyntaxError> {
-        let mut pattern = format!("(?i){}", regex::escape(text));
+        let (mut pattern, decoded) = (format!("(?i){}", regex::escape(text)), escapes::decode(text));
         // Text that was copied from a page has some escapes, and a record may have others.
         if text.contains("\\\"") || text.contains("\\u") || (text.contains('\\') && !text.is_ascii()) {
-            pattern = format!("{pattern}|{}", regex::escape(&escapes::decode(text)));
+            pattern = format!("{pattern}|{}", regex::escape(&decoded));
         }
-        let pattern = Regex::new(&pattern).map_err(|_| SyntaxError::TooLong)?;
-        Ok(Self { pattern, is_number: text.parse::<i64>().is_ok() })
+        let compile = |pattern: &str| Regex::new(pattern).map_err(|_| SyntaxError::TooLong);
+        let escaped = compile(&escapes::pattern_for(&format!("{text}{decoded}")))?;
+        Ok(Self { pattern: compile(&pattern)?, escaped, is_number: text.parse::<i64>().is_ok() })
     }
 
     fn is_in(&self, bytes: &[u8]) -> bool {
         let integer =
             || encoding::integer(bytes).is_some_and(|own| self.pattern.is_match(own.to_string().as_bytes()));
-        escapes::any_reading(bytes, |bytes| self.pattern.is_match(bytes)) || (self.is_number && integer())
+        self.pattern.is_match(bytes)
+            || (self.escaped.is_match(bytes)
+                && escapes::any_reading(bytes, |bytes| self.pattern.is_match(bytes)))
+            || (self.is_number && integer())
     }
 }
 
@@ -148,6 +154,8 @@ mod tests {
             (r"K\u00f6ln", r#""K\u00F6ln""#),
             (r#"ö \"x"#, r#""\u00f6 \"x""#),
             ("Köln", r#"{"inner": "{\"city\": \"K\\u00f6ln\"}"}"#),
+            ("Jo", r#""\u006A\u006f""#),
+            ("a\nb", r#""a\nb""#),
             ("4711", "\0\0\x12\x67"),
         ] {
             assert!(is_in(text, value), "{text} in {value}");
