@@ -59,7 +59,7 @@ impl Known {
 }
 
 /// Whether a client is librdkafka or one of its bindings.
-fn is_librdkafka(software: &str) -> bool {
+pub(super) fn is_librdkafka(software: &str) -> bool {
     ["rdkafka", "confluent-kafka", "karafka", "waterdrop"].iter().any(|name| software.contains(name))
 }
 

@@ -1,13 +1,14 @@
 //! Makes clients refresh their metadata when a broker has gone silent (docs/decisions/0044).
 //!
 //! A paused or unplugged broker closes no connection, and Kafka's clients look for new leaders only after an
-//! error. So each of their connections to this broker gets one harmless error, at its next Produce or Fetch.
+//! error. So their connections to this broker get one harmless error, at the next Produce or Fetch.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, Request};
 
+use super::departed::is_librdkafka;
 use super::fetch_read::{FetchResult, without_records};
 use super::fetch_session::{PartitionKey, Session};
 use super::{Connection, Context, RequestContext};
@@ -16,9 +17,13 @@ use super::{Connection, Context, RequestContext};
 ///
 /// An error for one batch would let later ones overtake it. After a close, the producer sends all that has no
 /// response again, in order, and none of that was appended.
+///
+/// The Java producer is left alone. It keeps its requests to the silent broker, and once it knows the new
+/// leaders, the batches that wait for those requests stall the healthy partitions too.
 pub fn must_reconnect(context: &Context, connection: &Connection, request: &Request) -> bool {
     request.header.key() == ApiKey::Produce
         && context.departed.take_news(&connection.knows_silent)
+        && is_librdkafka(&connection.client.software().0)
         && request.decode::<ProduceRequest>().is_ok_and(|produce| produce.acks != 0)
 }
 

@@ -60,8 +60,9 @@ fn librdkafka_moves_to_the_new_leader_without_its_own_timeouts() {
     TOPICS.into_iter().for_each(send);
     settle(2);
 
-    let [mut java, mut refreshed, mut other] =
-        ["apache-kafka-java", "librdkafka", "kafka-python"].map(|software| client(survivor, software));
+    let [mut stale, mut refreshed, mut java, mut other] =
+        ["librdkafka", "librdkafka", "apache-kafka-java", "kafka-python"]
+            .map(|software| client(survivor, software));
     sleeper.pause();
     send("moves");
     eventually("the paused broker is silent", || port_of_11(&mut refreshed) == Some(0));
@@ -73,9 +74,10 @@ fn librdkafka_moves_to_the_new_leader_without_its_own_timeouts() {
     settle(3 + sent);
     assert_eq!(end(survivor, "stays"), 1 + sent as i64, "the close neither loses nor repeats a record");
 
-    assert!(java.try_call(9, &write("stays", -1)).is_err(), "its connection is closed");
+    assert!(stale.try_call(9, &write("stays", -1)).is_err(), "its connection is closed");
     assert_eq!(end(survivor, "stays"), 1 + sent as i64, "without an append");
-    written(&mut client(survivor, "apache-kafka-java"), "stays", -1);
+    written(&mut client(survivor, "librdkafka"), "stays", -1);
+    written(&mut java, "stays", -1);
     written(&mut other, "stays", -1);
     port_of_11(&mut refreshed);
     written(&mut refreshed, "stays", -1);
