@@ -18,6 +18,10 @@ const CHECKPOINT_INTERVAL_MAX_MS: i64 = 330_000;
 /// A standstill of this many stall times needs no other evidence. By default that exceeds
 /// `max.poll.interval.ms`.
 const CERTAIN_STALLS: i64 = 16;
+/// How long the pause before a first commit counts, as brokers remember the later ones.
+const FIRST_PAUSE_KEPT_MS: i64 = 900_000;
+/// Offsets that are committed this close in time are one batch.
+const BATCH_SPREAD_MS: i64 = 250;
 /// Members keep leaving if this many have left within `CHURN_MS`.
 pub const CHURN_DEPARTURES: usize = 3;
 const CHURN_MS: i64 = 600_000;
@@ -137,7 +141,7 @@ pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
     for row in &group.partitions {
         let work = members.entry(row.member.as_deref()).or_default();
         work.lag = work.lag.saturating_add(row.lag.unwrap_or(0));
-        work.pause_ms = work.pause_ms.max(row.pace.map_or(0, |pace| pace.pause_ms));
+        work.pause_ms = work.pause_ms.max(pause_ms(group, row, now));
         // Without facts, an offset that was seen only once may be of any age.
         let commit = backlog_commit(group, row).filter(|one| group.facts.is_some() || one.interval_ms > 0);
         work.backlog_commit = work.backlog_commit.into_iter().chain(commit).max_by_key(|one| one.since);
@@ -154,6 +158,16 @@ pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
         })
     };
     group.partitions.iter().zip(waits).map(standstill).collect()
+}
+
+/// The longest recent pause before a commit in a partition. A first commit ends one that began at the
+/// rebalance.
+fn pause_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> i64 {
+    let first =
+        row.commit.filter(|one| one.interval_ms == 0 && elapsed_ms(one.since, now) < FIRST_PAUSE_KEPT_MS);
+    let first = first.zip(rebalanced_at(group)).map(|(commit, at)| elapsed_ms(at, commit.since));
+    let first = first.filter(|pause| *pause <= CHECKPOINT_INTERVAL_MAX_MS);
+    first.unwrap_or(0).max(row.pace.map_or(0, |pace| pace.pause_ms))
 }
 
 /// By how much a consumer's last commit moved the offset.
@@ -184,11 +198,14 @@ fn verdict(group: &Group, row: &PartitionLag, work: &Work, waited_ms: i64, now: 
     if is_stuck { Verdict::Stuck } else { Verdict::Unsure }
 }
 
-/// Whether the member stopped in mid-work: the next record was there at its last commit, and as many have been
-/// waiting as that commit covered.
+/// Whether the member stopped in mid-work: the next record was there at its last commit, and as many have
+/// been waiting as that commit covered.
 fn broke_off(group: &Group, row: &PartitionLag, work: &Work, now: Timestamp) -> Option<bool> {
     let (NextRecord::Found { timestamp, .. }, Some(commit)) = (row.next, row.commit) else { return None };
-    let batch = step(group, row).and(work.batches.get(&commit.since).copied())?;
+    let [from, to] =
+        [-BATCH_SPREAD_MS, BATCH_SPREAD_MS].map(|ms| Timestamp::new(commit.since.raw().saturating_add(ms)));
+    step(group, row)?;
+    let batch = work.batches.range(from..=to).map(|(_, offsets)| *offsets).fold(0, i64::saturating_add);
     let earlier = group.summary.trend.iter().rfind(|(at, _)| elapsed_ms(*at, now) >= stall_ms(group) / 2);
     let has_waited = earlier.is_none_or(|(_, lag)| *lag >= batch as f64);
     Some(timestamp <= commit.since && work.lag >= batch && has_waited)

@@ -265,3 +265,21 @@ fn more_members_are_advised_only_up_to_the_partitions() {
     assert!(remedy(0).starts_with("More members would have nothing to do"));
     assert!(remedy(2).contains("up to 3"));
 }
+
+#[test]
+fn a_first_commit_and_one_of_several_partitions_show_a_habit_too() {
+    let late_first_commit = group(|_, row, facts| {
+        (row.commit, row.pace) = (Some(Commit::new(TEN, ago(80))), pace(0, 0));
+        facts.rebalanced_at = Some(ago(170));
+    });
+    check(late_first_commit, &[], "too early to tell");
+    let partial_batch = group(|group, row, _| {
+        row.commit = Some(Commit::new(TEN, ago(60)));
+        let mut other = sibling(row, 1);
+        other.set_range(Some(Offset::ZERO), Some(TEN));
+        (other.pace, other.next) = (pace(999, 0), NextRecord::None);
+        other.commit = Some(Commit::new(TEN, Timestamp::new(ago(60).raw() - 1)));
+        group.partitions.push(other);
+    });
+    check(partial_batch, &[], "too early to tell");
+}
