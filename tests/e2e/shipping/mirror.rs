@@ -79,7 +79,9 @@ fn dump(bootstrap: &str, topic: &str) -> Vec<String> {
         eprintln!("{topic} can't be read now: {}", String::from_utf8_lossy(&output.stderr));
         return Vec::new();
     }
-    let mut lines: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
+    // A copy may have another name.
+    let text = String::from_utf8_lossy(&output.stdout).replace(&format!(",\"topic\":\"{topic}\""), "");
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines
 }
