@@ -142,7 +142,7 @@ fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
     let voters = joined(&Vec::from_iter(voters.map(|member| member.server)));
     let field = widgets::field("Servers that vote", "servers", &voters, "");
     let explained = |name: &str, value: String, meaning: &str| {
-        html! { div { dt { (name) } dd { (value) br; small { (meaning) } } } }
+        html! { div { dt { (name) } dd { (value) } dd.muted { (meaning) } } }
     };
     html! {
         .actions { (widgets::folded_form(request, &Link::to("cell/voters"), "Change the voters", field)) }

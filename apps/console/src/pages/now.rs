@@ -30,6 +30,8 @@ pub async fn show(request: &Request) -> Result<Response> {
         return Ok(layout::api(request, model, &missing));
     }
     let problems = overview.findings.len();
+    let is_partial = overview.brokers.iter().any(|broker| broker.address.is_some() && !broker.responds);
+    let traffic = if is_partial { "Traffic of the brokers that respond" } else { "Traffic" };
     let body = html! {
         .heading {
             @if inspector.lacks_quorum() { h1 { "The cluster has no quorum" } }
@@ -49,7 +51,7 @@ pub async fn show(request: &Request) -> Result<Response> {
         @if !inspector.has_facts() {
             p.muted { "These brokers keep no facts as Loggos' do, so there are no rates, charts or clients." }
         } @else if request.user.may_describe_cluster {
-            (chart::section(request, "Traffic", chart::traffic(&bytes_in, &bytes_out)))
+            (chart::section(request, traffic, chart::traffic(&bytes_in, &bytes_out)))
         }
         h2 { "Groups that lag most" }
         (widgets::list(overview.groups.is_some() || !overview.lagging.is_empty(), groups::table(request, &overview.lagging)))
