@@ -75,7 +75,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     }
     let pipelined = fetch_pipeline::arrive(&context, &body, origin);
     Ok(Progress::pending(async move {
-        // Pipelined requests wait one after the other, or else an idle follower would get all their responses.
+        // Pipelined requests wait one after the other, or an idle follower would get all their responses.
         let arrived = if pipelined.is_some() { Instant::now() } else { arrived };
         let outcome = handle(&context, body, arrived, pipelined).await;
         throttling::stamp_fetch(&context.throttle, &context.header, outcome)
