@@ -54,6 +54,8 @@ pub(super) struct Commit {
     failed: Mutex<Option<LogError>>,
     /// Whether a write found the disk full, and no probe has found space since.
     pub is_full: AtomicBool,
+    /// Whether the page cache can take producers' bytes that nobody reads yet.
+    pub has_free_memory: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
 }
@@ -100,6 +102,7 @@ impl Commit {
             dirty: Mutex::default(),
             failed: Mutex::default(),
             is_full: AtomicBool::new(false),
+            has_free_memory: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
         })
     }
