@@ -24,8 +24,8 @@ loggos_metrics::declare! {
 
 /// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Those checks take at most one part in this many of the time, so that tens of thousands leave the processors
-/// to the followers that they wait for.
+/// Those checks take at most one part in this many of the time, so that tens of thousands leave the
+/// processors to the followers that they wait for.
 const REST_FACTOR: u32 = 8;
 const REST_MAX: Duration = Duration::from_secs(1);
 /// From this many replicas on, idle partitions let the controller's elections go first, at most for so long.

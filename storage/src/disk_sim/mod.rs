@@ -7,8 +7,8 @@
 //! - A direct write is durable when it returns, and torn at sector boundaries by an earlier crash.
 //! - A failed sync leaves the pages clean and lost, as Linux does: no later sync writes them, even a
 //!   successful one, and they may be evicted at once.
-//! - A failed sync of the file system loses the pages of some files. A file reports that too, but only through
-//!   a descriptor that was open then.
+//! - A failed sync of the file system loses the pages of some files. A file reports that too, but only
+//!   through a descriptor that was open then.
 //! - An unreadable sector is an error until it is written again.
 
 mod file;

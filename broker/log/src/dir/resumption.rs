@@ -1,5 +1,5 @@
-//! Lets a start that has replayed many logs serve without a checkpoint (docs/decisions/0045). The journal gets
-//! the batches that only the segments had, and then covers the logs as it did before the process ended.
+//! Lets a start that has replayed many logs serve without a checkpoint (docs/decisions/0045). The journal
+//! gets the batches that only the segments had, and then covers the logs as before the process ended.
 
 use std::io;
 use std::sync::Arc;
