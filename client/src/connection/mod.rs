@@ -365,8 +365,8 @@ impl State {
     fn close_reason(&self) -> &'static str {
         if !self.has_response {
             return "it closed the connection without a response, as the coordinator's port (ZooKeeper's \
-                    protocol) does, or a broker that accepts no more clients; check that this is a broker's \
-                    Kafka port, 9092 by default";
+                    protocol) and some TLS ports do, or a broker that accepts no more clients; use a broker's \
+                    Kafka port, 9092 by default, and for TLS a client config with security.protocol=SSL or SASL_SSL";
         }
         // Request 0 is ApiVersions, the only one that brokers serve before a login.
         match self.waiting.contains_key(&1) {
