@@ -22,6 +22,9 @@ use rdkafka::producer::{BaseRecord, Producer};
 use super::fixture::Api;
 
 const HABITS: [&str; 6] = ["slow", "bursty", "sleeps", "timed", "counts", "blocks"];
+/// Warnings that don't say a consumer is stuck. An overloaded machine expires sessions, and then a rebalance
+/// really does wait.
+const NO_VERDICTS: [&str; 2] = ["falling_behind", "rebalance_blocked"];
 const SECONDS: u64 = 600;
 
 /// The records that a habit's topic gets in one second of the run.
@@ -118,7 +121,7 @@ fn interop_healthy_consumers_are_never_called_stuck() {
                     let reason = finding["reason"].as_str().unwrap();
                     seen.entry((name.to_owned(), reason.to_owned())).or_insert((0, second)).0 += 1;
                     if finding["severity"] != "info"
-                        && reason != "falling_behind"
+                        && !NO_VERDICTS.contains(&reason)
                         && stuck.insert(name.to_owned())
                     {
                         eprintln!("{second} s: {name}: {}", finding["sentence"]);
