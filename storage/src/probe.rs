@@ -85,12 +85,6 @@ fn keep_fastest(fastest: &mut Option<Duration>, took: Duration) {
     *fastest = Some(fastest.map_or(took, |known| known.min(took)));
 }
 
-/// Whether a quarter of the machine's memory is unused, so that the page cache can grow without evicting.
-pub fn has_free_memory() -> bool {
-    let memory = rustix::system::sysinfo();
-    memory.freeram > memory.totalram / 4
-}
-
 /// A file without a name, so that its space is freed however the process ends.
 #[derive(Debug)]
 pub struct ScratchFile {

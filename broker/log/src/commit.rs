@@ -54,8 +54,6 @@ pub(super) struct Commit {
     failed: Mutex<Option<LogError>>,
     /// Whether a write found the disk full, and no probe has found space since.
     pub is_full: AtomicBool,
-    /// Whether the page cache can take producers' bytes that nobody reads yet.
-    pub has_free_memory: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
 }
@@ -102,7 +100,6 @@ impl Commit {
             dirty: Mutex::default(),
             failed: Mutex::default(),
             is_full: AtomicBool::new(false),
-            has_free_memory: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
         })
     }

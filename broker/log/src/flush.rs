@@ -19,7 +19,7 @@ use loggos_storage::journal::Lsn;
 use crate::entry::Written;
 use crate::policy::FlushPolicy;
 use crate::segment::Segment;
-use crate::{Log, LogError, Origin, Recorded, TopicConfig, Writer};
+use crate::{Log, LogError, Recorded, TopicConfig, Writer};
 
 /// A log that holds back more than this flushes, whatever its policy says.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -106,19 +106,10 @@ impl Log {
     }
 
     /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
-    pub(super) fn plan_append(
-        &self,
-        unflushed: &mut Unflushed,
-        bytes: usize,
-        origin: Origin,
-        config: &TopicConfig,
-    ) {
+    pub(super) fn plan_append(&self, unflushed: &mut Unflushed, bytes: usize, config: &TopicConfig) {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = self.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
-        // Consumers will probably come to the leader, and then find the records cached.
-        let may_be_read = origin == Origin::Producer && self.commit.has_free_memory.load(Ordering::Relaxed);
         unflushed.is_direct = !is_read
-            && !may_be_read
             && config.flushes_each_append()
             && (unflushed.sync != SegmentSync::Idle || self.may_bypass(unflushed, bytes));
     }

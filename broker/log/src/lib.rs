@@ -374,7 +374,7 @@ impl Log {
     ) -> Result<Appended, LogError> {
         batch.header.base_offset = self.log_end();
         batch.header.leader_epoch = epoch;
-        self.plan_append(&mut writer.unflushed, batch.len(), Origin::Producer, config);
+        self.plan_append(&mut writer.unflushed, batch.len(), config);
         self.write(writer, &batch, Origin::Producer, config, now)?;
         self.flush_if_due(writer, config, now);
         Ok(Appended {
@@ -392,12 +392,7 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
-        self.plan_append(
-            &mut writer.unflushed,
-            batches.iter().map(Batch::len).sum(),
-            Origin::Leader,
-            &config,
-        );
+        self.plan_append(&mut writer.unflushed, batches.iter().map(Batch::len).sum(), &config);
         let written = batches.iter().try_for_each(|batch| self.follow(&mut writer, batch, &config, now));
         // Flush after a partial write on a full disk too: a follower fetches no more until then.
         self.flush_if_due(&mut writer, &config, now);

@@ -2,11 +2,8 @@
 //! erasure.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-use loggos_storage::probe;
 
 use super::Inner;
 use crate::{LogError, sync_pool};
@@ -43,7 +40,6 @@ impl Inner {
         let (mut pause, mut erased_at) = (TICK_IDLE, Instant::now());
         while self.sleep(pause) {
             let is_waiting = self.commit.tick((self.clock)());
-            self.commit.has_free_memory.store(probe::has_free_memory(), Ordering::Relaxed);
             let is_busy = self.commit.write_back();
             if self.commit.failure().is_none() {
                 let (erasure, journal) = (&self.commit.erasure, self.commit.journal());
