@@ -74,7 +74,8 @@ impl Load {
             let (began, mut sent) = (Instant::now(), 0_u64);
             let mut deliveries = FuturesUnordered::new();
             while !stop.load(Ordering::Acquire) {
-                for number in sent..self.due(began) {
+                let first = sent;
+                for number in first..self.due(began) {
                     let (partition, at) = (PartitionId::new(self.partition_of(number)), Instant::now());
                     let delivery = producer.queue(&topic, Some(partition), &record).await;
                     let delivery = delivery.map_err(|error| error.to_string())?;

@@ -63,10 +63,10 @@ pub fn search_decoded_records(api: &Api) {
         (&4711_i32.to_be_bytes()[..], r#"{"city": "K\u00f6ln", "zip": "01234"}"#),
         (&(-5_i64).to_be_bytes()[..], r#"{"city": "\ud83d\ude00\/<b>", "zip": "1234"}"#),
     ];
-    records
-        .iter()
-        .for_each(|(key, value)| producer.send(BaseRecord::to("cities").key(*key).payload(*value)).unwrap());
-    producer.flush(DEADLINE).unwrap();
+    records.iter().for_each(|(key, value)| {
+        producer.send(BaseRecord::to("cities").key(*key).payload(*value)).expect("queued")
+    });
+    producer.flush(DEADLINE).expect("delivered");
     for (query, keys) in [
         ("text=k%C3%B6ln", json!(["4711"])),
         ("text=%F0%9F%98%80/", json!(["-5"])),
@@ -86,7 +86,10 @@ pub fn search_decoded_records(api: &Api) {
     let page = api.text("/ui/topics/cities/records?columns=city");
     assert!(page.contains(">4711<") && page.contains("<code>😀/&lt;b&gt;</code>") && !page.contains("<b>\""));
     let line = api.text("/api/topics/cities/records?format=ndjson&key=-5");
-    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], json!({ "hex": "fffffffffffffffb" }));
+    assert_eq!(
+        serde_json::from_str::<Value>(&line).expect("JSON")["key"],
+        json!({ "hex": "fffffffffffffffb" })
+    );
 }
 
 /// Transactions that have ended before and after an open one, and a plain record.
@@ -95,19 +98,20 @@ pub fn mark_transactions(api: &Api) {
     let [till, slow, plain] = [&[("transactional.id", "till")][..], &[("transactional.id", "slow")], &[]]
         .map(|settings| api.producer(settings));
     let send = |producer: &BaseProducer, value: &str| {
-        producer.send(BaseRecord::<(), _>::to("pay").payload(value)).unwrap();
-        producer.flush(DEADLINE).unwrap();
+        producer.send(BaseRecord::<(), _>::to("pay").payload(value)).expect("queued");
+        producer.flush(DEADLINE).expect("delivered");
     };
     let transact = |value: &str, commits: bool| {
-        till.begin_transaction().unwrap();
+        till.begin_transaction().expect("begun");
         send(&till, value);
-        if commits { till.commit_transaction(DEADLINE) } else { till.abort_transaction(DEADLINE) }.unwrap();
+        if commits { till.commit_transaction(DEADLINE) } else { till.abort_transaction(DEADLINE) }
+            .expect("ended");
     };
-    [&till, &slow].iter().for_each(|producer| producer.init_transactions(DEADLINE).unwrap());
+    [&till, &slow].iter().for_each(|producer| producer.init_transactions(DEADLINE).expect("initialised"));
     transact("a", true);
     transact("b", false);
     api.wait("topics/pay/records", |page| page["progress"]["total"] == 4);
-    slow.begin_transaction().unwrap();
+    slow.begin_transaction().expect("begun");
     send(&slow, "c");
     transact("d", false);
     transact("e", true);
@@ -118,7 +122,7 @@ pub fn mark_transactions(api: &Api) {
         json!([null, "aborted", "open", "aborted", null, null])
     );
     // A record's page fetches one batch, so that no marker comes with it.
-    for record in list["records"].as_array().unwrap() {
+    for record in list["records"].as_array().expect("records") {
         assert_eq!(
             api.get(&format!("topics/pay/records/0/{}", record["offset"]))["transaction"],
             record["transaction"]
@@ -142,10 +146,12 @@ pub fn mark_transactions(api: &Api) {
         json!(["a", "e", "f"])
     );
 
-    let tail = ureq::get(format!("{}/api/topics/pay/records?format=tail", api.url)).call().unwrap();
+    let tail = ureq::get(format!("{}/api/topics/pay/records?format=tail", api.url)).call().expect("a tail");
     send(&slow, "g");
     let mut lines = BufReader::new(tail.into_body().into_reader()).lines().take(100).map(Result::unwrap);
-    assert!(lines.find(|line| line.starts_with("data: ")).unwrap().contains(r#""transaction":"open""#));
+    assert!(
+        lines.find(|line| line.starts_with("data: ")).expect("an event").contains(r#""transaction":"open""#)
+    );
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
     let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new() };
     let mut reasons = Vec::new();
     // Each transaction has one finding, however many partitions it holds back.
-    let mut by_cause: BTreeMap<(&str, Option<i64>), Vec<(&PartitionLag, Finding)>> = BTreeMap::new();
+    let mut by_cause: BTreeMap<(&str, Option<i64>), Vec<_>> = BTreeMap::new();
     for (row, standstill) in group.partitions.iter().zip(standstills) {
         let is_queued = standstill.is_some_and(|one| one.verdict == Verdict::Queued);
         let finding = explain(group, row, standstill, now);
