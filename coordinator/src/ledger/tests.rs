@@ -376,8 +376,8 @@ fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_trusted_only_with_
     let mut model = Model::default();
     assert!(model.persist(&ledger, write.clone()), "it is no failure of the disk");
     drop(ledger);
-    // Most steps prepare files: the next one after the first append, and another after the last.
-    let crash_at = before + (healthy.steps() - before) / 4;
+    // Most steps prepare files: one before the first append, and another before the last.
+    let crash_at = before + (healthy.steps() - before) * 3 / 4;
     let (_, memory) = open(&healthy).expect("again");
     model.check(&memory, "a healthy disk");
     assert_eq!(memory.chosen_upto, write.chosen_upto);
