@@ -12,6 +12,7 @@ use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
 use loggos_coordinator::paxos::digests::Digest;
 use loggos_coordinator::paxos::event::{Action, Event, Options, Record, Violation};
 use loggos_coordinator::paxos::membership::Role;
+use loggos_coordinator::paxos::message::Message;
 use loggos_coordinator::paxos::mutation::Mutations;
 
 const LONG: Duration = Duration::from_secs(2);
@@ -204,4 +205,24 @@ fn the_chosen_value_replaces_a_lost_vote_before_a_server_is_certain_again() {
     ensemble.run(LONG);
     let is_learned = |record: &Record| matches!(record, Record::Learned { slot: at, .. } if *at == slot);
     assert!(ensemble.nodes[&id(2)].disk.records.iter().any(is_learned), "nothing replaces the lost vote");
+}
+
+#[test]
+fn learners_that_keep_up_with_a_steady_load_become_voters() {
+    let members = vec![member(1, Role::Voter), member(2, Role::Learner), member(3, Role::Learner)];
+    let mut ensemble = Ensemble::with(members, Options::default(), Mutations::NONE);
+    ensemble.write_time = Duration::from_micros(100);
+    ensemble.isolate(id(1));
+    ensemble.elect();
+    // A hundred slots pass between two heartbeats, and a learner gets them only after the second.
+    for step in 0..2000 {
+        if step == 200 {
+            ensemble.heal();
+        }
+        ensemble.propose(id(1), &step.to_string());
+        ensemble.run(Duration::from_micros(500));
+    }
+    let mut sent = ensemble.trace.iter().map(|(_, envelope)| &envelope.message);
+    assert!(sent.any(|message| matches!(message, Message::Accept { .. })), "only voters get proposals");
+    ensemble.check();
 }

@@ -30,8 +30,10 @@ pub(super) struct Progress {
     pub applied: Slot,
     /// The prefix that it would know to be chosen after a crash.
     known: Slot,
-    /// Its lag in slots at its last acknowledgement.
+    /// The slots that it lacked at its last acknowledgement, of those chosen by the one before.
     pub lag: u64,
+    /// Our chosen prefix at its last acknowledgement.
+    goal: Option<Slot>,
     /// The time of its last acknowledgement.
     pub heard: Moment,
 }
@@ -341,7 +343,11 @@ impl Engine {
         let progress = leading.members.entry(from).or_default();
         progress.applied = progress.applied.max(ack.applied_upto);
         progress.known = progress.known.max(ack.known_upto);
-        progress.lag = self.learner.chosen_upto().since(progress.applied);
+        // A learner fetches after it has acknowledged, so under load it always lacks the last round's slots.
+        let chosen_upto = self.learner.chosen_upto();
+        let is_recent = progress.heard.after(self.options.election_max) > step.at();
+        let goal = progress.goal.replace(chosen_upto).filter(|_| is_recent).unwrap_or(chosen_upto);
+        progress.lag = goal.since(progress.applied);
         progress.heard = step.at();
         if confirmed > before {
             self.sample_round_trip(confirmed, step.at(), 1);
