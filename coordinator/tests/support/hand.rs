@@ -94,6 +94,8 @@ pub struct Ensemble {
     sequence: u64,
     /// How long a message takes.
     pub delay: Duration,
+    /// How much longer it takes on the bulk channel, so that heartbeats overtake it.
+    pub bulk_delay: Duration,
     /// How long a write takes.
     pub write_time: Duration,
     /// Whether a server may find that the rules are broken: it ends then.
@@ -148,6 +150,7 @@ impl Ensemble {
             queue: BTreeMap::new(),
             sequence: 0,
             delay: DELAY,
+            bulk_delay: Duration::ZERO,
             write_time: WRITE,
             may_stop: false,
             peers_only: false,
@@ -264,6 +267,9 @@ impl Ensemble {
                 self.later(self.write_time, Due::Written(server, incarnation));
             }
             Action::Send(envelope) if self.peers_only && !node.peers.contains(&envelope.to) => {}
+            Action::Send(envelope) if envelope.message.is_bulk() => {
+                self.later(self.delay + self.bulk_delay, Due::Deliver(envelope));
+            }
             Action::Send(envelope) => self.later(self.delay, Due::Deliver(envelope)),
             Action::Peers(config) => {
                 node.peers = config.members.iter().map(|member| member.id).collect();

@@ -1,0 +1,101 @@
+//! Learners that catch up and get a vote under load, on a scripted network.
+
+#![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+#[path = "support/hand.rs"]
+mod hand;
+
+use std::time::Duration;
+
+use hand::{Ensemble, id, member};
+use loggos_coordinator::paxos::event::Options;
+use loggos_coordinator::paxos::membership::{Member, Role};
+use loggos_coordinator::paxos::message::Message;
+use loggos_coordinator::paxos::mutation::Mutations;
+
+/// Voter 1 is dead, 2 leads, and learner 4 has 1's address but is not running yet.
+fn replacing(options: Options) -> Ensemble {
+    let mut members: Vec<_> = (1..=3).map(|n| member(n, Role::Voter)).collect();
+    members.push(Member { peer: members[0].peer.clone(), ..member(4, Role::Learner) });
+    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+    ensemble.crash(id(1));
+    ensemble.crash(id(4));
+    ensemble.elect_this(id(2));
+    ensemble
+}
+
+/// Proposes `slots` entries at the leader, with a pause after each.
+fn load(ensemble: &mut Ensemble, slots: u32, pause: Duration) {
+    let leader = ensemble.leader().unwrap();
+    for step in 0..slots {
+        ensemble.propose(leader, &step.to_string());
+        ensemble.run(pause);
+    }
+}
+
+fn votes(ensemble: &Ensemble, server: u16) -> bool {
+    ensemble.status(ensemble.leader().unwrap()).config.is_voter(id(server))
+}
+
+/// A learner's clients make the leader announce every slot to it, and each announcement overtakes the
+/// response to the fetch before it.
+#[test]
+fn a_fetch_continues_at_once_if_an_announcement_overtook_its_response() {
+    let mut ensemble = replacing(Options { auto_promote: false, ..Options::default() });
+    ensemble.bulk_delay = Duration::from_millis(3);
+    ensemble.start(id(4));
+    ensemble.run(Duration::from_millis(200));
+    for step in 0..300 {
+        ensemble.propose(id(4), &step.to_string());
+        ensemble.run(Duration::from_millis(2));
+        let lag = ensemble.status(id(2)).chosen_upto.since(ensemble.status(id(4)).chosen_upto);
+        assert!(lag <= 16, "{lag} slots behind in step {step}");
+    }
+    ensemble.check();
+}
+
+#[test]
+fn a_replaced_server_with_clients_gets_its_vote_under_load() {
+    let mut ensemble = replacing(Options::default());
+    ensemble.bulk_delay = Duration::from_millis(3);
+    ensemble.blocked.insert((id(4), id(2)));
+    ensemble.start(id(4));
+    for step in 0..1500 {
+        if step == 200 {
+            ensemble.heal();
+        }
+        ensemble.propose(id(2), &step.to_string());
+        ensemble.propose(id(4), &step.to_string());
+        ensemble.run(Duration::from_millis(1));
+    }
+    assert!(votes(&ensemble, 4));
+    ensemble.check();
+}
+
+#[test]
+fn a_learner_far_behind_fetches_from_a_follower_that_responds() {
+    let mut ensemble = replacing(Options { auto_promote: false, ..Options::default() });
+    ensemble.start(id(4));
+    // More than alpha slots pass between two heartbeats.
+    for _ in 0..20 {
+        load(&mut ensemble, 100, Duration::from_micros(500));
+        let lag = ensemble.status(id(2)).chosen_upto.since(ensemble.status(id(4)).chosen_upto);
+        assert!(lag <= 200, "{lag} slots behind");
+    }
+    let mut responses = ensemble.trace.iter().map(|(_, envelope)| envelope).filter(|sent| sent.to == id(4));
+    let has_values =
+        |message: &Message| matches!(message, Message::Chosen { values, .. } if values.len() > 64);
+    assert!(responses.any(|sent| sent.from == id(3) && has_values(&sent.message)), "the leader is spared");
+    ensemble.check();
+}
+
+#[test]
+fn a_learner_whose_fetches_take_longer_than_a_heartbeat_gets_its_vote_under_load() {
+    let mut ensemble = replacing(Options::default());
+    ensemble.bulk_delay = Duration::from_millis(60);
+    load(&mut ensemble, 200, Duration::from_millis(1));
+    ensemble.start(id(4));
+    load(&mut ensemble, 2000, Duration::from_millis(1));
+    assert!(votes(&ensemble, 4));
+    ensemble.check();
+}
