@@ -18,6 +18,8 @@ fn replacing(options: Options) -> Ensemble {
     let mut members: Vec<_> = (1..=3).map(|n| member(n, Role::Voter)).collect();
     members.push(Member { peer: members[0].peer.clone(), ..member(4, Role::Learner) });
     let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+    // Fast enough for each entry to get a slot of its own.
+    (ensemble.delay, ensemble.write_time) = (Duration::from_micros(100), Duration::from_micros(100));
     ensemble.crash(id(1));
     ensemble.crash(id(4));
     ensemble.elect_this(id(2));
@@ -58,12 +60,9 @@ fn a_fetch_continues_at_once_if_an_announcement_overtook_its_response() {
 fn a_replaced_server_with_clients_gets_its_vote_under_load() {
     let mut ensemble = replacing(Options::default());
     ensemble.bulk_delay = Duration::from_millis(3);
-    ensemble.blocked.insert((id(4), id(2)));
+    load(&mut ensemble, 200, Duration::from_millis(1));
     ensemble.start(id(4));
-    for step in 0..1500 {
-        if step == 200 {
-            ensemble.heal();
-        }
+    for step in 0..2000 {
         ensemble.propose(id(2), &step.to_string());
         ensemble.propose(id(4), &step.to_string());
         ensemble.run(Duration::from_millis(1));
