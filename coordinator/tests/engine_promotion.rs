@@ -7,8 +7,8 @@ mod hand;
 
 use std::time::Duration;
 
-use hand::{Ensemble, id, member};
-use loggos_coordinator::paxos::event::Options;
+use hand::{Ensemble, entry, id, member};
+use loggos_coordinator::paxos::event::{Event, Options};
 use loggos_coordinator::paxos::membership::{Member, Role};
 use loggos_coordinator::paxos::message::Message;
 use loggos_coordinator::paxos::mutation::Mutations;
@@ -56,6 +56,7 @@ fn a_fetch_continues_at_once_if_an_announcement_overtook_its_response() {
     ensemble.check();
 }
 
+/// Its sessions' keep-alives make it report its progress many times between two heartbeats.
 #[test]
 fn a_replaced_server_with_clients_gets_its_vote_under_load() {
     let mut ensemble = replacing(Options::default());
@@ -65,6 +66,9 @@ fn a_replaced_server_with_clients_gets_its_vote_under_load() {
     for step in 0..2000 {
         ensemble.propose(id(2), &step.to_string());
         ensemble.propose(id(4), &step.to_string());
+        if step % 10 == 0 {
+            ensemble.feed(id(4), Event::Touches { batch: step + 1, payload: entry("session") });
+        }
         ensemble.run(Duration::from_millis(1));
     }
     assert!(votes(&ensemble, 4));
