@@ -8,7 +8,7 @@ mod hand;
 use std::time::Duration;
 
 use hand::{Ensemble, entry, id, member};
-use loggos_coordinator::paxos::event::{Event, Options};
+use loggos_coordinator::paxos::event::{Event, Options, ReadId};
 use loggos_coordinator::paxos::membership::{Member, Role};
 use loggos_coordinator::paxos::message::Message;
 use loggos_coordinator::paxos::mutation::Mutations;
@@ -99,6 +99,19 @@ fn a_learner_whose_fetches_take_longer_than_a_heartbeat_gets_its_vote_under_load
     load(&mut ensemble, 200, Duration::from_millis(1));
     ensemble.start(id(4));
     load(&mut ensemble, 2000, Duration::from_millis(1));
+    assert!(votes(&ensemble, 4));
+    ensemble.check();
+}
+
+/// Each read barrier begins a round of heartbeats, and brokers send them more often than heartbeats are due.
+#[test]
+fn a_replaced_server_gets_its_vote_under_steady_reads() {
+    let mut ensemble = replacing(Options { lease_reads: false, ..Options::default() });
+    ensemble.start(id(4));
+    for read in 0..100 {
+        ensemble.feed(id(2), Event::Read(ReadId(read)));
+        ensemble.run(Duration::from_millis(10));
+    }
     assert!(votes(&ensemble, 4));
     ensemble.check();
 }

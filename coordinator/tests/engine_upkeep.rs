@@ -10,7 +10,7 @@ use std::time::Duration;
 use hand::{Ensemble, id, member};
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
 use loggos_coordinator::paxos::digests::Digest;
-use loggos_coordinator::paxos::event::{Action, Event, Options, Record, Violation};
+use loggos_coordinator::paxos::event::{Action, Event, Options, ReadId, Record, Violation};
 use loggos_coordinator::paxos::membership::Role;
 use loggos_coordinator::paxos::message::Message;
 use loggos_coordinator::paxos::mutation::Mutations;
@@ -225,4 +225,19 @@ fn learners_that_keep_up_with_a_steady_load_become_voters() {
     let mut sent = ensemble.trace.iter().map(|(_, envelope)| &envelope.message);
     assert!(sent.any(|message| matches!(message, Message::Accept { .. })), "only voters get proposals");
     ensemble.check();
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_under_steady_reads_transfers_its_leadership() {
+    let members = (1..=3).map(|n| member(n, Role::Voter)).collect();
+    let options = Options { lease_reads: false, ..Options::default() };
+    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+    ensemble.elect_this(id(1));
+    ensemble.nodes.get_mut(&id(1)).unwrap().stalled = true;
+    ensemble.propose(id(1), "a");
+    for read in 0..200 {
+        ensemble.feed(id(1), Event::Read(ReadId(read)));
+        ensemble.run(Duration::from_millis(10));
+    }
+    assert!(ensemble.leader().is_some_and(|leader| leader != id(1)));
 }
