@@ -93,7 +93,6 @@ impl Engine {
         let State::Leader(leading) = &mut self.state else { return };
         let round = leading.leader_lease.begin_round(step.at());
         leading.leader_lease.acknowledge(self.identity.server, round, step.at());
-        leading.heartbeat_at = step.at().after(self.options.heartbeat);
         let ballot = leading.proposer.ballot();
         if !leading.leader_lease.is_given_up() {
             self.grant.extend(ballot, step.at(), &self.options);

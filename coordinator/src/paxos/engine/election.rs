@@ -282,7 +282,8 @@ impl Engine {
         self.failures = 0;
         self.fetch = None;
         let by_transfer = !candidacy.released.is_none();
-        let leading = Leadership::new(candidacy.promises, by_transfer, step.at(), self.mutations);
+        let leading =
+            Leadership::new(candidacy.promises, by_transfer, step.at(), &self.options, self.mutations);
         self.state = State::Leader(Box::new(leading));
         self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: false });
         self.begin_round(step);

@@ -56,14 +56,21 @@ pub(super) struct Leadership {
     pub since: Moment,
     /// Whether it began by a transfer, and not after a lease's length of silence.
     pub by_transfer: bool,
-    pub heartbeat_at: Moment,
+    /// The next periodic round. Other rounds don't postpone it, or steady reads would starve its checks.
+    heartbeat_at: Moment,
     pub announcements: Announcements,
     prepare_at: Moment,
 }
 
 impl Leadership {
     /// Phase 1 has just succeeded.
-    pub fn new(promises: Promises, by_transfer: bool, now: Moment, mutations: Mutations) -> Self {
+    pub fn new(
+        promises: Promises,
+        by_transfer: bool,
+        now: Moment,
+        options: &Options,
+        mutations: Mutations,
+    ) -> Self {
         Self {
             proposer: Proposer::new(promises.ballot(), promises, mutations),
             leader_lease: LeaderLease::new(now, mutations),
@@ -76,7 +83,7 @@ impl Leadership {
             change: None,
             since: now,
             by_transfer,
-            heartbeat_at: now,
+            heartbeat_at: now.after(options.heartbeat),
             announcements: Announcements::new(),
             prepare_at: now,
         }
@@ -271,6 +278,7 @@ impl Engine {
     pub(super) fn tick_leader(&mut self, step: &mut Step<'_>) -> Outcome {
         let State::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.heartbeat_at <= step.at() {
+            leading.heartbeat_at = step.at().after(self.options.heartbeat);
             let confirmed = leading.leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()));
             let timeout = self.options.election_max + self.stalls.stretch(step.at(), &self.options);
             if confirmed.after(timeout) <= step.at() {
