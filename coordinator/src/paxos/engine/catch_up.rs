@@ -21,6 +21,8 @@ pub(super) struct Fetch {
     source: ServerId,
     /// Known to be chosen up to here.
     upto: Slot,
+    /// A server that has the values up to `upto`, if the request in flight may not bring them all.
+    next_source: Option<ServerId>,
     sent: Moment,
     tries: u32,
 }
@@ -32,13 +34,16 @@ impl Engine {
             return;
         }
         if let Some(fetch) = &mut self.fetch {
-            fetch.upto = fetch.upto.max(upto);
+            if upto > fetch.upto {
+                (fetch.upto, fetch.next_source) = (upto, Some(source));
+            }
             return;
         }
         let far = upto.since(self.learner.chosen_upto()) > self.options.alpha;
-        let source = if far { self.another_source(source) } else { source };
-        self.fetch = Some(Fetch { source, upto, sent: step.at(), tries: 0 });
-        self.send_fetch(step, source);
+        let first = if far { self.another_source(source, true) } else { source };
+        let next_source = (first != source).then_some(source);
+        self.fetch = Some(Fetch { source: first, upto, next_source, sent: step.at(), tries: 0 });
+        self.send_fetch(step, first);
     }
 
     fn send_fetch(&self, step: &mut Step<'_>, source: ServerId) {
@@ -47,8 +52,9 @@ impl Engine {
     }
 
     /// A member other than the leader, which is busy enough, or else `fallback`.
-    fn another_source(&mut self, fallback: ServerId) -> ServerId {
-        let everyone = self.sources();
+    fn another_source(&mut self, fallback: ServerId, must_respond: bool) -> ServerId {
+        let mut everyone = self.sources();
+        everyone.retain(|id| !must_respond || self.responsive.contains(id));
         let holds = |id: ServerId| self.reported_peers.role(id).is_none_or(Role::holds_state);
         let fits = |id: &ServerId| *id != self.identity.server && *id != self.view.leader && holds(*id);
         let others: Vec<ServerId> = everyone.into_iter().filter(fits).collect();
@@ -158,6 +164,14 @@ impl Engine {
         } else if now_at > before && theirs > now_at {
             (fetch.source, fetch.sent, fetch.tries) = (from, step.at(), 0);
             self.send_fetch(step, from);
+        } else if from == fetch.source && theirs <= now_at {
+            // The source lags, or an announcement has overtaken its response on the bulk channel.
+            let Some(next) = fetch.next_source.take() else {
+                self.fetch = None;
+                return;
+            };
+            (fetch.source, fetch.sent, fetch.tries) = (next, step.at(), 0);
+            self.send_fetch(step, next);
         }
     }
 
@@ -167,13 +181,14 @@ impl Engine {
             return;
         }
         let Some(mut fetch) = self.fetch.take() else { return };
+        self.responsive.remove(&fetch.source);
         fetch.tries += 1;
         if fetch.tries > TRIES_LIMIT || fetch.upto <= self.learner.chosen_upto() {
             return;
         }
         let leader = self.view.leader;
         let leader_next = fetch.tries % 2 == 1 && !leader.is_none() && leader != self.identity.server;
-        fetch.source = if leader_next { leader } else { self.another_source(fetch.source) };
+        fetch.source = if leader_next { leader } else { self.another_source(fetch.source, false) };
         fetch.sent = step.at();
         self.send_fetch(step, fetch.source);
         self.fetch = Some(fetch);

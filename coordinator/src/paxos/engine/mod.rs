@@ -41,6 +41,7 @@ mod rng;
 mod snapshot;
 mod transfer;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,6 +152,8 @@ pub struct Engine {
     /// The ballot and round of the last acknowledged heartbeat.
     acknowledged: (Ballot, u64),
     fetch: Option<Fetch>,
+    /// The servers that have sent a message, and have let no fetch time out since.
+    responsive: BTreeSet<ServerId>,
     download: Option<Download>,
     stored: Stored,
     repair: Option<Repair>,
@@ -203,6 +206,7 @@ impl Engine {
             touches: Touches::default(),
             acknowledged: (Ballot::NONE, 0),
             fetch: None,
+            responsive: BTreeSet::new(),
             download: None,
             stored: Stored::new(recovered.snapshot),
             repair: None,
@@ -385,6 +389,7 @@ impl Engine {
             Admission::Admitted => {}
             Admission::NewIncarnation => self.on_peer_restart(step, from),
         }
+        self.responsive.insert(from);
         let addressed = envelope.to_incarnation == self.identity.incarnation;
         match envelope.message {
             Message::Canvass { ballot, chosen_upto } => self.on_canvass(step, from, ballot, chosen_upto),
