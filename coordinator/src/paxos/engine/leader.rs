@@ -30,12 +30,28 @@ pub(super) struct Progress {
     pub applied: Slot,
     /// The prefix that it would know to be chosen after a crash.
     known: Slot,
-    /// The slots that it lacked at its last acknowledgement, of those chosen by the one before.
+    /// Its lag in slots at its last acknowledgement.
     pub lag: u64,
-    /// Our chosen prefix at its last acknowledgement.
-    goal: Option<Slot>,
+    /// Our chosen prefix at an earlier acknowledgement, and the deadline for it to get there.
+    goal: Option<(Slot, Moment)>,
+    /// Whether it reached its last goal in time. Under load, a learner always lacks the newest slots.
+    pub keeps_pace: bool,
     /// The time of its last acknowledgement.
     pub heard: Moment,
+}
+
+impl Progress {
+    fn update(&mut self, ack: &HeartbeatAck, chosen_upto: Slot, now: Moment, options: &Options) {
+        self.applied = self.applied.max(ack.applied_upto);
+        self.known = self.known.max(ack.known_upto);
+        self.lag = chosen_upto.since(self.applied);
+        self.heard = now;
+        let goal = self.goal.filter(|(_, deadline)| now < *deadline);
+        if goal.is_none_or(|(slot, _)| slot <= self.applied) {
+            self.keeps_pace = goal.is_some();
+            self.goal = Some((chosen_upto, now.after(options.election_max)));
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -349,14 +365,7 @@ impl Engine {
         let confirmed = confirmed(&leading.leader_lease);
         leading.leader_lease.sample_clock(from, ack.round, ack.clock, step.at(), &self.options);
         let progress = leading.members.entry(from).or_default();
-        progress.applied = progress.applied.max(ack.applied_upto);
-        progress.known = progress.known.max(ack.known_upto);
-        // A learner fetches after it has acknowledged, so under load it always lacks the last round's slots.
-        let chosen_upto = self.learner.chosen_upto();
-        let is_recent = progress.heard.after(self.options.election_max) > step.at();
-        let goal = progress.goal.replace(chosen_upto).filter(|_| is_recent).unwrap_or(chosen_upto);
-        progress.lag = goal.since(progress.applied);
-        progress.heard = step.at();
+        progress.update(&ack, self.learner.chosen_upto(), step.at(), &self.options);
         if confirmed > before {
             self.sample_round_trip(confirmed, step.at(), 1);
         }

@@ -93,19 +93,19 @@ impl Engine {
         begun || self.configs.pending(self.learner.chosen_upto())
     }
 
-    /// The members that respond to this leader and lag by at most alpha slots, including itself.
+    /// The members that respond to this leader and keep pace or lag by at most alpha slots, including itself.
     pub fn live_members(&self, now: Moment) -> BTreeSet<ServerId> {
         self.members_within(now, self.options.alpha)
     }
 
-    /// The members that respond to this leader and lag by at most `lag` slots, including itself.
+    /// The members that respond to this leader and keep pace or lag by at most `lag` slots, including itself.
     pub fn members_within(&self, now: Moment, lag: u64) -> BTreeSet<ServerId> {
         let State::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
         let stateless = |id: ServerId| latest.role(id).is_some_and(|role| !role.holds_state());
-        let close = |id: ServerId, behind: u64| stateless(id) || behind <= lag;
         let responding = leading.members.iter().filter(|(id, member)| {
-            member.heard.after(self.options.election_max) > now && close(**id, member.lag)
+            let is_close = stateless(**id) || member.keeps_pace || member.lag <= lag;
+            member.heard.after(self.options.election_max) > now && is_close
         });
         responding.map(|(id, _)| *id).chain([self.identity.server]).collect()
     }
