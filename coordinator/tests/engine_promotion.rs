@@ -8,8 +8,9 @@ mod hand;
 use std::time::Duration;
 
 use hand::{Ensemble, entry, id, member};
+use loggos_coordinator::paxos::engine::NotPromoted;
 use loggos_coordinator::paxos::event::{Event, Options, ReadId};
-use loggos_coordinator::paxos::membership::{Member, Role};
+use loggos_coordinator::paxos::membership::{ChangeError, Member, Role};
 use loggos_coordinator::paxos::message::Message;
 use loggos_coordinator::paxos::mutation::Mutations;
 
@@ -114,4 +115,32 @@ fn a_replaced_server_gets_its_vote_under_steady_reads() {
     }
     assert!(votes(&ensemble, 4));
     ensemble.check();
+}
+
+#[test]
+fn the_leader_tells_why_a_learner_has_no_vote() {
+    let reason = |ensemble: &Ensemble| {
+        ensemble.nodes[&id(2)].engine.as_ref().unwrap().not_promoted(ensemble.at).remove(&id(4))
+    };
+    let [mut ensemble, mut manual] =
+        [true, false].map(|auto_promote| replacing(Options { auto_promote, ..Options::default() }));
+    assert_eq!(reason(&ensemble), Some(NotPromoted::Silent));
+
+    ensemble.lost.insert("Chosen");
+    load(&mut ensemble, 100, Duration::from_millis(1));
+    ensemble.start(id(4));
+    ensemble.run(Duration::from_secs(1));
+    let slots = ensemble.status(id(2)).chosen_upto.raw();
+    assert_eq!(reason(&ensemble), Some(NotPromoted::Lagging { slots }));
+
+    ensemble.lost = ["Accepted"].into();
+    let in_progress = Some(NotPromoted::Rejected(ChangeError::InProgress));
+    ensemble.until("the change begins", |ensemble| reason(ensemble) == in_progress);
+    ensemble.heal();
+    ensemble.until("it votes", |ensemble| votes(ensemble, 4));
+    assert_eq!(reason(&ensemble), None);
+
+    manual.start(id(4));
+    manual.run(Duration::from_secs(1));
+    assert_eq!(reason(&manual), Some(NotPromoted::Spare));
 }

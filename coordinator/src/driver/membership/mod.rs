@@ -2,6 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `promotion_log` | logs why a member has no vote |
 //! | `server_list` | memberships as text: ZooKeeper's `server.N=…` lines |
 //!
 //! A server that was away during its removal never applies it, so a server without a leader polls its peers.
@@ -9,6 +10,7 @@
 //! higher id has removed it. If the peer that reports it also has a leader, the removal is complete and this
 //! server's engine stops.
 
+mod promotion_log;
 mod server_list;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +29,7 @@ use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
 use crate::tree::CONFIG;
 use crate::watches::ConnectionId;
+use promotion_log::PromotionLog;
 pub(crate) use server_list::{config_text, role_name, summary};
 
 /// The most changes that may wait for their outcome.
@@ -58,12 +61,13 @@ pub(super) struct Membership {
     removed: bool,
     retired: bool,
     polled: Option<Instant>,
+    promotion_log: PromotionLog,
 }
 
 impl Membership {
     pub fn new(info: ServerInfo, replies: mpsc::Sender<PeerReply>) -> Self {
-        let (changes, last_id) = Default::default();
-        Self { info, replies, changes, last_id, removed: false, retired: false, polled: None }
+        let (changes, last_id, promotion_log) = Default::default();
+        Self { info, replies, changes, last_id, removed: false, retired: false, polled: None, promotion_log }
     }
 
     /// Whether this server was removed. It serves no clients then, but may still vote.
@@ -171,8 +175,9 @@ impl Membership {
         self.removed
     }
 
-    /// Polls the peers while this server is isolated.
+    /// Logs overdue promotions, and polls the peers while this server is isolated.
     pub fn tick(&mut self, replica: &Replica) {
+        self.promotion_log.tick(&replica.engine, clocks().at);
         let polled_lately = self.polled.is_some_and(|last| last.elapsed() < POLL_INTERVAL);
         if !replica.is_isolated() || polled_lately || self.retired {
             return;

@@ -12,6 +12,7 @@
 //! | `commit_index` | heartbeats, and the announcement of chosen slots |
 //! | `transfer` | leadership transfer |
 //! | `reconfiguration` | membership changes |
+//! | `promotion` | automatic membership changes, and why a member has no vote |
 //! | `read_barrier` | linearizable reads, by lease or read index |
 //! | `keep_alive` | session keep-alives on their way to the leader |
 //! | `restart` | acceptor and learner rebuilt from the ledger |
@@ -33,6 +34,7 @@ mod keep_alive;
 mod leader;
 mod outputs;
 mod prepare;
+mod promotion;
 mod read_barrier;
 mod reconfiguration;
 mod repair;
@@ -52,6 +54,7 @@ use self::catch_up::Fetch;
 use self::election::Candidacy;
 use self::keep_alive::Touches;
 use self::leader::Leadership;
+pub use self::promotion::NotPromoted;
 use self::read_barrier::FollowerReads;
 use self::repair::Repair;
 use self::restart::recover;

@@ -15,7 +15,6 @@ use crate::paxos::membership::{Change, Config, apply_change, has_live_majority};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
 use crate::paxos::mutation::Mutation;
-use crate::paxos::succession::{Health, automatic_change};
 use crate::paxos::value::Value;
 
 /// A change that this leader has begun.
@@ -45,43 +44,46 @@ impl Engine {
     }
 
     /// Begins a change; false if there is nothing to be changed.
-    fn begin_change(
+    pub(super) fn begin_change(
         &mut self,
         now: Moment,
         id: Option<RequestId>,
         change: &Change,
     ) -> Result<bool, ChangeError> {
-        let leader = self.view.leader;
-        let live = self.live_members(now);
-        let chosen_upto = self.learner.chosen_upto();
-        let leading = match &mut self.state {
-            State::Leader(leading) if leading.started && leading.transfer.is_none() => leading,
-            _ => return Err(ChangeError::NotLeader { leader }),
-        };
+        let Some(config) = self.check_change(now, change)? else { return Ok(false) };
+        let State::Leader(leading) = &mut self.state else { unreachable!("only a leader passes the check") };
+        let config = Arc::new(config);
+        leading.proposer.enqueue_config(config.clone());
+        leading.change = Some(PendingChange { id, config });
+        Ok(true)
+    }
+
+    /// The membership after a change that may begin now; `None` if there is nothing to be changed.
+    pub(super) fn check_change(&self, now: Moment, change: &Change) -> Result<Option<Config>, ChangeError> {
+        if !matches!(&self.state, State::Leader(leading) if leading.started && leading.transfer.is_none()) {
+            return Err(ChangeError::NotLeader { leader: self.view.leader });
+        }
         let (_, latest) = self.configs.latest();
         if let Change::Join { member } = change
             && member.token != 0
             && latest.members.iter().any(|known| known.token == member.token)
         {
-            return Ok(false);
+            return Ok(None);
         }
-        if leading.change.is_some() || leading.proposer.has_config() || self.configs.pending(chosen_upto) {
+        if self.is_changing() {
             return Err(ChangeError::InProgress);
         }
         let mut config = apply_change(latest, change)?;
         if config == **latest {
-            return Ok(false);
+            return Ok(None);
         }
-        if !has_live_majority(&config, &live) {
+        if !has_live_majority(&config, &self.live_members(now)) {
             return Err(ChangeError::NoQuorum);
         }
         if self.mutations.has(Mutation::ServerIdReused) {
             config = Config::founding(config.members);
         }
-        let config = Arc::new(config);
-        leading.proposer.enqueue_config(config.clone());
-        leading.change = Some(PendingChange { id, config });
-        Ok(true)
+        Ok(Some(config))
     }
 
     /// Whether this server knows of a membership change in progress.
@@ -139,34 +141,6 @@ impl Engine {
             if matches!(&self.state, State::Leader(leading) if leading.transfer.is_none()) {
                 self.step_down(step);
             }
-        }
-    }
-
-    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is
-    /// long dead or whose address a new server has taken.
-    pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
-        let (_, latest) = self.configs.latest();
-        let has_spares = latest.members.iter().any(|member| !member.role.votes());
-        let State::Leader(leading) = &self.state else { return };
-        if !self.options.auto_promote || !has_spares || !leading.started || leading.change.is_some() {
-            return;
-        }
-        let silent = |id: ServerId| {
-            let heard =
-                leading.members.get(&id).map_or(leading.since, |member| member.heard.max(leading.since));
-            step.at().since(heard)
-        };
-        let replace_after = self.options.replace_after;
-        let mut dead = latest.voters();
-        dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
-        let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
-        let everyone = latest.members.iter().map(|member| member.id);
-        let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
-        let caught_up = self.members_within(step.at(), self.options.window);
-        let health = Health { caught_up, dead, catching_up, grows_to: self.options.grows_to };
-        if let Some(change) = automatic_change(latest, &health) {
-            // A rejected change is tried again in the next round.
-            let _ = self.begin_change(step.at(), None, &change);
         }
     }
 

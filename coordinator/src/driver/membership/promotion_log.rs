@@ -1,0 +1,60 @@
+//! Logs on the leader why a member has no vote.
+
+use std::collections::BTreeMap;
+use std::mem::{Discriminant, discriminant};
+use std::time::Duration;
+
+use crate::paxos::ballot::ServerId;
+use crate::paxos::engine::{Engine, NotPromoted};
+use crate::paxos::moment::Moment;
+
+/// The interval between checks. A member that gets its vote sooner is not logged.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct PromotionLog {
+    due: Moment,
+    /// The members without a vote at the last check, with the kind of reason that was logged.
+    members: BTreeMap<ServerId, Option<Discriminant<NotPromoted>>>,
+}
+
+impl PromotionLog {
+    pub fn tick(&mut self, engine: &Engine, now: Moment) {
+        if now < self.due {
+            return;
+        }
+        self.due = now.after(INTERVAL);
+        for (server, reason) in self.news(engine.not_promoted(now)) {
+            if reason == NotPromoted::Spare {
+                tracing::info!(%server, "a server is not promoted to voter: {reason}");
+            } else {
+                tracing::warn!(%server, "a server is not promoted to voter: {reason}");
+            }
+        }
+    }
+
+    /// The reasons to log: from a member's second check on, each that differs in kind from its last.
+    fn news(&mut self, mut reasons: BTreeMap<ServerId, NotPromoted>) -> BTreeMap<ServerId, NotPromoted> {
+        let before = std::mem::take(&mut self.members);
+        reasons.retain(|server, reason| {
+            let kind = before.contains_key(server).then(|| discriminant(&*reason));
+            self.members.insert(*server, kind);
+            before.get(server).is_some_and(|logged| *logged != kind)
+        });
+        reasons
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_logged_once_and_not_for_a_member_that_has_just_joined() {
+        let mut log = PromotionLog::default();
+        let lagging = |slots| NotPromoted::Lagging { slots };
+        let reasons = [lagging(900), lagging(800), lagging(700), NotPromoted::Silent, NotPromoted::Silent];
+        let logged = reasons.map(|reason| log.news([(ServerId::FIRST, reason)].into()).len());
+        assert_eq!(logged, [0, 1, 0, 1, 0]);
+    }
+}

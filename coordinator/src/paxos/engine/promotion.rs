@@ -1,0 +1,75 @@
+//! The leader's automatic changes of membership, and why a member has no vote. The rules are in `succession`.
+
+use std::collections::BTreeMap;
+
+use super::leader::Leadership;
+use super::{Engine, State, Step};
+use crate::paxos::ballot::ServerId;
+use crate::paxos::membership::{Change, ChangeError};
+use crate::paxos::moment::Moment;
+use crate::paxos::succession::{Health, automatic_change};
+
+/// Why the leader does not give a member a vote.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotPromoted {
+    #[error("it does not respond to the leader")]
+    Silent,
+    #[error("it is {slots} slots behind the leader")]
+    Lagging { slots: u64 },
+    #[error("{0}")]
+    Rejected(ChangeError),
+    #[error("it is a spare: no voter is to be replaced by it, and voters are added in pairs up to --grow-to")]
+    Spare,
+}
+
+impl Engine {
+    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is
+    /// long dead or whose address a new server has taken.
+    pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
+        let State::Leader(leading) = &self.state else { return };
+        if let Some(change) = self.due_change(leading, step.at()) {
+            // A rejected change is tried again in the next round, and `not_promoted` reports it.
+            let _ = self.begin_change(step.at(), None, &change);
+        }
+    }
+
+    /// The members without a vote, each with the reason. Empty unless this server leads.
+    pub fn not_promoted(&self, now: Moment) -> BTreeMap<ServerId, NotPromoted> {
+        let State::Leader(leading) = &self.state else { return BTreeMap::new() };
+        let responding = self.members_within(now, u64::MAX);
+        let caught_up = self.members_within(now, self.options.window);
+        let due = self.due_change(leading, now);
+        let reason = |id: ServerId| match &due {
+            _ if !responding.contains(&id) => Some(NotPromoted::Silent),
+            _ if !caught_up.contains(&id) => {
+                leading.members.get(&id).map(|member| NotPromoted::Lagging { slots: member.lag })
+            }
+            Some(change @ Change::Voters(voters)) if voters.contains(&id) => {
+                self.check_change(now, change).err().map(NotPromoted::Rejected)
+            }
+            _ => Some(NotPromoted::Spare),
+        };
+        let spares = self.configs.latest().1.members.iter().filter(|member| !member.role.votes());
+        spares.filter_map(|member| Some((member.id, reason(member.id)?))).collect()
+    }
+
+    fn due_change(&self, leading: &Leadership, now: Moment) -> Option<Change> {
+        let (_, latest) = self.configs.latest();
+        if !self.options.auto_promote || latest.members.iter().all(|member| member.role.votes()) {
+            return None;
+        }
+        let silent = |id: ServerId| {
+            let heard =
+                leading.members.get(&id).map_or(leading.since, |member| member.heard.max(leading.since));
+            now.since(heard)
+        };
+        let replace_after = self.options.replace_after;
+        let mut dead = latest.voters();
+        dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
+        let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
+        let everyone = latest.members.iter().map(|member| member.id);
+        let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
+        let caught_up = self.members_within(now, self.options.window);
+        automatic_change(latest, &Health { caught_up, dead, catching_up, grows_to: self.options.grows_to })
+    }
+}
