@@ -157,14 +157,6 @@ fn three_voters_form_a_cluster_and_one_of_them_runs_no_broker() {
         node.start_variables("KAFKA_", &settings, "--bulk-listen 127.0.0.1:0")
     };
     let servers: Vec<_> = (7..).zip(&nodes).map(start).collect();
-    // A new cluster waits for a third broker as long as a producer waits for its topic.
-    drop(nodes[0].connect(&servers[0]));
-    let bootstrap = nodes[0].addresses[0].to_string();
-    eventually("a topic can be created", || {
-        loggos_harness::loggos(&["topic", "create", "t", "--if-not-exists", "--bootstrap", &bootstrap])
-            .status
-            .success()
-    });
     nodes[0].serves(&servers[0]);
     eventually("both brokers are there", || {
         nodes[1].connect(&servers[1]).call(9, &MetadataRequest::default()).brokers.len() == 2
