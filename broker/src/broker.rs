@@ -43,6 +43,7 @@ use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
+use crate::tier::Tier;
 use crate::transaction::{Peers, Transactions};
 
 loggos_metrics::declare! {
@@ -188,6 +189,9 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
         tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
     ];
+    let tier =
+        Tier::new(Arc::new(loggos_tier::store::MemoryStore::default()), registry.clone(), Arc::clone(&table));
+    tasks.extend(tier.spawn());
     await_ready(&metadata, &table, id, epoch).await;
     let configs = {
         let table = Arc::clone(&table);
@@ -220,6 +224,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         admin: admin.clone(),
         security: Arc::clone(&security),
         table: Arc::clone(&table),
+        tier,
         facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),
         groups,

@@ -46,7 +46,7 @@ impl PartlyDeleted {
     fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
         let (before, mut due) = (std::mem::take(&mut self.0), Vec::new());
         for partition in partitions {
-            let Some(base) = partition.log().partly_deleted_segment() else { continue };
+            let Some(base) = partition.partly_deleted_segment() else { continue };
             let key = (partition.topic_id(), partition.id(), base);
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             self.0.insert(key, since);

@@ -11,6 +11,7 @@
 //! | `cleaner` | schedules log compaction |
 //! | `repair` | finds and repairs corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
+//! | [`tier`] | tiered storage: uploads, eviction, cold reads and snapshots |
 //! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
@@ -35,6 +36,7 @@ mod orphans;
 pub mod partition;
 mod repair;
 mod server;
+pub mod tier;
 
 pub use broker::{Broker, BrokerHandle};
 pub use error::BrokerError;

@@ -8,9 +8,11 @@ pub const COMPACTION: &str = "loggos.compaction";
 pub const ELR: &str = "loggos.elr";
 /// Serving a follower that keeps several fetches in flight.
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
+/// Tiered topics, whose logs start later than their partitions.
+pub const TIER: &str = "loggos.tier";
 /// Transactions; level 2 is the protocol of KIP-890.
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The features of this broker, each with its highest level.
 pub const SUPPORTED: &[(&str, i16)] =
-    &[(COMPACTION, 1), (ELR, 1), (PIPELINED_FETCH, 1), (TRANSACTION_VERSION, 2)];
+    &[(COMPACTION, 1), (ELR, 1), (PIPELINED_FETCH, 1), (TIER, 1), (TRANSACTION_VERSION, 2)];

@@ -7,7 +7,7 @@
 //! | `progress`, `flush` | how far it is flushed, and by which route |
 //! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
 //! | `truncation` | truncation at the end |
-//! | `retention` | expired and deleted records at the start |
+//! | `retention`, `eviction` | expired and deleted records at the start; those that the tier has |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | copies of truncated records |
@@ -36,6 +36,7 @@ mod entry;
 mod epochs;
 mod erasure;
 mod error;
+mod eviction;
 mod file_system_sync;
 mod flush;
 pub mod import;
@@ -82,6 +83,7 @@ pub use error::LogError;
 pub use integrity::Uncertain;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
+pub use policy::LocalRetention;
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,

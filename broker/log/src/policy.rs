@@ -129,6 +129,55 @@ pub(super) fn expired(
     count
 }
 
+/// What a tiered log keeps on the disk; `None` is unlimited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LocalRetention {
+    pub ms: Option<i64>,
+    pub bytes: Option<u64>,
+}
+
+/// Local retention closes no smaller or younger segment, so that low limits cost few syncs.
+const EVICTED_MIN: (u64, i64) = (1 << 20, 1_000);
+
+impl LocalRetention {
+    /// -2 stands for the topic's whole retention.
+    pub fn of(config: &TopicConfig) -> Self {
+        let (ms, bytes) = (config.local_retention_ms, config.local_retention_bytes);
+        Self {
+            ms: if ms == -2 { config.retention_ms } else { Some(ms).filter(|ms| *ms >= 0) },
+            bytes: if bytes == -2 { config.retention_bytes } else { u64::try_from(bytes).ok() },
+        }
+    }
+
+    /// Whether to close the active segment, so that the limits hold whatever `segment.bytes` is. Replicas
+    /// roll at different offsets, so a follower's may have offsets before its `start`.
+    pub(super) fn must_roll(&self, active: &SegmentFacts, start: Offset, now: Timestamp) -> bool {
+        let age = now.raw().saturating_sub(active.begun.raw());
+        let is_old = self.ms.is_some_and(|limit| age > limit) || active.base < start;
+        let is_large = self.bytes.is_some_and(|limit| active.len > (limit / 4).max(EVICTED_MIN.0));
+        active.len > 0 && (is_large || (is_old && age >= EVICTED_MIN.1))
+    }
+
+    /// The end of the closed segments before `upto` that exceed a limit, if there are any.
+    pub(super) fn evictable_before(
+        &self,
+        segments: &[SegmentFacts],
+        upto: Offset,
+        now: Timestamp,
+    ) -> Option<Offset> {
+        let mut bytes: u64 = segments.iter().map(|segment| segment.len).sum();
+        let evicted = segments.windows(2).take_while(|pair| {
+            // A timestamp in the future must not keep a segment that the tier has.
+            let newest = pair[0].newest().map_or(pair[0].changed, |newest| newest.min(pair[0].changed));
+            let is_old = self.ms.is_some_and(|limit| now.raw().saturating_sub(newest.raw()) > limit);
+            let is_excess = self.bytes.is_some_and(|limit| bytes > limit);
+            bytes -= pair[0].len;
+            pair[1].base <= upto && (is_old || is_excess)
+        });
+        evicted.last().map(|pair| pair[1].base)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

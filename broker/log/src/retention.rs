@@ -59,28 +59,35 @@ impl Log {
     /// # Errors
     /// An error that takes the directory offline.
     pub fn expire(&self, upto: Offset, now: Timestamp) -> Result<u64, LogError> {
-        let config = self.config();
         let before = self.size();
-        let segments: Vec<Arc<Segment>> = self.segments.read().clone();
-        let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
-        let upto = upto.min(self.flushed_end());
-        let count = policy::expired(&facts, upto, &config, now);
-        {
-            let mut writer = self.writer.lock();
-            let oldest = Timestamp::new(now.raw().saturating_sub(config.producer_id_expiration_ms));
-            writer.changes += u64::from(self.producers.lock().expire(oldest));
-        }
-        if count == 0 {
-            return Ok(0);
-        }
-        let next = facts.get(count).map(|segment| segment.base);
-        let start = match next {
-            Some(base) => base,
-            // The active one expires too, if nothing was added to it: an empty one replaces it.
-            None => self.close_active(upto)?.unwrap_or(facts[count - 1].base),
-        };
+        self.expire_producers(now);
+        let Some(start) = self.expired_before(upto, now)? else { return Ok(0) };
         self.delete_records_before(start)?;
         Ok(before.saturating_sub(self.size()))
+    }
+
+    /// Removes the state of producers that have been idle for `producer.id.expiration.ms`.
+    pub fn expire_producers(&self, now: Timestamp) {
+        let oldest = Timestamp::new(now.raw().saturating_sub(self.config().producer_id_expiration_ms));
+        let mut writer = self.writer.lock();
+        writer.changes += u64::from(self.producers.lock().expire(oldest));
+    }
+
+    /// The end of the segments that [`Log::expire`] would delete, if there are any. Waits for the disk.
+    ///
+    /// # Errors
+    /// An error that takes the directory offline.
+    pub fn expired_before(&self, upto: Offset, now: Timestamp) -> Result<Option<Offset>, LogError> {
+        let (facts, upto) = (self.facts(), upto.min(self.flushed_end()));
+        let count = policy::expired(&facts, upto, &self.config(), now);
+        if count == 0 {
+            return Ok(None);
+        }
+        Ok(Some(match facts.get(count) {
+            Some(next) => next.base,
+            // The active one expires too, if nothing was added to it: an empty one replaces it.
+            None => self.close_active(upto)?.unwrap_or(facts[count - 1].base),
+        }))
     }
 
     /// The timestamp that keeps the oldest closed segment, and all later ones, from expiring, if it is after

@@ -12,6 +12,7 @@ use loggos_protocol::kafka::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use loggos_protocol::kafka::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::audit::{Audited, failure};
@@ -106,7 +107,11 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
-    let start = partition.delete_records(Offset::new(requested.offset))?;
+    let offset = partition.deletion_point(Offset::new(requested.offset))?;
+    if partition.is_tiered() {
+        Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
+    }
+    let start = partition.delete_records(offset)?;
     Ok((partition, start))
 }
 
@@ -116,7 +121,7 @@ async fn replicated(deleted: Deleted, deadline: Instant) -> Result<Offset, Error
     loop {
         let low = partition.low_watermark()?;
         if low >= start {
-            return Ok(low);
+            return Ok(low.min(partition.log_start()));
         }
         if Instant::now() >= deadline {
             return Err(ErrorCode::REQUEST_TIMED_OUT);

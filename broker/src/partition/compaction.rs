@@ -23,6 +23,8 @@ loggos_metrics::declare! {
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
+const CLEANING: &str = "cleaning";
+
 #[derive(Default)]
 pub(super) struct CleanerState {
     activity: Option<&'static str>,
@@ -43,7 +45,16 @@ impl Partition {
         // The offset is read first: replicas that are in sync afterwards have everything before it.
         let (stable, role) = (self.last_stable_offset(), self.role());
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
-        CleaningBounds { stable, fully_replicated, now: clock::now() }
+        let (tiered_end, may_remove) = self.tier_cleaning_bounds();
+        CleaningBounds {
+            stable: stable.min(tiered_end),
+            fully_replicated: fully_replicated && may_remove,
+            now: clock::now(),
+        }
+    }
+
+    pub(super) fn is_cleaning(&self) -> bool {
+        self.cleaner.lock().activity == Some(CLEANING)
     }
 
     /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker.
@@ -69,12 +80,16 @@ impl Partition {
     /// How far this replica is compacted; `None` if its policy has no `compact`.
     pub fn compaction_status(&self) -> Option<CompactionStatus> {
         let (status, bounds) = (self.log.compaction_status()?, self.cleaning_bounds());
+        let stable = self.last_stable_offset();
         let cleaner = self.cleaner.lock();
         let state = match cleaner.activity {
             Some(activity) => activity,
             None if cleaner.failure.is_some() => "failed",
+            None if bounds.stable < self.log.active_base().min(stable) => {
+                "waiting for the upload to the tier"
+            }
             None if !bounds.fully_replicated => "keeping tombstones for a replica that is out of sync",
-            None if bounds.stable < self.high_watermark() => "limited by an open transaction",
+            None if stable < self.high_watermark() => "limited by an open transaction",
             None => "idle",
         };
         let failure = cleaner.failure.as_ref().map(|failure| failure.reason.clone());
@@ -102,7 +117,7 @@ impl Partition {
 
     /// Runs the prepared pass; returns whether the next is due at once. Waits for the disk.
     pub fn clean(&self, resources: CleanerResources<'_>) -> bool {
-        self.cleaner.lock().activity = Some("cleaning");
+        self.cleaner.lock().activity = Some(CLEANING);
         let outcome = catch_unwind(AssertUnwindSafe(|| self.run_pass(resources)));
         self.cleaner.lock().activity = None;
         match outcome {

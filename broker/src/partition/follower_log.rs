@@ -119,7 +119,7 @@ impl Partition {
 
     /// Saves the records from `offset` on, unless they are known to be uncommitted, as after any leader
     /// change. That is known only if a leader has sent its high watermark since this process started.
-    fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
+    pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let (topic, partition) = (&self.topic, self.id);
         let (start, end, acknowledged) = (self.log.log_start(), self.log.log_end(), self.high_watermark());
         if offset >= end || (acknowledged > start && offset >= acknowledged) {

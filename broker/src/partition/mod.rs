@@ -18,6 +18,7 @@
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
 //! | `follower_log` | A follower's appends and truncations |
 //! | `repair` | Repair of a corrupt replica |
+//! | `tier` | A tiered partition: its head, uploads and eviction |
 //! | `isr` | Writes ISR changes to the registry |
 //!
 //! Calls go down to the log and never up; results return through futures.
@@ -42,6 +43,7 @@ mod repair;
 pub mod replication;
 mod retention;
 pub mod table;
+pub mod tier;
 pub mod traffic;
 mod transactions;
 pub mod waiters;
@@ -135,6 +137,7 @@ pub struct Partition {
     /// The last leader epoch in which this replica has fetched.
     fetched_in: AtomicI32,
     cleaner: Mutex<compaction::CleanerState>,
+    tiering: tier::Tiering,
     pub(crate) traffic: traffic::TrafficCounters,
 }
 
@@ -231,6 +234,7 @@ impl Partition {
             is_closed: AtomicBool::new(false),
             fetched_in: AtomicI32::new(i32::MIN),
             cleaner: Mutex::default(),
+            tiering: tier::Tiering::default(),
             log,
         };
         partition.set_config(config);
@@ -259,6 +263,7 @@ impl Partition {
 
     pub fn set_config(&self, config: Arc<TopicConfig>) {
         self.log.set_config(Arc::clone(&config));
+        self.tiering.configure(&config);
         let policy =
             Policy { exposes_appended: config.exposes_appended(), min_in_sync: config.min_insync_replicas };
         self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
@@ -285,6 +290,7 @@ impl Partition {
         let leads = self.leads();
         if leads && epoch > before {
             self.log.begin_epoch(epoch);
+            self.tiering.begin_epoch(epoch, self.log.log_end());
         } else if !leads && (led || before == LeaderEpoch::NONE) {
             self.log.end_epoch();
         }
@@ -358,7 +364,7 @@ impl Partition {
             let replication = self.progress.replication.lock();
             (replication.leads(), replication.role().leader_epoch)
         };
-        if !leads || !may_act {
+        if !leads || !may_act || !self.tiering.is_settled(epoch) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         check_epoch(epoch, current_epoch)?;
@@ -434,7 +440,7 @@ impl Partition {
         drop(turn);
         self.progress.waiters.appended();
         let response = self.wait(acks, appended.end, config.exposes_appended());
-        Ok(Ticket { appended, append_time, log_start: self.log.log_start(), response })
+        Ok(Ticket { appended, append_time, log_start: self.log_start(), response })
     }
 
     fn wait(

@@ -6,8 +6,8 @@ use loggos_protocol::kafka::ErrorCode;
 use super::{Partition, code_of};
 
 impl Partition {
-    /// Deletes the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
-    pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
+    /// Checks the offset of a DeleteRecords request, in which -1 is the high watermark.
+    pub fn deletion_point(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
         let policy = self.config().cleanup_policy;
         if policy.compact && !policy.delete {
@@ -18,6 +18,12 @@ impl Partition {
         if offset > high_watermark || offset < Offset::ZERO {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
+        Ok(offset)
+    }
+
+    /// Deletes the local records before that offset, and returns the local start. Waits for the disk.
+    pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
+        let offset = self.deletion_point(offset)?;
         let start = self.log.delete_records_before(offset).map_err(|error| code_of(&error))?;
         self.progress.waiters.moved();
         Ok(start)
@@ -25,6 +31,10 @@ impl Partition {
 
     /// Applies retention. Waits for the disk.
     pub fn expire(&self, now: Timestamp) {
+        if self.is_tiered() || (self.has_head() && self.head().is_none()) {
+            // The leader moves the log start in the head first.
+            return self.log.expire_producers(now);
+        }
         match self.log.expire(self.high_watermark(), now) {
             Ok(0) => {}
             Ok(bytes) => {

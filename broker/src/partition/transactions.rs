@@ -185,6 +185,6 @@ impl Partition {
         drop(turn);
         self.progress.waiters.appended();
         let response = self.wait(Acks::All, appended.end, false);
-        Ok(Ticket { appended, append_time: now, log_start: self.log.log_start(), response })
+        Ok(Ticket { appended, append_time: now, log_start: self.log_start(), response })
     }
 }

@@ -128,6 +128,12 @@ configs! {
         quota_window_num: u64 = ("quota.window.num", Int(at_least(1)), "11").read_only();
         /// The length of a quota window.
         quota_window_size_seconds: u64 = ("quota.window.size.seconds", Int(at_least(1)), "1").read_only();
+        /// Bytes per second that this broker uploads to the tier.
+        remote_log_manager_copy_max_bytes_per_second: i64 =
+            ("remote.log.manager.copy.max.bytes.per.second", Long(at_least(1)), "9223372036854775807");
+        /// Bytes per second that this broker downloads from the tier for consumers.
+        remote_log_manager_fetch_max_bytes_per_second: i64 =
+            ("remote.log.manager.fetch.max.bytes.per.second", Long(at_least(1)), "9223372036854775807");
         /// How long a follower may lag and be in sync.
         replica_lag_time_max: Duration = ("replica.lag.time.max.ms", Long(at_least(1)), "30000");
         /// Stored only; each request carries its own timeout.

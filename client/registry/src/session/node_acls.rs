@@ -9,7 +9,7 @@ use super::{Session, call, zk};
 use crate::RegistryError;
 
 /// The cluster's subtrees where it has no chroot.
-const ROOTS: [&str; 14] = [
+const ROOTS: [&str; 15] = [
     "/admin",
     "/brokers",
     "/cluster",
@@ -23,6 +23,7 @@ const ROOTS: [&str; 14] = [
     "/kafka-acl-extended",
     "/kafka-acl-extended-changes",
     "/latest_producer_id_block",
+    "/tier",
     "/transactions",
 ];
 /// The subtrees that others may not even read.

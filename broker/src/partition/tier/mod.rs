@@ -1,0 +1,153 @@
+//! A replica of a tiered partition (docs/decisions/0049). The log holds the offsets from the *local start*
+//! on, and the head those before the *tiered end*. The leader evicts only below a committed head, and its
+//! followers follow its local start.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | the head as this replica knows it |
+//! | `settling` | a new leader compares its log with the head |
+//! | `upload` | when the log goes into parts, and making them |
+//! | `retention` | eviction, and retention across both tiers |
+//!
+//! All of it is synchronous. The broker's `tier` module drives it, and so does the simulation.
+
+mod retention;
+mod settling;
+mod upload;
+
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+
+use loggos_protocol::ids::{LeaderEpoch, Offset};
+use loggos_tier::heads::{Leadership, StoredHead};
+use loggos_tier::{Head, TierError};
+use parking_lot::Mutex;
+
+use super::Partition;
+use crate::config::TopicConfig;
+use crate::log::LogError;
+
+pub use settling::Settling;
+pub use upload::{Backlog, Upload, UploadKind};
+
+#[derive(Debug, thiserror::Error)]
+pub enum TieringError {
+    #[error(transparent)]
+    Tier(#[from] TierError),
+    /// `Closed` when the leader has changed.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error("the log has no intact batch at offset {0}")]
+    Unreadable(Offset),
+}
+
+#[derive(Default)]
+pub(super) struct Tiering {
+    /// Whether the partition may have a head: the topic is tiered, or its history is being deleted.
+    has_head: AtomicBool,
+    /// One more than the leader epoch in which this replica has compared its log with the head.
+    settled: AtomicI32,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until it is read.
+    head: Option<StoredHead>,
+    /// The leader epoch in which the log is being filled from the tier.
+    downloading_in: Option<LeaderEpoch>,
+    waiting: upload::Waiting,
+    /// Whether the compacted log is being uploaded anew.
+    is_rewriting: bool,
+    /// Why uploads, eviction or settling make no progress.
+    obstacle: Option<String>,
+}
+
+impl Tiering {
+    pub(super) fn configure(&self, config: &TopicConfig) {
+        let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable;
+        if self.has_head.swap(has_head, Ordering::AcqRel) && !has_head {
+            self.settled.store(0, Ordering::Release);
+            *self.state.lock() = State::default();
+        }
+    }
+
+    /// Whether the leader of `epoch` may serve.
+    pub(super) fn is_settled(&self, epoch: LeaderEpoch) -> bool {
+        !self.has_head.load(Ordering::Acquire) || self.settled.load(Ordering::Acquire) == epoch.next().raw()
+    }
+
+    /// A new partition has no head, and so serves at once. A fork begins in a later epoch.
+    pub(super) fn begin_epoch(&self, epoch: LeaderEpoch, log_end: Offset) {
+        if epoch.raw() == 0 && log_end == Offset::ZERO && self.has_head.load(Ordering::Acquire) {
+            self.state.lock().head.get_or_insert_default();
+            self.settled.store(1, Ordering::Release);
+        }
+    }
+}
+
+impl Partition {
+    /// Whether the registry may have a head for it.
+    pub fn has_head(&self) -> bool {
+        self.tiering.has_head.load(Ordering::Acquire)
+    }
+
+    /// Whether its log start is the head's. After tiering is disabled, that lasts until the head is empty.
+    pub fn is_tiered(&self) -> bool {
+        self.has_head()
+            && (self.config.read().remote_storage_enable
+                || self.head().is_some_and(|head| head.root.is_some()))
+    }
+
+    /// The last head that this replica has seen. A leader that serves has one.
+    pub fn head(&self) -> Option<Head> {
+        self.has_head().then(|| self.tiering.state.lock().head).flatten().map(|stored| stored.head)
+    }
+
+    /// Notes a head that was read or committed, unless a later one is known.
+    pub fn learn_head(&self, stored: StoredHead) {
+        let mut state = self.tiering.state.lock();
+        if self.has_head() && state.head.is_none_or(|known| known.version < stored.version) {
+            let has_moved =
+                state.head.replace(stored).is_none_or(|known| known.head.start != stored.head.start);
+            drop(state);
+            if has_moved {
+                self.progress.waiters.moved();
+            }
+        }
+    }
+
+    /// The first offset that a consumer can read, in either tier.
+    pub fn log_start(&self) -> Offset {
+        // Read first, because the local start passes a tiered end only after a later head is known.
+        let local_start = self.log.log_start();
+        self.head().filter(|head| head.end >= local_start).map_or(local_start, |head| head.start)
+    }
+
+    /// What a commit needs, if this replica leads and serves in `epoch`.
+    pub fn leadership(&self, epoch: LeaderEpoch) -> Option<(Leadership, StoredHead)> {
+        let state_version = {
+            let replication = self.progress.replication.lock();
+            let role = replication.role();
+            (replication.leads() && role.leader_epoch == epoch).then_some(role.version)?
+        };
+        let stored = self.tiering.state.lock().head.filter(|_| self.tiering.is_settled(epoch))?;
+        let (topic, topic_id, partition) = (self.topic.clone(), self.topic_id, self.id);
+        Some((Leadership { topic, topic_id, partition, state_version }, stored))
+    }
+
+    /// The epoch and the head, if this replica leads and serves.
+    pub fn led_head(&self) -> Option<(LeaderEpoch, Head)> {
+        let epoch = self.leader().1;
+        self.leadership(epoch).map(|(_, stored)| (epoch, stored.head))
+    }
+
+    pub fn tier_obstacle(&self) -> Option<String> {
+        self.tiering.state.lock().obstacle.clone()
+    }
+
+    /// Notes why tiering makes no progress; returns whether that is news.
+    pub fn set_tier_obstacle(&self, obstacle: Option<String>) -> bool {
+        std::mem::replace(&mut self.tiering.state.lock().obstacle, obstacle.clone()).is_some()
+            != obstacle.is_some()
+    }
+}

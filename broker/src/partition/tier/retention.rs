@@ -1,0 +1,80 @@
+//! Eviction of local segments, and retention across both tiers. The log start moves in the head first, so
+//! that no later leader brings deleted records back.
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_tier::retention::Retention;
+use loggos_tier::{Head, History};
+
+use super::{Partition, TieringError};
+use crate::log::{LocalRetention, LogError};
+
+impl Partition {
+    /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. A
+    /// follower only rolls its log. Waits for the disk.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn evict(&self, is_short: bool, now: Timestamp) -> Result<(), LogError> {
+        let config = self.config();
+        if !config.remote_storage_enable || config.cleanup_policy.compact {
+            return Ok(());
+        }
+        let mut retention = LocalRetention::of(&config);
+        retention.bytes = if is_short { Some(0) } else { retention.bytes };
+        let tiered_end =
+            self.led_head().map_or(Offset::ZERO, |(_, head)| head.end.min(self.high_watermark()));
+        self.log.evict(tiered_end, retention, now)
+    }
+
+    /// Deletes the local records before the head's start. Waits for the disk.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn follow_head_start(&self) -> Result<(), LogError> {
+        let start = self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.high_watermark()));
+        if start > self.log.log_start() { self.log.delete_records_before(start).map(drop) } else { Ok(()) }
+    }
+
+    /// The head after disabling has deleted the history, or after retention by the local segments alone;
+    /// `None` if it stays. It needs no store, so records expire during an outage too. Waits for the disk.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
+        let expired = if self.config().remote_storage_enable {
+            self.log.expired_before(self.high_watermark(), now)?.map_or(head, |start| head.starting_at(start))
+        } else if head.root.is_some() {
+            head.emptied(self.log.log_start().max(head.start))
+        } else {
+            head
+        };
+        Ok(Some(expired).filter(|expired| *expired != head))
+    }
+
+    /// The head after retention of its parts; `None` if it stays. Waits for the disk and the store.
+    ///
+    /// # Errors
+    /// Theirs.
+    pub fn expire_parts(
+        &self,
+        head: Head,
+        history: &History,
+        now: Timestamp,
+    ) -> Result<Option<Head>, TieringError> {
+        if head.root.is_none() {
+            return Ok(None);
+        }
+        let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
+        let retention = Retention::new(&self.config(), untiered_bytes, now);
+        let expired = retention.is_due(&head).then(|| retention.apply(history, head)).transpose()?;
+        Ok(expired.filter(|expired| *expired != head))
+    }
+
+    /// The base offset of the first segment, if it has deleted records. Evicted ones need no erasure.
+    pub fn partly_deleted_segment(&self) -> Option<Offset> {
+        let is_deleted = |base: &Offset| {
+            !self.is_tiered() || self.head().is_some_and(|head| head.root.is_none() || head.start > *base)
+        };
+        self.log.partly_deleted_segment().filter(is_deleted)
+    }
+}

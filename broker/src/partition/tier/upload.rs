@@ -1,0 +1,259 @@
+//! When a leader's log goes into parts, and making them. Only flushed batches before the last stable offset
+//! are uploaded, so every transaction in a part is decided.
+
+use std::sync::Arc;
+
+use loggos_protocol::batch;
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_tier::part::{Builder, Built, PART_BYTES};
+use loggos_tier::{Head, History, Page};
+
+use super::{Partition, TieringError};
+use crate::log::{LocalRetention, LogError, LogSlice};
+
+/// The longest that a record waits for a part. Snapshots hold it meanwhile.
+const WAIT_MAX_MS: i64 = 6 * 3_600_000;
+/// The shortest, so that a small `local.retention.ms` doesn't make a part of each batch.
+const WAIT_MIN_MS: i64 = 1_000;
+/// Room for a part's trailer, so that appending it rarely copies the batches.
+const TRAILER_BYTES: usize = 64 << 10;
+
+/// What is known of the records after the tiered end.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Waiting {
+    /// The offsets that were measured last, and their bytes.
+    measured: (Offset, Offset, u64),
+    /// When the oldest was first seen.
+    since: Option<Timestamp>,
+    /// Everything before it is due.
+    requested: Offset,
+}
+
+/// The records that could be uploaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    pub bytes: u64,
+    pub due: Option<UploadKind>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UploadKind {
+    /// As many full parts as there are.
+    FullParts,
+    Everything,
+    /// The compacted log up to the tiered end, as a new manifest.
+    Rewrite,
+}
+
+/// A series of parts. Any prefix can be committed, except of a rewrite.
+pub struct Upload {
+    partition: Arc<Partition>,
+    kind: UploadKind,
+    /// The head that the parts continue or replace.
+    base: Head,
+    builder: Builder,
+    upto: Offset,
+    /// The cleaner's last pass when a rewrite began.
+    last_cleaned: Option<Timestamp>,
+}
+
+impl Partition {
+    /// Makes all stable records due; returns the tiered end that their upload will reach.
+    pub fn request_upload(&self) -> Offset {
+        let upto = self.uploadable_end();
+        self.tiering.state.lock().waiting.requested = upto;
+        upto
+    }
+
+    /// A leader's backlog. May wait for the disk.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn backlog(&self, now: Timestamp) -> Result<Backlog, LogError> {
+        let config = self.config();
+        let Some((_, head)) = self.led_head().filter(|_| config.remote_storage_enable) else {
+            return Ok(Backlog::default());
+        };
+        let (from, upto) = (head.end.max(self.log.log_start()), self.uploadable_end());
+        let known = self.tiering.state.lock().waiting;
+        let bytes = match known.measured {
+            _ if from >= upto => 0,
+            (start, end, bytes) if (start, end) == (from, upto) => bytes,
+            _ => self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?).max(1),
+        };
+        let since = known.since.filter(|_| known.measured.0 == from).unwrap_or(now);
+        let mut state = self.tiering.state.lock();
+        (state.waiting.measured, state.waiting.since) = ((from, upto, bytes), (bytes > 0).then_some(since));
+        drop(state);
+        let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
+        let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
+        let waited = now.raw().saturating_sub(since.raw());
+        // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
+        let is_awaited = from < self.log.active_base() && waited >= WAIT_MIN_MS;
+        let due = if bytes > 0 && (waited >= wait_ms || is_awaited || from < known.requested) {
+            Some(UploadKind::Everything)
+        } else if bytes >= PART_BYTES as u64 {
+            Some(UploadKind::FullParts)
+        } else {
+            self.is_rewrite_due(&head, now)?.then_some(UploadKind::Rewrite)
+        };
+        Ok(Backlog { bytes, due: due.filter(|_| !config.remote_log_copy_disable) })
+    }
+
+    /// Whether the cleaner has made the log half as large as its parts, or has removed records that
+    /// `max.compaction.lag.ms` wants gone.
+    fn is_rewrite_due(&self, head: &Head, now: Timestamp) -> Result<bool, LogError> {
+        let config = self.config();
+        let is_whole =
+            config.cleanup_policy.compact && head.root.is_some() && self.log.log_start() == head.start;
+        if !is_whole || self.log.compaction_status().is_none_or(|status| status.last_cleaned.is_none()) {
+            return Ok(false);
+        }
+        let local = self.log.size().saturating_sub(self.log.bytes_from(head.end)?);
+        let is_overdue = now.raw().saturating_sub(head.written.raw()) >= config.max_compaction_lag_ms;
+        // A first batch from before the log start counts only locally, so a rewrite never repeats itself.
+        Ok(head.bytes >= local.saturating_mul(2).max(1) || (is_overdue && head.bytes > local))
+    }
+
+    fn uploadable_end(&self) -> Offset {
+        self.last_stable_offset().min(self.log.flushed_end())
+    }
+
+    /// Begins an upload for the bucket's owner `generation`; `None` if it can't now. May wait for the store.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn begin_upload(
+        self: &Arc<Self>,
+        kind: UploadKind,
+        generation: u32,
+        history: &History,
+    ) -> Result<Option<Upload>, TieringError> {
+        let Some((epoch, base)) = self.led_head() else { return Ok(None) };
+        let (local_start, is_rewrite) = (self.log.log_start(), kind == UploadKind::Rewrite);
+        let head = if is_rewrite { base.emptied(base.start) } else { base.starting_at(self.log_start()) };
+        let root = Page::clone(history.root(&head)?.as_ref());
+        let builder =
+            Builder { topic_id: self.topic_id, partition: self.id, writer: (generation, epoch), head, root };
+        let upto = if is_rewrite { base.end } else { self.uploadable_end() };
+        self.tiering.state.lock().is_rewriting = is_rewrite;
+        let upload = Upload {
+            partition: Arc::clone(self),
+            kind,
+            base,
+            builder,
+            upto,
+            last_cleaned: self.last_pass().1,
+        };
+        Ok((head.end >= local_start && !(is_rewrite && self.last_pass().0)).then_some(upload))
+    }
+
+    /// Whether the cleaner is at work, and when its last completed pass began.
+    fn last_pass(&self) -> (bool, Option<Timestamp>) {
+        (self.is_cleaning(), self.log.compaction_status().and_then(|status| status.last_cleaned))
+    }
+
+    /// The offset before which the cleaner may work, and whether it may remove tombstones and markers. The
+    /// tier gets every record before the cleaner does, so that each of its prefixes is complete.
+    pub(in crate::partition) fn tier_cleaning_bounds(&self) -> (Offset, bool) {
+        if !self.is_tiered() {
+            return (Offset::new(i64::MAX), true);
+        }
+        let state = self.tiering.state.lock();
+        let head = state.head.filter(|_| !state.is_rewriting).map(|stored| stored.head).unwrap_or_default();
+        // History that was evicted before the topic became compacted has the records that tombstones delete.
+        (head.end, head.start >= self.log.log_start() && !state.is_rewriting)
+    }
+}
+
+impl Upload {
+    pub const fn epoch(&self) -> LeaderEpoch {
+        self.builder.writer.1
+    }
+
+    /// Reads and checks the next part; `None` after the last. Waits for the disk.
+    ///
+    /// # Errors
+    /// The log's, and `Unreadable` for a corrupt batch.
+    pub fn next(&mut self, random: u64, now: Timestamp) -> Result<Option<Built>, TieringError> {
+        let (log, first) = (&self.partition.log, self.builder.head.end);
+        if first >= self.upto {
+            return Ok(None);
+        }
+        let bytes = log.bytes_from(first)?.saturating_sub(log.bytes_from(self.upto)?);
+        if self.kind == UploadKind::FullParts && bytes < PART_BYTES as u64 {
+            return Ok(None);
+        }
+        let mut batches = Vec::with_capacity(bytes.min(PART_BYTES as u64) as usize + TRAILER_BYTES);
+        let mut next = first;
+        while next < self.upto
+            && let limit = (PART_BYTES.saturating_sub(batches.len()), batches.is_empty())
+            && let Some(slice) = log.read(next, self.upto, limit)?
+        {
+            next = self.read(slice, next, &mut batches)?;
+        }
+        let aborted = log.aborted_transactions(first..next)?;
+        // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
+        if self.partition.leadership(self.epoch()).is_none() || log.log_start() > first {
+            return Err(LogError::Closed.into());
+        }
+        self.builder.push(batches, aborted, (random, now)).map(Some).ok_or(TieringError::Unreadable(first))
+    }
+
+    /// Appends a slice's whole batches to `batches`, and returns the offset after them.
+    fn read(
+        &self,
+        mut slice: LogSlice,
+        first: Offset,
+        batches: &mut Vec<u8>,
+    ) -> Result<Offset, TieringError> {
+        let (log, at) = (&self.partition.log, batches.len());
+        batches.resize(at + slice.len(), 0);
+        let is_read = slice.file().read_exact_at(&mut batches[at..], slice.position()).is_ok();
+        let (mut next, mut len, mut is_usual) = (first, 0, true);
+        for view in
+            batch::scan(&batches[at..]).map_while(Result::ok).take_while(|view| view.check_crc().is_ok())
+        {
+            is_usual &= log.epoch_of(view.header.last_offset()) == Some(view.header.leader_epoch);
+            (next, len) = (view.header.next_offset(), len + view.bytes.len());
+        }
+        if !is_read || len == 0 || !is_usual {
+            // The log checks what the checksums leave out, and has corruption repaired.
+            slice.invalidate();
+            slice.check()?;
+            if !is_read || len == 0 || slice.len() < len {
+                return Err(TieringError::Unreadable(first));
+            }
+        }
+        batches.truncate(at + len);
+        Ok(next)
+    }
+
+    /// Whether the head may move to `built` once it and its predecessors are uploaded.
+    pub fn may_commit(&self, built: &Head) -> bool {
+        // A pass in between could remove a tombstone whose record is in an earlier part.
+        self.kind != UploadKind::Rewrite
+            || (built.end == self.upto && self.partition.last_pass() == (false, self.last_cleaned))
+    }
+
+    /// The change of the head that commits `built`; it gives `None` if the head has changed in another way
+    /// than by a later start.
+    pub fn change_to(&self, built: Head) -> impl Fn(Head) -> Option<Head> + use<> {
+        let base = self.base;
+        move |current| {
+            ((current.root, current.end, current.stamp) == (base.root, base.end, base.stamp))
+                .then(|| built.starting_at(current.start))
+        }
+    }
+
+    /// Notes that `built` is committed.
+    pub const fn committed(&mut self, built: Head) {
+        self.base = built;
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        self.partition.tiering.state.lock().is_rewriting = false;
+    }
+}

@@ -1,0 +1,171 @@
+//! Drives tiered storage (docs/decisions/0049). Producing, elections and local reads never wait for it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | [`Tier`]: what the tasks share; commits of heads |
+//! | `settling` | follows the tiered partitions, and reads their heads |
+//! | `uploader` | uploads parts, in turns |
+//! | `retention` | evicts and expires |
+
+mod retention;
+mod settling;
+mod uploader;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::LeaderEpoch;
+use loggos_registry::{Registry, RegistryError};
+use loggos_tier::store::Store;
+use loggos_tier::{Head, History, heads};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::log::LogError;
+use crate::partition::changes::PartitionSet;
+use crate::partition::tier::TieringError;
+use crate::partition::{Partition, Table};
+
+/// A commit is repeated so often, while this broker learns of a new partition state.
+const COMMIT_ATTEMPTS: usize = 5;
+const COMMIT_PAUSE: Duration = Duration::from_millis(20);
+/// The longest wait for blocking work. A directory store can hang, and has no timeouts of its own.
+const WORK_DEADLINE: Duration = Duration::from_secs(120);
+
+/// Whether this cluster may write to the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ownership {
+    /// Not checked yet.
+    Unknown,
+    Owner {
+        generation: u32,
+    },
+    /// Nothing is uploaded, evicted or collected, for this reason.
+    Refused(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TaskError {
+    #[error(transparent)]
+    Tiering(#[from] TieringError),
+    #[error("can't commit to the registry: {0}")]
+    Registry(#[from] RegistryError),
+    #[error("the leader or the head has changed")]
+    Overtaken,
+    #[error("the disk or the object store didn't respond in time")]
+    Timeout,
+}
+
+impl TaskError {
+    /// Whether it is part of an ordinary change of leader or log start.
+    const fn is_expected(&self) -> bool {
+        matches!(
+            self,
+            Self::Overtaken
+                | Self::Tiering(TieringError::Log(LogError::Closed | LogError::OutOfRange { .. }))
+        )
+    }
+}
+
+pub struct Tier {
+    history: Arc<History>,
+    registry: Registry,
+    table: Arc<Table>,
+    ownership: watch::Sender<Ownership>,
+    /// This broker's replicas that may have a head.
+    partitions: Mutex<PartitionSet>,
+    /// Whether there are any, so that the tasks sleep otherwise.
+    is_used: watch::Sender<bool>,
+}
+
+impl Tier {
+    pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<Table>) -> Arc<Self> {
+        Arc::new(Self {
+            history: Arc::new(History::new(store)),
+            registry,
+            table,
+            ownership: watch::Sender::new(Ownership::Unknown),
+            partitions: Mutex::default(),
+            is_used: watch::Sender::new(false),
+        })
+    }
+
+    /// Starts the tasks, which run until they are aborted.
+    pub fn spawn(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
+        vec![
+            tokio::spawn(settling::run(Arc::clone(self))),
+            tokio::spawn(uploader::run(Arc::clone(self))),
+            tokio::spawn(retention::run(Arc::clone(self))),
+        ]
+    }
+
+    /// This broker's replicas that may have a head.
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        self.partitions.lock().values().cloned().collect()
+    }
+
+    /// Sleeps for `pause`, and then until there are such replicas.
+    async fn next_round(&self, pause: Duration) -> Vec<Arc<Partition>> {
+        tokio::time::sleep(pause).await;
+        let _ = self.is_used.subscribe().wait_for(|is_used| *is_used).await;
+        self.partitions()
+    }
+
+    /// The owner's generation, if this cluster may write to the store.
+    fn generation(&self) -> Option<u32> {
+        match *self.ownership.borrow() {
+            Ownership::Owner { generation } => Some(generation),
+            _ => None,
+        }
+    }
+
+    /// Moves a head as the leader of `epoch`. `change` gets the latest head, and may refuse it.
+    ///
+    /// # Errors
+    /// `Overtaken`, and the registry's. After those, the head may have moved.
+    pub async fn change_head(
+        &self,
+        partition: &Partition,
+        epoch: LeaderEpoch,
+        change: impl Fn(Head) -> Option<Head>,
+    ) -> Result<(), TaskError> {
+        for _ in 0..COMMIT_ATTEMPTS {
+            let (leader, stored) = partition.leadership(epoch).ok_or(TaskError::Overtaken)?;
+            let head = change(stored.head).ok_or(TaskError::Overtaken)?;
+            assert!(head.start >= stored.head.start && head.stamp >= stored.head.stamp, "a head goes back");
+            let latest = match heads::commit(&self.registry, &leader, stored.version, head).await {
+                Ok(committed) => committed,
+                Err(error) if error.retriable() || matches!(error, RegistryError::Refused { .. }) => {
+                    tokio::time::sleep(COMMIT_PAUSE).await;
+                    let read = heads::read(&self.registry, &[(leader.topic_id, leader.partition)]).await?;
+                    read.first().copied().ok_or(TaskError::Overtaken)?
+                }
+                Err(error) => return Err(error.into()),
+            };
+            partition.learn_head(latest);
+            if latest.head == head {
+                return Ok(());
+            }
+        }
+        Err(TaskError::Overtaken)
+    }
+}
+
+/// Runs work that waits for the disk or the store.
+async fn blocking<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, TaskError> {
+    match tokio::time::timeout(WORK_DEADLINE, tokio::task::spawn_blocking(work)).await {
+        Ok(Ok(done)) => done.map_err(|error| TaskError::Tiering(error.into())),
+        _ => Err(TaskError::Timeout),
+    }
+}
+
+/// Records and logs why a partition makes no progress.
+fn report(partition: &Partition, what: &str, error: &TaskError) {
+    let (topic, id) = (partition.topic(), partition.id());
+    if !error.is_expected() && partition.set_tier_obstacle(Some(format!("can't {what}: {error}"))) {
+        tracing::warn!(%topic, partition = %id, %error, "tiered storage can't {what}; retrying");
+    }
+}

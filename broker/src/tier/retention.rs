@@ -1,0 +1,102 @@
+//! Evicts local segments each second, and applies retention and DeleteRecords to heads.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use loggos_tier::{Head, History};
+
+use super::{TaskError, Tier, blocking, report};
+use crate::partition::Partition;
+use crate::partition::tier::TieringError;
+
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+/// From this share of the disk on, nothing is kept locally that the tier has.
+const USED_MAX: f64 = 0.8;
+/// Partitions whose retention is checked at once.
+const CHECKS_MAX: usize = 8;
+
+pub(super) async fn run(tier: Arc<Tier>) {
+    let evict_all = async {
+        loop {
+            let partitions = tier.next_round(EVICTION_INTERVAL).await;
+            // Deleting the history of a topic that is no longer tiered can't wait for a retention check.
+            let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
+            tier.expire(disabled.filter(|partition| partition.is_tiered()).cloned().collect(), locally).await;
+            let (table, is_owner) = (Arc::clone(&tier.table), tier.generation().is_some());
+            let evict = move || {
+                let is_short = used_share(table.dir().path()) >= USED_MAX;
+                for partition in partitions {
+                    let evicted = partition.follow_head_start().and_then(|()| match is_owner {
+                        true => partition.evict(is_short, clock::now()),
+                        false => Ok(()),
+                    });
+                    if let Err(error) = evicted {
+                        report(&partition, "evict segments", &TieringError::from(error).into());
+                    }
+                }
+            };
+            let _ = tokio::task::spawn_blocking(evict).await;
+        }
+    };
+    let expire_all = async |rule: Rule| {
+        loop {
+            tier.expire(tier.next_round(tier.table.configs().log_retention_check_interval).await, rule).await;
+        }
+    };
+    // Apart, so that neither of the first two waits for the store.
+    tokio::join!(evict_all, expire_all(locally), expire_all(by_parts));
+}
+
+/// Gives a leader's head without what has expired.
+type Rule = fn(&Partition, Head, &History) -> Result<Option<Head>, TieringError>;
+
+fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Head>, TieringError> {
+    Ok(partition.expire_locally(head, clock::now())?)
+}
+
+fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Option<Head>, TieringError> {
+    partition.expire_parts(head, history, clock::now())
+}
+
+fn used_share(directory: &Path) -> f64 {
+    let Ok(disk) = rustix::fs::statvfs(directory) else { return 0.0 };
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree) as f64;
+    used / (used + disk.f_bavail as f64).max(1.0)
+}
+
+impl Tier {
+    async fn expire(&self, partitions: Vec<Arc<Partition>>, rule: Rule) {
+        let checks =
+            futures::stream::iter(partitions).for_each_concurrent(CHECKS_MAX, |partition| async move {
+                if let Err(error) = self.expire_one(&partition, rule).await {
+                    report(&partition, "apply retention", &error);
+                }
+            });
+        checks.await;
+    }
+
+    async fn expire_one(&self, partition: &Arc<Partition>, rule: Rule) -> Result<(), TaskError> {
+        let Some((epoch, head)) = partition.led_head() else { return Ok(()) };
+        let (leader, history) = (Arc::clone(partition), Arc::clone(&self.history));
+        let Some(expired) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
+        self.change_head(partition, epoch, |current| current.expired_like(&head, expired)).await
+    }
+
+    /// Moves a tiered partition's log start for DeleteRecords.
+    ///
+    /// # Errors
+    /// A retriable code.
+    pub async fn delete_records(&self, partition: &Partition, offset: Offset) -> Result<(), ErrorCode> {
+        let (epoch, head) = partition.led_head().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        if offset <= head.start {
+            return Ok(());
+        }
+        let changed = self.change_head(partition, epoch, |current| Some(current.starting_at(offset))).await;
+        changed.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    }
+}

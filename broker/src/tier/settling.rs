@@ -1,0 +1,145 @@
+//! Follows which of this broker's partitions are tiered, and reads their heads: at once for a new leader,
+//! which waits for that, and now and then for all, since followers compact and erase by them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId};
+use loggos_registry::{RegistryError, clock};
+use loggos_tier::heads::{self, StoredHead};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::{TaskError, Tier, blocking, report};
+use crate::partition::Partition;
+use crate::partition::changes::PartitionSet;
+use crate::partition::tier::Settling;
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Logs that are restarted at once. They share the journal's writes.
+const RESTARTS_MAX: usize = 32;
+/// Compacted logs that are downloaded at once, each with a part in memory.
+const DOWNLOADS_MAX: usize = 4;
+
+pub(super) async fn run(tier: Arc<Tier>) {
+    let (changes, mut applied) = (tier.table.subscribe(), tier.table.applied());
+    let (restarts, downloads) = (Semaphore::new(RESTARTS_MAX), Semaphore::new(DOWNLOADS_MAX));
+    let (finished, mut settled) = tokio::sync::mpsc::unbounded_channel();
+    // Each partition is in `busy` from its read until its one message, which bounds the channel.
+    let (jobs, mut queued) = tokio::sync::mpsc::unbounded_channel();
+    let settle_all = async {
+        let mut running = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                Some((partition, epoch, stored)) = queued.recv() => {
+                    running.push(settle(&tier, partition, (epoch, stored), (&restarts, &downloads)));
+                }
+                Some(key) = running.next() => drop(finished.send(key)),
+                else => return,
+            }
+        }
+    };
+    let follow = async {
+        let (mut busy, mut refreshed) = (BTreeSet::new(), Instant::now());
+        loop {
+            applied.mark_unchanged();
+            track(&tier, changes.take());
+            while let Ok(key) = settled.try_recv() {
+                busy.remove(&key);
+            }
+            let mut partitions = tier.partitions();
+            let is_refresh = refreshed.elapsed() >= REFRESH_INTERVAL;
+            partitions.retain(|partition| {
+                (is_refresh || partition.unsettled_epoch().is_some()) && !busy.contains(&key(partition))
+            });
+            refreshed = if is_refresh { Instant::now() } else { refreshed };
+            for (partition, epoch, stored) in read(&tier, partitions).await.unwrap_or_default() {
+                busy.insert(key(&partition));
+                let _ = jobs.send((partition, epoch, stored));
+            }
+            let is_used = *tier.is_used.borrow();
+            tokio::select! {
+                changed = applied.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(RETRY_PAUSE), if is_used => {}
+            }
+        }
+    };
+    tokio::select! { () = settle_all => {}, () = follow => {} }
+}
+
+fn key(partition: &Partition) -> (TopicId, PartitionId) {
+    (partition.topic_id(), partition.id())
+}
+
+fn track(tier: &Tier, changed: PartitionSet) {
+    let mut partitions = tier.partitions.lock();
+    for (key, partition) in changed {
+        if partition.has_head() && !partition.is_closed() {
+            partitions.insert(key, partition);
+        } else {
+            partitions.remove(&key);
+        }
+    }
+    let is_used = !partitions.is_empty();
+    tier.is_used.send_if_modified(|was_used| std::mem::replace(was_used, is_used) != is_used);
+}
+
+/// Reads heads, and returns the new leaders whose logs have to change for theirs.
+async fn read(
+    tier: &Tier,
+    partitions: Vec<Arc<Partition>>,
+) -> Result<Vec<(Arc<Partition>, LeaderEpoch, StoredHead)>, RegistryError> {
+    if partitions.is_empty() {
+        return Ok(Vec::new());
+    }
+    // Noted first: after an election, no earlier leader moves the head.
+    let epochs: Vec<_> = partitions.iter().map(|partition| partition.unsettled_epoch()).collect();
+    let keys: Vec<_> = partitions.iter().map(|partition| key(partition)).collect();
+    let heads = heads::read(&tier.registry, &keys).await;
+    let heads =
+        heads.inspect_err(|error| tracing::debug!(%error, "can't read the heads of tiered partitions"))?;
+    let unsettled = move || {
+        let all = partitions.into_iter().zip(epochs).zip(heads);
+        let unsettled = all.filter_map(|((partition, epoch), stored)| {
+            partition.learn_head(stored);
+            epoch
+                .filter(|epoch| !partition.try_settle(*epoch, stored))
+                .map(|epoch| (partition, epoch, stored))
+        });
+        unsettled.collect()
+    };
+    // A log's epochs are locked while its writer waits for the disk.
+    Ok(tokio::task::spawn_blocking(unsettled).await.unwrap_or_default())
+}
+
+async fn settle(
+    tier: &Tier,
+    partition: Arc<Partition>,
+    (epoch, stored): (LeaderEpoch, StoredHead),
+    (restarts, downloads): (&Semaphore, &Semaphore),
+) -> (TopicId, PartitionId) {
+    let _turn = if partition.config().cleanup_policy.compact { downloads } else { restarts }.acquire().await;
+    let settled: Result<(), TaskError> = async {
+        loop {
+            let (settling, history) = (Arc::clone(&partition), Arc::clone(&tier.history));
+            if blocking(move || settling.settle(epoch, stored, (&history, clock::now()))).await?
+                == Settling::Done
+            {
+                return Ok(());
+            }
+            if let Some(flushed) = partition.flushed() {
+                let _ = tokio::time::timeout(super::WORK_DEADLINE, flushed).await;
+            }
+        }
+    }
+    .await;
+    if let Err(error) = settled {
+        report(&partition, "bring a new leader's log up to the tier", &error);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    key(&partition)
+}

@@ -1,0 +1,192 @@
+//! Uploads the parts of the partitions that this broker leads. Partitions take turns, and the parts in flight
+//! share a budget of memory.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_limits::TokenBucket;
+use loggos_registry::clock;
+use loggos_tier::part::{Built, PART_BYTES};
+use loggos_tier::{Head, TierError};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+
+use super::{TaskError, Tier, blocking, report};
+use crate::partition::Partition;
+use crate::partition::tier::{Backlog, TieringError, Upload, UploadKind};
+
+loggos_metrics::declare! {
+    TIER_UPLOADED_BYTES_TOTAL: Counter(Bytes) = "loggos_tier_uploaded_bytes_total",
+        "Bytes of parts that this broker has uploaded";
+    TIER_BACKLOG_BYTES: Gauge(Bytes) = "loggos_tier_backlog_bytes",
+        "Bytes that are due for upload, in the partitions led here";
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The memory of the parts in flight.
+const MEMORY_BYTES: usize = 4 * PART_BYTES;
+/// Partitions that upload at once, unless the store throttles.
+const PARTITIONS_MAX: usize = 16;
+/// The parts of one turn.
+const TURN_PARTS: usize = 16;
+/// The pause after a failed turn doubles between these bounds.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+struct Uploader {
+    tier: Arc<Tier>,
+    memory: Arc<Semaphore>,
+    quota: Mutex<TokenBucket>,
+}
+
+pub(super) async fn run(tier: Arc<Tier>) {
+    let quota = Mutex::new(TokenBucket::paced(1.0, Instant::now()));
+    let uploader = Arc::new(Uploader { tier, memory: Arc::new(Semaphore::new(MEMORY_BYTES)), quota });
+    let (tier, mut turns) = (&uploader.tier, JoinSet::new());
+    let (mut queue, mut queued) = (VecDeque::new(), BTreeSet::new());
+    let (mut limit, mut backoff) = (PARTITIONS_MAX, BACKOFF.0);
+    let key = |partition: &Partition| (partition.topic_id(), partition.id());
+    let mut check = Box::pin(tier.next_round(CHECK_INTERVAL));
+    loop {
+        while turns.len() < limit
+            && let Some(partition) = queue.pop_front()
+        {
+            turns.spawn(Arc::clone(&uploader).turn(partition, backoff));
+        }
+        tokio::select! {
+            partitions = &mut check => {
+                let due = tokio::task::spawn_blocking(move || due(partitions)).await.unwrap_or_default();
+                let is_owner = tier.generation().is_some();
+                queue.extend(due.into_iter().filter(|partition| is_owner && queued.insert(key(partition))));
+                check = Box::pin(tier.next_round(CHECK_INTERVAL));
+            }
+            Some(Ok((partition, outcome))) = turns.join_next() => {
+                match outcome {
+                    Ok(_) => (limit, backoff) = ((limit + 1).min(PARTITIONS_MAX), BACKOFF.0),
+                    Err(true) => (limit, backoff) = (limit.div_ceil(2), (backoff * 2).min(BACKOFF.1)),
+                    Err(false) => {}
+                }
+                if outcome == Ok(true) {
+                    queue.push_back(partition);
+                } else {
+                    queued.remove(&key(&partition));
+                }
+            }
+        }
+    }
+}
+
+/// The partitions that have something to upload. May wait for the disk.
+fn due(mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
+    let mut total = 0;
+    partitions.retain(|partition| {
+        // A turn reports the error.
+        let backlog = partition.backlog(clock::now());
+        total += backlog.as_ref().map_or(0, |backlog| backlog.due.map_or(0, |_| backlog.bytes));
+        !backlog.is_ok_and(|backlog| backlog.due.is_none())
+    });
+    TIER_BACKLOG_BYTES.set(total as f64);
+    partitions
+}
+
+impl Uploader {
+    /// Returns whether the partition uploaded anything, or whether a failure was the store's.
+    async fn turn(
+        self: Arc<Self>,
+        partition: Arc<Partition>,
+        backoff: Duration,
+    ) -> (Arc<Partition>, Result<bool, bool>) {
+        let error = match self.upload(&partition).await {
+            Ok(has_uploaded) => {
+                if has_uploaded && partition.set_tier_obstacle(None) {
+                    tracing::info!(topic = %partition.topic(), partition = %partition.id(), "uploads go on");
+                }
+                return (partition, Ok(has_uploaded));
+            }
+            Err(error) => error,
+        };
+        report(&partition, "upload", &error);
+        let is_outage = match &error {
+            TaskError::Tiering(TieringError::Tier(error)) => !error.is_data_loss(),
+            error => matches!(error, TaskError::Timeout),
+        };
+        tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.5))).await;
+        (partition, Err(is_outage))
+    }
+
+    async fn upload(&self, partition: &Arc<Partition>) -> Result<bool, TaskError> {
+        let Some(generation) = self.tier.generation() else { return Ok(false) };
+        let (leader, history) = (Arc::clone(partition), Arc::clone(&self.tier.history));
+        let begun = blocking(move || {
+            let Backlog { bytes, due: Some(kind) } = leader.backlog(clock::now())? else { return Ok(None) };
+            let bytes = if kind == UploadKind::Rewrite { leader.log().size() } else { bytes };
+            Ok::<_, TieringError>(
+                leader.begin_upload(kind, generation, &history)?.map(|upload| (upload, kind, bytes)),
+            )
+        });
+        let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
+        let reserved = bytes.min(PART_BYTES as u64) as u32;
+        let (mut in_flight, mut has_uploaded) = (VecDeque::new(), false);
+        for _ in 0..if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS } {
+            let permit = Arc::clone(&self.memory).acquire_many_owned(reserved);
+            let permit = tokio::time::timeout(super::WORK_DEADLINE, permit).await.ok().and_then(Result::ok);
+            let permit = permit.ok_or(TaskError::Timeout)?;
+            let next =
+                blocking(move || upload.next(rand::random(), clock::now()).map(|built| (upload, built)));
+            let built;
+            (upload, built) = next.await?;
+            let Some(built) = built.filter(|_| self.tier.generation() == Some(generation)) else { break };
+            let pause = self.pause_for(built.content.len());
+            in_flight.push_back(tokio::spawn(self.put(built, permit)));
+            tokio::time::sleep(pause).await;
+            while let Some(finished) = in_flight.pop_front_if(|put| put.is_finished()) {
+                has_uploaded |= self.commit(partition, &mut upload, finished.await).await?;
+            }
+        }
+        for put in in_flight {
+            has_uploaded |= self.commit(partition, &mut upload, put.await).await?;
+        }
+        Ok(has_uploaded)
+    }
+
+    /// How long `bytes` take at `remote.log.manager.copy.max.bytes.per.second`.
+    fn pause_for(&self, bytes: usize) -> Duration {
+        let (mut quota, now) = (self.quota.lock(), Instant::now());
+        quota.set_rate(self.tier.table.configs().remote_log_manager_copy_max_bytes_per_second as f64, now);
+        quota.take(bytes as f64, now)
+    }
+
+    fn put(
+        &self,
+        built: Built,
+        memory: OwnedSemaphorePermit,
+    ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
+        let history = Arc::clone(&self.tier.history);
+        blocking(move || {
+            let Built { name, content, head, root } = built;
+            let bytes = content.len() as u64;
+            history.store().put(&name.to_string(), content)?;
+            drop(memory);
+            TIER_UPLOADED_BYTES_TOTAL.increment(bytes);
+            head.root.into_iter().zip([root]).for_each(|(location, root)| history.remember(location, root));
+            Ok::<_, TierError>(head)
+        })
+    }
+
+    /// Moves the head over an uploaded part, if it may; returns whether it did.
+    async fn commit(
+        &self,
+        partition: &Partition,
+        upload: &mut Upload,
+        put: Result<Result<Head, TaskError>, tokio::task::JoinError>,
+    ) -> Result<bool, TaskError> {
+        let head = put.map_err(|_| TaskError::Overtaken)??;
+        if !upload.may_commit(&head) {
+            return Ok(false);
+        }
+        self.tier.change_head(partition, upload.epoch(), upload.change_to(head)).await?;
+        upload.committed(head);
+        Ok(true)
+    }
+}

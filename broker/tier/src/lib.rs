@@ -1,0 +1,31 @@
+//! Tiered storage below the broker (docs/decisions/0049). The store holds only immutable objects, and the
+//! registry holds one pointer per partition.
+//!
+//! | file | job |
+//! |---|---|
+//! | `store` | the object stores |
+//! | `name` | the names of parts (pure) |
+//! | `part` | a range of a partition's batches as an object (pure) |
+//! | `manifest` | the tree that lists a partition's parts (pure) |
+//! | `head` | the pointer to a manifest (pure) |
+//! | `heads` | reads and commits heads in the registry |
+//! | `history` | reads manifests and parts from a store |
+//! | `retention` | which parts have expired |
+//!
+//! Calls to a store block; only those to the registry are `async`.
+
+mod error;
+mod head;
+pub mod heads;
+mod history;
+mod manifest;
+mod name;
+pub mod part;
+pub mod retention;
+pub mod store;
+
+pub use error::TierError;
+pub use head::Head;
+pub use history::History;
+pub use manifest::{Entry, Location, Page};
+pub use name::{PARTS, PartName, Stamp};

@@ -1,0 +1,135 @@
+//! A part: whole batches as the log has them, then the aborted transactions that overlap them (together its
+//! *body*), then the manifest's new pages and its root. Pure.
+
+use bytes::{Buf, BufMut, Bytes};
+use loggos_log::{AbortedTransaction, Epochs};
+use loggos_protocol::batch;
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId};
+
+use crate::{Entry, Head, Location, Page, PartName, Stamp};
+
+/// The most bytes of batches in a part. A larger batch goes alone.
+pub const PART_BYTES: usize = 8 << 20;
+/// An aborted transaction is three big-endian `i64`: its producer id, its first offset and its marker's.
+const ABORTED_BYTES: usize = 24;
+
+/// A part's checked content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Body {
+    pub batches: Bytes,
+    /// In the order of their first offsets.
+    pub aborted: Vec<AbortedTransaction>,
+}
+
+impl Body {
+    /// Splits the bytes at a part's location; `None` if they are corrupt.
+    pub fn decode(entry: &Entry, mut bytes: Bytes) -> Option<Self> {
+        if bytes.len() as u64 != entry.location.len || crc32fast::hash(&bytes) != entry.location.crc {
+            return None;
+        }
+        let aborted = decode_aborted(bytes.get(usize::try_from(entry.bytes).ok()?..)?)?;
+        bytes.truncate(entry.bytes as usize);
+        Some(Self { batches: bytes, aborted })
+    }
+}
+
+/// Reads what follows a body's batches.
+pub fn decode_aborted(bytes: &[u8]) -> Option<Vec<AbortedTransaction>> {
+    let one = |mut bytes: &[u8]| AbortedTransaction {
+        producer_id: ProducerId::new(bytes.get_i64()),
+        first_offset: Offset::new(bytes.get_i64()),
+        last_offset: Offset::new(bytes.get_i64()),
+    };
+    bytes.len().is_multiple_of(ABORTED_BYTES).then(|| bytes.chunks_exact(ABORTED_BYTES).map(one).collect())
+}
+
+/// Builds a partition's next parts. Each continues the one before, so they can be uploaded in parallel and
+/// any prefix of them can be committed.
+#[derive(Clone, Debug)]
+pub struct Builder {
+    pub topic_id: TopicId,
+    pub partition: PartitionId,
+    /// The owner's generation and the writer's leader epoch, for the stamps.
+    pub writer: (u32, LeaderEpoch),
+    /// The head after the last part.
+    pub head: Head,
+    /// Its root.
+    pub root: Page,
+}
+
+/// A part that is yet to be uploaded.
+#[derive(Clone, Debug)]
+pub struct Built {
+    pub name: PartName,
+    pub content: Bytes,
+    /// The head that ends with it.
+    pub head: Head,
+    pub root: Page,
+}
+
+impl Builder {
+    /// Makes the next part out of whole batches with valid checksums; `None` unless they continue the head.
+    pub fn push(
+        &mut self,
+        batches: Vec<u8>,
+        mut aborted: Vec<AbortedTransaction>,
+        (random, now): (u64, Timestamp),
+    ) -> Option<Built> {
+        let Self { topic_id, partition, writer: (generation, leader_epoch), head, .. } = *self;
+        let mut epochs = Epochs::new(self.root.epochs.iter().copied());
+        let (mut end, mut last_epoch, mut max_timestamp, mut bytes) =
+            (head.end, head.last_epoch, Timestamp::NONE, 0);
+        for view in batch::scan(&batches) {
+            let view = view.ok()?;
+            let header = view.header;
+            let is_next = header.base_offset == end || (bytes == 0 && header.base_offset < end);
+            if !is_next || header.next_offset() <= end {
+                return None;
+            }
+            epochs.assign(header.leader_epoch, end);
+            (end, last_epoch) = (header.next_offset(), header.leader_epoch);
+            (max_timestamp, bytes) = (max_timestamp.max(greatest_time(&view)), bytes + view.bytes.len());
+        }
+        if bytes == 0 || bytes != batches.len() {
+            return None;
+        }
+        let stamp = Stamp { generation, leader_epoch, sequence: head.stamp.sequence + 1 };
+        let name = PartName { topic_id, partition, stamp, random };
+        let mut content = batches;
+        aborted.sort_unstable_by_key(|aborted| aborted.first_offset);
+        for aborted in aborted {
+            content.put_i64(aborted.producer_id.raw());
+            content.put_i64(aborted.first_offset.raw());
+            content.put_i64(aborted.last_offset.raw());
+        }
+        let (location, bytes) = (located(name, 0, &content), bytes as u64);
+        let newest = if max_timestamp.raw() >= 0 { max_timestamp } else { now };
+        let mut write = |page: &Page| {
+            let (position, encoded) = (content.len() as u64, page.encode());
+            content.extend_from_slice(&encoded);
+            located(name, position, &encoded)
+        };
+        self.root.entries.retain(|entry| entry.end > head.start);
+        let entry = Entry { level: 0, location, start: head.end, end, bytes, max_timestamp, newest };
+        self.root.push(entry, &mut write);
+        epochs.start_from(head.start);
+        self.root.epochs = epochs.pairs().to_vec();
+        let (oldest, written) = if head.root.is_some() { (head.oldest, head.written) } else { (newest, now) };
+        let root = Some(write(&self.root));
+        self.head = Head { end, last_epoch, bytes: head.bytes + bytes, oldest, written, stamp, root, ..head };
+        Some(Built { name, content: content.into(), head: self.head, root: self.root.clone() })
+    }
+}
+
+/// A batch's greatest timestamp, which an old leader may have left out of its header.
+fn greatest_time(view: &batch::BatchView<'_>) -> Timestamp {
+    if view.header.has_max_timestamp() {
+        return view.header.max_timestamp;
+    }
+    let batch = batch::Batch::from_bytes(&Bytes::copy_from_slice(view.bytes));
+    batch.and_then(|batch| batch.greatest_time()).unwrap_or(Timestamp::NONE)
+}
+
+fn located(part: PartName, position: u64, bytes: &[u8]) -> Location {
+    Location { part, position, len: bytes.len() as u64, crc: crc32fast::hash(bytes) }
+}

@@ -1,0 +1,109 @@
+//! Retention of tiered data. It only moves a head's start; garbage collection deletes the objects.
+
+use std::ops::ControlFlow;
+
+use loggos_log::TopicConfig;
+use loggos_protocol::ids::Timestamp;
+
+use crate::{Head, History, TierError};
+
+/// A topic's retention at one time.
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    /// Parts whose records are all older than this have expired.
+    horizon: Option<Timestamp>,
+    limit: Option<u64>,
+    /// The partition's bytes after the tiered end, so that each offset counts once.
+    untiered_bytes: u64,
+}
+
+impl Retention {
+    pub fn new(config: &TopicConfig, untiered_bytes: u64, now: Timestamp) -> Self {
+        let deletes = config.cleanup_policy.delete;
+        let horizon = config.retention_ms.map(|ms| Timestamp::new(now.raw().saturating_sub(ms)));
+        Self {
+            horizon: horizon.filter(|_| deletes),
+            limit: config.retention_bytes.filter(|_| deletes),
+            untiered_bytes,
+        }
+    }
+
+    /// Whether [`Retention::apply`] may change the head. Needs no request.
+    pub fn is_due(&self, head: &Head) -> bool {
+        head.root.is_some()
+            && (head.oldest == Timestamp::NONE || self.is_old(head.oldest) || self.excess(head.bytes) > 0)
+    }
+
+    /// The head without its expired parts.
+    pub fn apply(&self, history: &History, head: Head) -> Result<Head, TierError> {
+        let mut bytes = 0;
+        history.walk::<()>(&head, |entry| {
+            let is_partial = entry.level > 0 && entry.start < head.start;
+            bytes += if is_partial { 0 } else { entry.bytes };
+            ControlFlow::Continue(is_partial)
+        })?;
+        let mut start = head.start;
+        let oldest = history.walk(&head, |entry| {
+            let is_whole = entry.level == 0 || entry.start >= head.start;
+            if is_whole && (self.is_old(entry.newest) || self.excess(bytes) >= entry.bytes) {
+                (start, bytes) = (entry.end, bytes - entry.bytes);
+                ControlFlow::Continue(false)
+            } else if entry.level > 0 {
+                ControlFlow::Continue(true)
+            } else {
+                ControlFlow::Break(entry.newest)
+            }
+        })?;
+        Ok(oldest.map_or(head.emptied(head.end), |oldest| Head { start, bytes, oldest, ..head }))
+    }
+
+    fn is_old(&self, newest: Timestamp) -> bool {
+        self.horizon.is_some_and(|horizon| newest < horizon)
+    }
+
+    fn excess(&self, tiered_bytes: u64) -> u64 {
+        self.limit.map_or(0, |limit| (tiered_bytes + self.untiered_bytes).saturating_sub(limit))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use loggos_protocol::ids::Offset;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::history::tests::{builder, upload};
+    use crate::store::MemoryStore;
+
+    #[test]
+    fn it_removes_the_parts_that_a_plain_list_would() {
+        let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+        (0..50).for_each(|at| drop(upload(&mut builder, &store, 1 + at % 3)));
+        let (history, mut random) = (History::new(store), StdRng::seed_from_u64(1));
+        for _ in 0..2000 {
+            let head = builder.head.starting_at(Offset::new(random.random_range(0..60)));
+            let retention = Retention {
+                horizon: random.random_bool(0.5).then(|| Timestamp::new(random.random_range(0..1100))),
+                limit: random.random_bool(0.5).then(|| random.random_range(0..9000)),
+                untiered_bytes: random.random_range(0..500),
+            };
+            let mut parts = history.parts_from(&head, head.start, usize::MAX).expect("parts");
+            let mut start = head.start;
+            let bytes = |parts: &[crate::Entry]| parts.iter().map(|part| part.bytes).sum::<u64>();
+            while parts.first().is_some_and(|first| {
+                retention.is_old(first.newest) || retention.excess(bytes(&parts)) >= first.bytes
+            }) {
+                start = parts.remove(0).end;
+            }
+            let kept = retention.apply(&history, head).expect("a head");
+            assert_eq!(
+                (kept.start, kept.bytes, kept.root.is_none()),
+                (start, bytes(&parts), parts.is_empty())
+            );
+            assert!(retention.is_due(&head) || kept == head);
+        }
+    }
+}
