@@ -8,7 +8,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::entry::{self, Change};
 use crate::segment::Segment;
-use crate::{Log, LogError, policy};
+use crate::{Log, LogError, TopicConfig, policy};
 
 impl Log {
     /// Moves the log start to `offset`. Waits for the disk.
@@ -61,7 +61,7 @@ impl Log {
     pub fn expire(&self, upto: Offset, now: Timestamp) -> Result<u64, LogError> {
         let before = self.size();
         self.expire_producers(now);
-        let Some(start) = self.expired_before(upto, now)? else { return Ok(0) };
+        let Some(start) = self.expired_before(upto, &self.config(), now)? else { return Ok(0) };
         self.delete_records_before(start)?;
         Ok(before.saturating_sub(self.size()))
     }
@@ -73,13 +73,18 @@ impl Log {
         writer.changes += u64::from(self.producers.lock().expire(oldest));
     }
 
-    /// The end of the segments that [`Log::expire`] would delete, if there are any. Waits for the disk.
+    /// The end of the segments that [`Log::expire`] would delete under `config`, if there are any. Waits for the disk.
     ///
     /// # Errors
     /// An error that takes the directory offline.
-    pub fn expired_before(&self, upto: Offset, now: Timestamp) -> Result<Option<Offset>, LogError> {
+    pub fn expired_before(
+        &self,
+        upto: Offset,
+        config: &TopicConfig,
+        now: Timestamp,
+    ) -> Result<Option<Offset>, LogError> {
         let (facts, upto) = (self.facts(), upto.min(self.flushed_end()));
-        let count = policy::expired(&facts, upto, &self.config(), now);
+        let count = policy::expired(&facts, upto, config, now);
         if count == 0 {
             return Ok(None);
         }

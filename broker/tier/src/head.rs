@@ -20,6 +20,8 @@ pub struct Head {
     pub bytes: u64,
     /// The time that retention goes by for the first part; `NONE` if the manifest has to be read for it.
     pub oldest: Timestamp,
+    /// No part has a later such time.
+    pub newest: Timestamp,
     /// When the manifest's first part was uploaded.
     pub written: Timestamp,
     /// The stamp of the partition's last committed part. It never falls.

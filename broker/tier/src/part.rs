@@ -116,7 +116,17 @@ impl Builder {
         self.root.epochs = epochs.pairs().to_vec();
         let (oldest, written) = if head.root.is_some() { (head.oldest, head.written) } else { (newest, now) };
         let root = Some(write(&self.root));
-        self.head = Head { end, last_epoch, bytes: head.bytes + bytes, oldest, written, stamp, root, ..head };
+        self.head = Head {
+            end,
+            last_epoch,
+            bytes: head.bytes + bytes,
+            oldest,
+            newest: head.newest.max(newest),
+            written,
+            stamp,
+            root,
+            ..head
+        };
         Some(Built { name, content: content.into(), head: self.head, root: self.root.clone() })
     }
 }

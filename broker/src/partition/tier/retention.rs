@@ -6,7 +6,7 @@ use loggos_tier::retention::Retention;
 use loggos_tier::{Head, History};
 
 use super::{Partition, TieringError};
-use crate::log::{LocalRetention, LogError};
+use crate::log::{LocalRetention, LogError, TopicConfig};
 
 impl Partition {
     /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. A
@@ -41,8 +41,14 @@ impl Partition {
     /// # Errors
     /// The log's.
     pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
-        let expired = if self.config().remote_storage_enable {
-            self.log.expired_before(self.high_watermark(), now)?.map_or(head, |start| head.starting_at(start))
+        let mut config = TopicConfig::clone(&self.config());
+        let has_history = head.root.is_some() && head.start < self.log.log_start();
+        // Local records with old timestamps must not take younger history with them.
+        config.retention_ms.take_if(|ms| has_history && head.newest.raw() >= now.raw().saturating_sub(*ms));
+        let expired = if config.remote_storage_enable {
+            self.log
+                .expired_before(self.high_watermark(), &config, now)?
+                .map_or(head, |start| head.starting_at(start))
         } else if head.root.is_some() {
             head.emptied(self.log.log_start().max(head.start))
         } else {
