@@ -85,6 +85,8 @@ pub enum Tool {
     Access(AccessTool),
     #[command(flatten)]
     Operator(OperatorTool),
+    #[command(flatten)]
+    Backup(loggos_backup::BackupTool),
 }
 
 /// A coordination server to run, or a command for a running one.

@@ -69,6 +69,7 @@ fn main() -> ExitCode {
         cli::Command::Tool(cli::Tool::Client(tool)) => tool.run(),
         cli::Command::Tool(cli::Tool::Access(tool)) => tool.run(),
         cli::Command::Tool(cli::Tool::Operator(tool)) => tool.run(),
+        cli::Command::Tool(cli::Tool::Backup(tool)) => tool.run(),
     }
 }
 
