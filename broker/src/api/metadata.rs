@@ -193,7 +193,9 @@ async fn auto_create(context: &RequestContext, name: &TopicName) {
     }
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
-    let created = match context.admin.check_topic(&spec).await {
+    let checked = context.admin.check_topic(&spec).await;
+    let is_new = checked.is_ok();
+    let created = match checked {
         Ok(topic) => context.admin.create_topic(&topic).await,
         Err(error) => Err(error),
     };
@@ -203,6 +205,11 @@ async fn auto_create(context: &RequestContext, name: &TopicName) {
             let actions = vec![format!("create topic {name}")];
             access.audit(Event { actions, ..access.event(EventKind::Change, "Metadata") });
             context.wait_for_view(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
+        }
+        // A concurrent request has created it, and this response may be the one that the client takes.
+        Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS && is_new => {
+            let is_seen = |view: &View| view.topics.contains_key(name) || view.deletions.contains(name);
+            context.wait_for_view(CREATION_DEADLINE, is_seen).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
         Err(error) => context.log_error_with(

@@ -3,9 +3,10 @@
 
 use std::net::SocketAddr;
 
-use loggos_harness::wire::{Client, set_password, text};
+use loggos_harness::wire::{Client, name, set_password, text};
 use loggos_harness::{DEADLINE, Server, eventually, four_letter, free_address, free_port, loggos_ok};
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, MetadataRequest};
 
 use crate::support::scratch::{Running, Scratch, records};
@@ -157,7 +158,16 @@ fn three_voters_form_a_cluster_and_one_of_them_runs_no_broker() {
         node.start_variables("KAFKA_", &settings, "--bulk-listen 127.0.0.1:0")
     };
     let servers: Vec<_> = (7..).zip(&nodes).map(start).collect();
+    // These requests wait for a third broker with the producer's, and then race it to create the topic.
+    let topic = MetadataRequestTopic::default().with_name(Some(name("t")));
+    let request =
+        MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(true);
+    let mut rivals = [0, 1, 0, 1, 0, 1].map(|at| nodes[at].connect(&servers[at]));
+    rivals.iter_mut().for_each(|rival| rival.send(9, &request).expect("a request"));
     nodes[0].serves(&servers[0]);
+    for rival in &mut rivals {
+        assert_eq!(rival.receive::<MetadataRequest>(9).expect("a response").topics[0].error_code, 0);
+    }
     eventually("both brokers are there", || {
         nodes[1].connect(&servers[1]).call(9, &MetadataRequest::default()).brokers.len() == 2
     });
