@@ -8,6 +8,7 @@
 //! | [`kafka`] | Kafka's messages, the table of API keys and versions, error codes |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
 //! | [`facts`] | what brokers report to the console beyond Kafka's messages |
+//! | [`tiering`] | the same of tiered storage; forks |
 //! | [`zookeeper`] | ZooKeeper's records |
 //! | [`registry`] | paths and values of the nodes in which brokers and consumers keep what they share |
 //! | [`printable`] | users' text, escaped for terminals, logs and shells |
@@ -26,4 +27,5 @@ pub mod kafka;
 pub mod printable;
 pub mod quota;
 pub mod registry;
+pub mod tiering;
 pub mod zookeeper;

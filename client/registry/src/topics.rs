@@ -130,6 +130,20 @@ impl Registry {
     /// # Errors
     /// `Exists`.
     pub async fn create_topic(&self, topic: &NewTopic, fence: &Fence) -> Result<(), RegistryError> {
+        self.create_topic_in(topic, LeaderEpoch::new(0), &[], fence).await
+    }
+
+    /// The same with the first leaders in `epoch`, and with `checks` that each write requires.
+    ///
+    /// # Errors
+    /// `Exists`; `Refused` for a check.
+    pub async fn create_topic_in(
+        &self,
+        topic: &NewTopic,
+        epoch: LeaderEpoch,
+        checks: &[Op],
+        fence: &Fence,
+    ) -> Result<(), RegistryError> {
         let record = TopicRecord::new(topic.id, topic.replicas.clone()).to_bytes();
         let config = ConfigRecord::new(topic.configs.clone()).to_bytes();
         let config_path = path::topic_config(&topic.name);
@@ -147,10 +161,10 @@ impl Registry {
             Op::create(path::partitions(&topic.name), Vec::new()),
         ];
         for (partition, replicas) in &topic.replicas {
-            ops.extend(partition_ops(&topic.name, *partition, replicas, fence));
+            ops.extend(partition_ops(&topic.name, *partition, replicas, (epoch, fence)));
         }
         ops.push(Op::Set { path: path::topic(&topic.name), data: record, version: Some(0) });
-        self.in_steps(&[fence.check()], &ops).await.map_err(flatten_exists)
+        self.in_steps(&[&[fence.check()], checks].concat(), &ops).await.map_err(flatten_exists)
     }
 
     /// Adds partitions to a topic.
@@ -170,7 +184,7 @@ impl Registry {
         let guards = [fence.check(), check_identity(name, record.id().unwrap_or_default())];
         let mut ops = Vec::new();
         for (partition, replicas) in added {
-            ops.extend(partition_ops(name, *partition, replicas, fence));
+            ops.extend(partition_ops(name, *partition, replicas, (LeaderEpoch::new(0), fence)));
         }
         let data = record.to_bytes();
         ops.push(Op::Set { path: path::topic(name), data, version: Some(node.version) });
@@ -397,9 +411,14 @@ impl Registry {
     }
 }
 
-fn partition_ops(name: &TopicName, partition: PartitionId, replicas: &[BrokerId], fence: &Fence) -> [Op; 2] {
+fn partition_ops(
+    name: &TopicName,
+    partition: PartitionId,
+    replicas: &[BrokerId],
+    (epoch, fence): (LeaderEpoch, &Fence),
+) -> [Op; 2] {
     let leader = replicas.first().copied().unwrap_or(BrokerId::NONE);
-    let state = PartitionState::new(leader, LeaderEpoch::new(0), fence.epoch, replicas.to_vec());
+    let state = PartitionState::new(leader, epoch, fence.epoch, replicas.to_vec());
     [
         Op::create(path::partition(name, partition), Vec::new()),
         Op::create(path::state(name, partition), state.to_bytes()),

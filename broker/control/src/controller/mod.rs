@@ -24,10 +24,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName};
+use loggos_protocol::ids::{
+    BrokerId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
+};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
-use loggos_registry::{NewTopic, Registry, RegistryError};
+use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -172,9 +174,19 @@ impl Admin {
     ///
     /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; the registry's.
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), AdminError> {
+        self.create_topic_in(topic, LeaderEpoch::new(0), &[]).await
+    }
+
+    /// The same with the first leaders in `epoch`, if `checks` hold.
+    pub async fn create_topic_in(
+        &self,
+        topic: &NewTopic,
+        epoch: LeaderEpoch,
+        checks: &[Op],
+    ) -> Result<(), AdminError> {
         let mut last = AdminError::new(ErrorCode::NOT_CONTROLLER, "controllers are being elected; try again");
         for _ in 0..ATTEMPTS {
-            match self.try_to_create(topic).await {
+            match self.try_to_create(topic, epoch, checks).await {
                 // A new controller was elected, or another broker is still removing an earlier topic.
                 Err(error) if matches!(error.root(), RegistryError::Conflict) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -189,15 +201,20 @@ impl Admin {
         Err(last)
     }
 
-    async fn try_to_create(&self, topic: &NewTopic) -> Result<(), RegistryError> {
+    async fn try_to_create(
+        &self,
+        topic: &NewTopic,
+        epoch: LeaderEpoch,
+        checks: &[Op],
+    ) -> Result<(), RegistryError> {
         let fence = self.registry.current_fence().await?;
-        match self.registry.create_topic(topic, &fence).await {
+        match self.registry.create_topic_in(topic, epoch, checks, &fence).await {
             Err(RegistryError::Exists) => match self.registry.topic_partitions(&topic.name).await? {
                 Some((id, _)) if id == topic.id => Ok(()),
                 Some(_) => Err(RegistryError::Exists),
                 None => {
                     self.registry.delete_unfinished(&topic.name, &fence).await?;
-                    self.registry.create_topic(topic, &fence).await
+                    self.registry.create_topic_in(topic, epoch, checks, &fence).await
                 }
             },
             other => other,

@@ -1,0 +1,164 @@
+//! What brokers report of tiered storage, and how a fork is requested.
+//!
+//! A [`TierQuery`] and its [`TierFacts`] travel as JSON in a tagged field of DescribeCluster, like
+//! [`facts`](crate::facts). A fork is a CreateTopics request with the config [`FORK_OF`].
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Offset, PartitionId, Timestamp, TopicName};
+
+/// The tagged field of a query and its facts, and of a [`ForkReport`] in a created topic's result.
+pub const TAG: i32 = 9660;
+/// A config of a new topic, which is not stored: the tiered topic whose records it begins with.
+pub const FORK_OF: &str = "loggos.fork.of";
+/// Likewise: the fork takes the last snapshot up to this time, in milliseconds since 1970.
+pub const FORK_AT: &str = "loggos.fork.at";
+
+/// The value of the tagged field.
+pub trait Tagged: Serialize + DeserializeOwned {
+    /// Encodes it.
+    fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// Decodes it; `None` if it is malformed.
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+impl Tagged for TierQuery {}
+impl Tagged for TierFacts {}
+impl Tagged for ForkReport {}
+
+/// What a client requests. By default that is the store, and the partitions that have an obstacle.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TierQuery {
+    /// Whether to include all tiered partitions that the broker leads.
+    pub partitions: bool,
+    /// Only those of this topic.
+    pub topic: Option<TopicName>,
+    /// Makes the stable records of these partitions due for upload. It needs CLUSTER_ACTION.
+    pub upload: bool,
+    /// Requests a snapshot, and waits so many milliseconds for it. It needs ALTER on the cluster.
+    pub snapshot_timeout_ms: Option<i32>,
+}
+
+impl TierQuery {
+    /// A query for the partitions of one topic, or of all.
+    pub fn partitions_of(topic: Option<TopicName>) -> Self {
+        Self { partitions: true, topic, ..Self::default() }
+    }
+}
+
+/// One broker's response to a [`TierQuery`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TierFacts {
+    /// `None` if tiered storage is unused, or the client may not describe the cluster.
+    pub store: Option<StoreFacts>,
+    /// The requested partitions that the client may describe.
+    pub topics: BTreeMap<TopicName, BTreeMap<PartitionId, PartitionTier>>,
+}
+
+/// The object store, as one broker sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StoreFacts {
+    /// Its URL or directory.
+    pub url: String,
+    /// Whether it lies in the broker's data directory, and so is no backup.
+    pub is_in_data_dir: bool,
+    /// Whether the broker has found that its cluster owns it.
+    pub is_owner: bool,
+    /// Why the broker uploads and evicts nothing.
+    pub refusal: Option<String>,
+    /// The bytes that are due for upload, in the partitions that it leads.
+    pub backlog_bytes: u64,
+    /// The missing or corrupt objects that it has met.
+    pub lost_objects: Vec<String>,
+    /// The kept snapshots, oldest first.
+    pub snapshots: Vec<SnapshotFacts>,
+    /// When the last exact snapshot was last known to have everything. An idle cluster takes no new ones.
+    pub exact_until: Option<Timestamp>,
+    /// The pause between two snapshots.
+    pub interval_ms: i64,
+    /// Why the last snapshot failed, or is inexact.
+    pub snapshot_problems: Vec<String>,
+}
+
+/// A kept snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SnapshotFacts {
+    /// Its number.
+    pub number: u64,
+    /// When it was taken.
+    pub time: Timestamp,
+    /// Whether it has everything that was committed then.
+    pub is_exact: bool,
+}
+
+/// A tiered partition, as its leader sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PartitionTier {
+    /// Whether the leader has compared its log with the tier, and serves.
+    pub is_serving: bool,
+    /// The log start offset.
+    pub log_start: Offset,
+    /// The first offset on the brokers' disks.
+    pub local_start: Offset,
+    /// The offset after the last one in the store.
+    pub tiered_end: Offset,
+    /// How far it can be uploaded now: the last stable offset, as far as that is flushed.
+    pub stable_end: Offset,
+    /// The high watermark.
+    pub high_watermark: Offset,
+    /// The bytes of its records in the store.
+    pub tiered_bytes: u64,
+    /// The bytes on the leader's disk.
+    pub local_bytes: u64,
+    /// Those of them that lie behind the tiered end.
+    pub untiered_bytes: u64,
+    /// Those of them that are due for upload.
+    pub backlog_bytes: u64,
+    /// Why uploads, eviction or the leader make no progress.
+    pub obstacle: Option<String>,
+}
+
+/// How far a fork reaches.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ForkReport {
+    /// The snapshot that it was made from.
+    pub snapshot: Option<SnapshotFacts>,
+    /// Its partitions, in order.
+    pub partitions: Vec<ForkedPartition>,
+}
+
+/// What a partition of a fork begins with.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ForkedPartition {
+    /// The first offset.
+    pub start: Offset,
+    /// The offset after the last one.
+    pub end: Offset,
+    /// The bytes that it shares with its source.
+    pub bytes: u64,
+    /// The source's end at that time, if it is known.
+    pub source_end: Option<Offset>,
+}
