@@ -93,6 +93,19 @@ pub struct ServeOptions {
     #[arg(long, env = "LOGGOS_RACK", value_name = "NAME", default_value = "", hide_default_value = true)]
     pub rack: String,
 
+    /// The store of tiered topics, the same for all brokers: s3://BUCKET/PREFIX, gs://…, az://… or a
+    /// directory. New topics are then tiered by default
+    #[arg(
+        long,
+        env = "LOGGOS_TIER",
+        value_name = "URL",
+        default_value = "",
+        hide_default_value = true,
+        hide_env_values = true
+    )]
+    #[serde(default)]
+    pub tier: String,
+
     /// The broker's session timeout with the coordinator, in milliseconds: how long a dead broker stays
     /// leader (an external ZooKeeper rounds it up to two of its ticks)
     #[arg(long, env = "LOGGOS_SESSION_TIMEOUT_MS", value_name = "MS", default_value_t = 600)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_broker::listeners::ListenerSpec;
-use loggos_broker::{Broker, BrokerOptions, LocalCoordinator};
+use loggos_broker::{Broker, BrokerError, BrokerOptions, LocalCoordinator};
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
@@ -342,6 +342,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
     {
         listen.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
     }
+    let tier = (!options.tier.is_empty()).then(|| loggos_tier::store::open(&options.tier));
     let mut broker = BrokerOptions {
         data_dir: options.common.data_dir.join("broker"),
         listen,
@@ -353,6 +354,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         broker_id: (options.broker_id >= 0).then(|| BrokerId::new(options.broker_id)),
         cluster_id: (!options.cluster_id.is_empty()).then(|| options.cluster_id.clone()),
         rack: (!options.rack.is_empty()).then(|| options.rack.clone()),
+        tier: tier.transpose().map_err(BrokerError::Tier)?,
         configs,
         config_files: crate::settings::files(&options.set)?,
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),

@@ -106,7 +106,8 @@ impl Broker {
 }
 
 async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, BrokerError> {
-    let configs = BrokerConfig::from_startup(options.configs.clone())?;
+    let configs = BrokerConfig::from_startup(options.startup_configs())?;
+    let store = options.store()?;
     for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
         tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
     }
@@ -189,8 +190,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
         tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
     ];
-    let tier =
-        Tier::new(Arc::new(loggos_tier::store::MemoryStore::default()), registry.clone(), Arc::clone(&table));
+    let tier = Tier::new(store, registry.clone(), Arc::clone(&table));
     tasks.extend(tier.spawn());
     await_ready(&metadata, &table, id, epoch).await;
     let configs = {

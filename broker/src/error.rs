@@ -50,6 +50,8 @@ pub enum BrokerError {
     StorePolicy(#[source] TrustError),
     #[error("--data-dir: {0}")]
     Log(#[from] LogError),
+    #[error("--tier: {0}")]
+    Tier(#[from] loggos_tier::store::StoreError),
     #[error("--coordinator: {0}")]
     Registry(#[from] RegistryError),
     #[error(

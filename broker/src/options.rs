@@ -3,11 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::BrokerId;
+use loggos_tier::store::{self, Store, StoreError};
 
 use crate::listeners::{self, ListenerError, ListenerSpec};
+
+/// What a tiered partition keeps locally by default with `--tier`: 6 hours and 1 GiB.
+const LOCAL_RETENTION: [(&str, &str); 2] =
+    [("log.local.retention.ms", "21600000"), ("log.local.retention.bytes", "1073741824")];
 
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
@@ -31,6 +37,8 @@ pub struct BrokerOptions {
     /// The id of a cluster that this broker founds on its local coordinator; `None` for a random one.
     pub cluster_id: Option<String>,
     pub rack: Option<String>,
+    /// The store of tiered topics; `None` for the directory `tier` beside `data_dir`.
+    pub tier: Option<Arc<dyn Store>>,
     pub configs: BTreeMap<String, String>,
     /// The files that some of their values were read from. Those of TLS stores are read again when they
     /// change.
@@ -52,6 +60,7 @@ impl Default for BrokerOptions {
             broker_id: None,
             cluster_id: None,
             rack: None,
+            tier: None,
             configs: BTreeMap::new(),
             config_files: BTreeMap::new(),
             session_timeout: Duration::from_millis(600),
@@ -60,6 +69,16 @@ impl Default for BrokerOptions {
 }
 
 impl BrokerOptions {
+    pub(crate) fn store(&self) -> Result<Arc<dyn Store>, StoreError> {
+        self.tier.clone().map_or_else(|| store::open_directory(&self.data_dir.with_file_name("tier")), Ok)
+    }
+
+    /// The configs, with the defaults that the options imply.
+    pub(crate) fn startup_configs(&self) -> BTreeMap<String, String> {
+        let implied = LOCAL_RETENTION.into_iter().filter(|_| self.tier.is_some());
+        implied.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(self.configs.clone()).collect()
+    }
+
     /// The listeners that the options and configs describe, at least one.
     pub fn listeners(&self) -> Result<Vec<ListenerSpec>, ListenerError> {
         let all =

@@ -18,5 +18,6 @@ mod replication;
 mod secured_clients;
 mod shipping;
 mod support;
+mod tiering;
 mod tools;
 mod transactions;

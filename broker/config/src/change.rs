@@ -3,7 +3,7 @@
 
 use loggos_protocol::kafka::ErrorCode;
 
-use crate::keys::topic::{max_compaction_lag_ms, min_compaction_lag_ms, remote_storage_enable};
+use crate::keys::topic::{max_compaction_lag_ms, min_compaction_lag_ms};
 use crate::keys::{REMOVED_TOPIC_CONFIGS, UNSAFE_TO_IGNORE, broker_key, ignored_key, topic_key};
 use crate::value::{InvalidValue, list_items};
 use crate::{Configs, Key, UpdateMode, scope};
@@ -59,12 +59,6 @@ pub enum ChangeError {
     /// The minimum compaction lag exceeds the maximum.
     #[error("conflict topic config setting min.compaction.lag.ms ({0}) > max.compaction.lag.ms ({1})")]
     CompactionLag(i64, i64),
-    /// `remote.storage.enable` is true.
-    #[error(
-        "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote \
-         log storage."
-    )]
-    TieredStorage,
 }
 
 impl ChangeError {
@@ -170,9 +164,6 @@ fn check_topic(configs: &Configs) -> Result<(), ChangeError> {
     if min > max {
         return Err(ChangeError::CompactionLag(min, max));
     }
-    if value_or_default(configs, remote_storage_enable) == "true" {
-        return Err(ChangeError::TieredStorage);
-    }
     Ok(())
 }
 
@@ -219,10 +210,6 @@ mod tests {
             rejected(Broker, "log.segment.bytes", Change::Set("x")),
             request("Invalid value x for configuration log.segment.bytes: Not a number of type INT")
         );
-        assert!(matches!(
-            rejected(Topic, "remote.storage.enable", Change::Set("True")),
-            (ErrorCode::INVALID_CONFIG, _)
-        ));
     }
 
     #[test]

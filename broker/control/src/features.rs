@@ -10,6 +10,8 @@ pub const ELR: &str = "loggos.elr";
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
 /// Tiered topics, whose logs start later than their partitions.
 pub const TIER: &str = "loggos.tier";
+/// Named only by a broker that was started with `--tier`.
+pub const TIER_STORE: &str = "loggos.tier.store";
 /// Transactions; level 2 is the protocol of KIP-890.
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 

@@ -242,6 +242,7 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
     let session_file = PreviousSession::open(&options.data_dir).map(|file| Arc::new(Mutex::new(file)));
     let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
     Registration {
+        has_tier_store: options.tier.is_some(),
         identity,
         endpoints,
         trust: start.trust.clone(),

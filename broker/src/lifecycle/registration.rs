@@ -38,6 +38,8 @@ pub struct Registration {
     /// Where other brokers connect, if that is another address.
     pub replication: Option<(String, u16)>,
     pub rack: Option<String>,
+    /// Whether it was started with `--tier`.
+    pub has_tier_store: bool,
     /// The file that records the session for the next start, if its lock could be taken.
     pub session_file: Option<Arc<Mutex<PreviousSession>>>,
     /// The id of the coordinator in this process, if there is one.
@@ -110,6 +112,7 @@ impl Registration {
     fn record(&self) -> BrokerRecord {
         let record = BrokerRecord::listening(&self.endpoints, self.rack.clone(), clock::now().raw())
             .with_features(crate::features::SUPPORTED)
+            .with_features(self.has_tier_store.then_some((crate::features::TIER_STORE, 1)).as_slice())
             .with_lives(self.identity.incarnations.names());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),

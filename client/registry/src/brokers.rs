@@ -159,7 +159,8 @@ impl Registry {
         (life, lives): (&str, i32),
     ) -> Result<Option<BrokerEpoch>, RegistryError> {
         let path = path::broker(id);
-        let data = if life.is_empty() { Vec::new() } else { LifeRecord::new(life.to_owned()).to_bytes() };
+        let named = LifeRecord::new(life.to_owned()).with_features_of(record);
+        let data = if life.is_empty() { Vec::new() } else { named.to_bytes() };
         let ops = [
             Op::Create { path: path.clone(), data: Vec::new(), ephemeral: true },
             Op::Set { path, data: record.to_bytes(), version: Some(0) },

@@ -189,12 +189,25 @@ pub struct LifeRecord {
     version: i32,
     /// Its name, which its data directory knows.
     pub life: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    features: Vec<String>,
 }
 
 impl LifeRecord {
     /// The record of the incarnation with that name.
     pub const fn new(life: String) -> Self {
-        Self { version: 1, life }
+        Self { version: 1, life, features: Vec::new() }
+    }
+
+    /// The same with the features of this registration, so that they are known while the broker is down.
+    #[must_use]
+    pub fn with_features_of(self, broker: &BrokerRecord) -> Self {
+        Self { features: broker.features().map(str::to_owned).collect(), ..self }
+    }
+
+    /// The names of the features that it supported; none if its version didn't record them.
+    pub fn features(&self) -> impl Iterator<Item = &str> {
+        self.features.iter().map(String::as_str)
     }
 }
 

@@ -107,6 +107,10 @@ impl Disk for FsDisk {
         fs::remove_dir_all(path)
     }
 
+    fn remove_dir_if_empty(&self, path: &Path) {
+        let _ = fs::remove_dir(path);
+    }
+
     fn prefer_in_place(&self, path: &Path) {
         let prefer = || -> io::Result<()> {
             let dir = File::open(path)?;

@@ -97,13 +97,15 @@ pub trait Disk: Debug + Send + Sync {
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// Renames a file or directory, replacing a file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Gives the file at `from` a second name.
+    /// Gives the file at `from` a second name; `AlreadyExists` if that is taken.
     fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and all in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
+    /// Removes a directory that has nothing in it. This is a hint.
+    fn remove_dir_if_empty(&self, _path: &Path) {}
     /// Disables copy-on-write for the files that are created in this directory from now on. This is a hint:
     /// where it has no effect, an overwrite may fail on a full disk.
     fn prefer_in_place(&self, _path: &Path) {}

@@ -381,6 +381,9 @@ impl Disk for SimDisk {
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.step()?;
+        if state.names.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
         let (inode, number) = (state.inode_at(from).ok_or(io::ErrorKind::NotFound)?, state.next_inode);
         state.next_inode += 1;
         state.links.insert(number, inode);

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_config::change::{Change, ConfigResourceType};
+use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{ChangeError, Configs, is_sensitive};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 
@@ -168,11 +169,13 @@ impl Plan {
         for (topic, configs) in topic_configs {
             for (key, value) in std::mem::take(configs) {
                 match checked(ConfigResourceType::Topic, &key, &value) {
+                    Ok(valid) if valid.get(remote_storage_enable.name).is_some_and(|on| on == "true") => {
+                        problems.push(Problem::Tiered(topic.clone()));
+                    }
                     Ok(valid) if !valid.is_empty() => configs.extend(valid),
                     Ok(_) | Err(ChangeError::UnknownTopicConfig(_)) => {
                         left_behind.insert(format!("the config {key} of topic {topic}, which Loggos lacks"));
                     }
-                    Err(ChangeError::TieredStorage) => problems.push(Problem::Tiered(topic.clone())),
                     Err(error) => problems.push(Problem::TopicConfig(topic.clone(), error)),
                 }
             }

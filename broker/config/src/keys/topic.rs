@@ -45,10 +45,12 @@ configs! {
         /// Leaders that throttle followers that are catching up: PARTITION:BROKER,… or *.
         leader_replication_throttled_replicas: ThrottledReplicas =
             ("leader.replication.throttled.replicas", Replicas, "");
-        /// Stored only; there is no tiered storage.
+        /// Bytes that a tiered partition keeps on local disks; -2 is `retention.bytes`. With `--tier` the
+        /// default is 1 GiB.
         local_retention_bytes: i64 = ("local.retention.bytes", Long(at_least(-2)), "-2")
             broker("log.local.retention.bytes");
-        /// Stored only; there is no tiered storage.
+        /// How long a tiered partition keeps records on local disks; -2 is `retention.ms`. With `--tier` the
+        /// default is 6 hours.
         local_retention_ms: i64 = ("local.retention.ms", Long(at_least(-2)), "-2")
             broker("log.local.retention.ms");
         /// Whether the broker assigns offsets, or accepts only a batch that carries the next offset (given).
@@ -88,11 +90,11 @@ configs! {
             .with_synonyms(MIN_INSYNC_REPLICAS).mirrored();
         /// Stored only; space is reserved as segments grow.
         preallocate: bool = ("preallocate", Boolean, "false") broker("log.preallocate");
-        /// Stored only; there is no tiered storage.
+        /// Pauses uploads. What is in the tier stays readable, and the rest stays on local disks.
         remote_log_copy_disable: bool = ("remote.log.copy.disable", Boolean, "false");
-        /// Stored only; there is no tiered storage.
+        /// Allows switching `remote.storage.enable` off, which deletes the records that only the tier has.
         remote_log_delete_on_disable: bool = ("remote.log.delete.on.disable", Boolean, "false");
-        /// There is no tiered storage: true is rejected.
+        /// Whether the topic is tiered. With `--tier`, a new topic gets true.
         remote_storage_enable: bool = ("remote.storage.enable", Boolean, "false");
         /// Bytes per partition beyond which old segments are deleted; -1 is unlimited.
         retention_bytes: Option<u64> = ("retention.bytes", Long(ANY), "-1") broker("log.retention.bytes")

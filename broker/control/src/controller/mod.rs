@@ -6,6 +6,7 @@
 //! | `mod` | [`Admin`]: requests on topics, configs and producer ids |
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
 //! | `defaults` | A new topic's defaults; replicas that are added later |
+//! | `tiering` | Which topics may be tiered, and which are by default |
 //! | `active` | The controller's loop |
 //! | `states` | The partition states that elections lead to (pure) |
 //! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
@@ -19,6 +20,7 @@ mod moves;
 pub mod placement;
 pub mod reassignment;
 pub mod states;
+mod tiering;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -160,7 +162,9 @@ impl Admin {
         }
         let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
-        let configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
+        let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
+        self.tier_by_default(&spec.name, &mut configs).await?;
+        self.check_tiering(&spec.name, &Configs::new(), &configs).await?;
         let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
@@ -312,7 +316,8 @@ impl Admin {
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
-        self.change_configs_at(&entity.path(), change, validate_only).await
+        let topic = if let Entity::Topic(name) = entity { Some(name) } else { None };
+        self.change_node(&entity.path(), topic, change, validate_only).await
     }
 
     /// The same for the configs in the node at `path`.
@@ -322,9 +327,22 @@ impl Admin {
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
+        self.change_node(path, None, change, validate_only).await
+    }
+
+    async fn change_node(
+        &self,
+        path: &str,
+        topic: Option<&TopicName>,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
         for _ in 0..ATTEMPTS {
             let (before, version) = self.registry.configs_at(path).await?;
             let after = change(before.clone())?;
+            if let Some(topic) = topic {
+                self.check_tiering(topic, &before, &after).await?;
+            }
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);
             }

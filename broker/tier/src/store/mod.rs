@@ -1,13 +1,20 @@
 //! An object store. Names are relative to the store's URL, with `/` between their components.
 
+mod directory;
 mod memory;
+mod metered;
 
 use std::fmt::Debug;
 use std::ops::{ControlFlow, Range};
+use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_storage::disk::FsDisk;
 
+pub use directory::DirectoryStore;
 pub use memory::MemoryStore;
+use metered::Metered;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -21,6 +28,42 @@ pub enum StoreError {
     /// After a failed write, the object may exist or appear later.
     #[error("the object store is unavailable: {0}")]
     Unavailable(String),
+    #[error("the object store denies access; check the credentials and their permissions: {0}")]
+    Denied(String),
+    #[error("the bucket of {0} doesn't exist; create it, or correct the URL")]
+    NoBucket(String),
+    #[error("the object store lacks conditional writes, without which two clusters could both own it: {0}")]
+    Unconditional(String),
+    /// Only from [`open`].
+    #[error("can't use {url}: {reason}")]
+    InvalidUrl { url: String, reason: String },
+}
+
+/// Opens `s3://…`, `gs://…`, `az://…`, `file://…` or a directory's path. It sends no request and creates
+/// nothing.
+pub fn open(url: &str) -> Result<Arc<dyn Store>, StoreError> {
+    match url.split_once("://") {
+        None => open_directory(url.as_ref()),
+        Some(("file", path)) => open_directory(path.as_ref()),
+        Some(_) => Err(invalid(url, "this program was built without object stores (Cargo feature cloud)")),
+    }
+}
+
+/// As [`open`], for a directory.
+pub fn open_directory(path: &Path) -> Result<Arc<dyn Store>, StoreError> {
+    let root = std::path::absolute(path).map_err(|error| invalid(&path.to_string_lossy(), error))?;
+    Ok(Arc::new(Metered(DirectoryStore::new(Arc::new(FsDisk), root))))
+}
+
+/// A store's URL for messages: without its options and user, which may be credentials.
+pub fn redacted(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let location = rest.split(['?', '#']).next().unwrap_or_default();
+    format!("{scheme}://{}", location.rsplit('@').next().unwrap_or_default())
+}
+
+fn invalid(url: &str, reason: impl ToString) -> StoreError {
+    StoreError::InvalidUrl { url: redacted(url), reason: reason.to_string() }
 }
 
 /// An entry of a listing.

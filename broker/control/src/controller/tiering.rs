@@ -1,0 +1,185 @@
+//! Which topics may be tiered, and which are by default. The rules for a topic's configs are Kafka's
+//! (KIP-405, KIP-950).
+
+use std::collections::BTreeSet;
+
+use loggos_config::keys::topic::remote_storage_enable;
+use loggos_config::{Configs, TopicConfig};
+use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{LifeRecord, Record};
+
+use super::{Admin, AdminError};
+use crate::features::{TIER, TIER_STORE};
+use crate::group::offsets_topic;
+use crate::metadata::View;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum TieringError {
+    #[error(
+        "Tiered storage needs the feature {TIER} on all brokers, and broker {0} lacks it; upgrade that broker \
+         and start it."
+    )]
+    OldBroker(BrokerId),
+    #[error(
+        "Tiered storage in a cluster needs a store that all brokers share, and broker {0} has none; start it \
+         with --tier URL."
+    )]
+    NoSharedStore(BrokerId),
+    #[error("The offsets topic cannot be tiered.")]
+    OffsetsTopic,
+    #[error(
+        "It is invalid to disable remote storage without deleting remote data. If you want to keep the remote \
+         data and turn to read only, please set `remote.storage.enable=true,remote.log.copy.disable=true`. If \
+         you want to disable remote storage and delete all remote data, please set \
+         `remote.storage.enable=false,remote.log.delete.on.disable=true`."
+    )]
+    Disabled,
+    #[error(
+        "Invalid value {local} for configuration local.{key}: Value must not be more than {key} property \
+         value: {total}"
+    )]
+    LocalRetention { key: &'static str, local: i64, total: i64 },
+}
+
+impl From<TieringError> for AdminError {
+    fn from(error: TieringError) -> Self {
+        Self::new(ErrorCode::INVALID_CONFIG, error.to_string())
+    }
+}
+
+impl Admin {
+    /// Tiers a new topic if this broker has `--tier` and the request leaves it open.
+    pub(super) async fn tier_by_default(
+        &self,
+        topic: &TopicName,
+        configs: &mut Configs,
+    ) -> Result<(), AdminError> {
+        let view = self.metadata.view();
+        let has_store = view.brokers.get(&self.me).is_some_and(|me| me.features.contains(TIER_STORE));
+        if !has_store
+            || topic.as_str() == offsets_topic::TOPIC
+            || configs.contains_key(remote_storage_enable.name)
+        {
+            return Ok(());
+        }
+        match check_brokers(&self.broker_features(&view).await?) {
+            Ok(()) => drop(configs.insert(remote_storage_enable.name.to_owned(), true.to_string())),
+            Err(reason) => tracing::warn!(%topic, %reason, "a new topic isn't tiered"),
+        }
+        Ok(())
+    }
+
+    /// Checks a change of a topic's configs; a new topic had none.
+    pub(super) async fn check_tiering(
+        &self,
+        topic: &TopicName,
+        before: &Configs,
+        after: &Configs,
+    ) -> Result<(), AdminError> {
+        let is_tiered =
+            |configs: &Configs| configs.get(remote_storage_enable.name).is_some_and(|on| on == "true");
+        if !is_tiered(before) && !is_tiered(after) {
+            return Ok(());
+        }
+        let view = self.metadata.view();
+        check_configs(after, &TopicConfig::new(after, &view.broker_config(self.me, &self.start)))?;
+        if is_tiered(before) {
+            return Ok(());
+        }
+        if topic.as_str() == offsets_topic::TOPIC {
+            return Err(TieringError::OffsetsTopic.into());
+        }
+        Ok(check_brokers(&self.broker_features(&view).await?)?)
+    }
+
+    /// The features of the live brokers, and those that the other holders of replicas had when they last ran.
+    async fn broker_features(&self, view: &View) -> Result<Vec<(BrokerId, BTreeSet<String>)>, AdminError> {
+        let partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
+        let holders = partitions.flat_map(|partition| &partition.replicas).copied();
+        let down: BTreeSet<_> = holders.filter(|id| !view.brokers.contains_key(id)).collect();
+        let mut all: Vec<_> = view.brokers.iter().map(|(id, live)| (*id, live.features.clone())).collect();
+        for id in down {
+            let node = self.registry.session().get_many(&[path::lives(id)]).await?.pop().flatten();
+            let last = node.and_then(|node| LifeRecord::from_bytes(&node.data).ok());
+            all.push((id, last.iter().flat_map(LifeRecord::features).map(str::to_owned).collect()));
+        }
+        Ok(all)
+    }
+}
+
+fn check_brokers(brokers: &[(BrokerId, BTreeSet<String>)]) -> Result<(), TieringError> {
+    let lacks = |feature| brokers.iter().find(|(_, features)| !features.contains(feature)).map(|(id, _)| *id);
+    match (lacks(TIER), lacks(TIER_STORE)) {
+        (Some(id), _) => Err(TieringError::OldBroker(id)),
+        (None, Some(id)) if brokers.len() > 1 => Err(TieringError::NoSharedStore(id)),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the `given` configs of a topic that is or was tiered. A broker's default for the local retention
+/// may exceed the topic's retention, which then applies.
+fn check_configs(given: &Configs, config: &TopicConfig) -> Result<(), TieringError> {
+    if !config.remote_storage_enable {
+        return if config.remote_log_delete_on_disable { Ok(()) } else { Err(TieringError::Disabled) };
+    }
+    let limits = [
+        ("retention.ms", config.local_retention_ms, config.retention_ms),
+        ("retention.bytes", config.local_retention_bytes, config.retention_bytes.map(u64::cast_signed)),
+    ];
+    for (key, local, total) in limits {
+        if let Some(total) = total.filter(|total| local == -1 || local > *total)
+            && given.contains_key(&format!("local.{key}"))
+        {
+            return Err(TieringError::LocalRetention { key, local, total });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_config::BrokerConfig;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lone_broker_tiers_without_a_shared_store() {
+        let check = |features: &[&[&str]]| {
+            let owned = features.iter().map(|names| names.iter().map(ToString::to_string).collect());
+            check_brokers(&(1..).map(BrokerId::new).zip(owned).collect::<Vec<_>>())
+        };
+        let (shared, second): (&[&str], _) = (&[TIER, TIER_STORE], BrokerId::new(2));
+        assert_eq!(check(&[&[TIER]]), Ok(()));
+        assert_eq!(check(&[shared, shared]), Ok(()));
+        assert_eq!(check(&[shared, &[TIER]]), Err(TieringError::NoSharedStore(second)));
+        assert_eq!(check(&[&[TIER], &[]]), Err(TieringError::OldBroker(second)));
+    }
+
+    #[test]
+    fn a_topics_own_local_retention_is_within_its_retention() {
+        let defaults = Configs::from([("log.local.retention.ms".to_owned(), "5000".to_owned())]);
+        let broker = BrokerConfig::from_startup(defaults).expect("valid");
+        for (words, is_valid) in [
+            ("retention.ms=10", true),
+            ("retention.ms=10 local.retention.ms=10", true),
+            ("retention.ms=10 local.retention.ms=-2", true),
+            ("retention.ms=-1 local.retention.ms=-1 local.retention.bytes=7", true),
+            ("retention.ms=10 local.retention.ms=11", false),
+            ("local.retention.ms=-1", false),
+            ("retention.bytes=6 local.retention.bytes=7", false),
+            ("remote.storage.enable=false", false),
+            ("remote.storage.enable=false remote.log.delete.on.disable=true local.retention.ms=-1", true),
+        ] {
+            let pairs = ["remote.storage.enable=true"].into_iter().chain(words.split(' '));
+            let pairs = pairs.filter_map(|pair| pair.split_once('='));
+            let given: Configs = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            assert_eq!(
+                check_configs(&given, &TopicConfig::new(&given, &broker)).is_ok(),
+                is_valid,
+                "{words}"
+            );
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Counts a store's requests and errors.
+
+use std::ops::{ControlFlow, Range};
+
+use bytes::Bytes;
+
+use super::{Object, Store, StoreError};
+
+loggos_metrics::declare! {
+    TIER_REQUESTS_TOTAL: Counter(Count) = "loggos_tier_requests_total",
+        "Requests to the object store, by operation";
+    TIER_REQUEST_ERRORS_TOTAL: Counter(Count) = "loggos_tier_request_errors_total",
+        "Failed requests to the object store, by operation and cause";
+}
+
+#[derive(Debug)]
+pub(super) struct Metered<S>(pub S);
+
+fn counted(operation: &'static str, outcome: Result<(), StoreError>) -> Result<(), StoreError> {
+    TIER_REQUESTS_TOTAL.with([("operation", operation)]).increment(1);
+    outcome.inspect_err(|error| {
+        let cause = match error {
+            StoreError::NotFound(_) => "not_found",
+            StoreError::Exists(_) => "exists",
+            StoreError::Throttled(_) => "throttled",
+            StoreError::Unavailable(_) => "unavailable",
+            StoreError::Denied(_) => "denied",
+            StoreError::NoBucket(_) | StoreError::Unconditional(_) | StoreError::InvalidUrl { .. } => {
+                "config"
+            }
+        };
+        TIER_REQUEST_ERRORS_TOTAL.with([("operation", operation), ("cause", cause)]).increment(1);
+    })
+}
+
+impl<S: Store> Store for Metered<S> {
+    fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
+        counted("put", self.0.put(name, content))
+    }
+
+    fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
+        counted("create", self.0.create(name, content))
+    }
+
+    fn read(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        counted("get", self.0.read(name, range, sink))
+    }
+
+    fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {
+        counted("list", self.0.list(directory, visit))
+    }
+
+    fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        counted("delete", self.0.delete(names))
+    }
+}

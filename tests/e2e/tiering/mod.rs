@@ -1,0 +1,3 @@
+//! Tiered storage: uploads, cold reads, snapshots, restores and forks.
+
+pub mod fixture;
