@@ -68,6 +68,9 @@ pub(super) struct LogRecord {
     pub producers: Vec<(ProducerId, InlineProducer)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producer_snapshot: Option<FileId>,
+    /// The producer state lacks the batches before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub producers_from: Option<Offset>,
 }
 
 impl LogRecord {

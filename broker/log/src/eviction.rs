@@ -1,9 +1,11 @@
 //! Local retention of a tiered log. Its start is the *local start*: the partition knows of earlier offsets.
 
+use std::sync::atomic::Ordering;
+
 use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::policy::{LocalRetention, SegmentFacts};
-use crate::{Log, LogError};
+use crate::{Log, LogError, Producers};
 
 impl Log {
     /// Deletes the segments before `tiered_end` that `retention` doesn't keep, and rolls the active one so
@@ -24,9 +26,44 @@ impl Log {
         }
         let upto = tiered_end.min(self.flushed_end());
         match retention.evictable_before(&self.facts(), upto, now) {
-            Some(offset) if offset > start => self.delete_records_before(offset).map(drop),
+            // The tier may have records whose tombstones are gone here, from when the topic was compacted.
+            Some(offset) if offset > start && !self.has_removed_from(offset) => {
+                self.delete_records_before(offset).map(drop)
+            }
             _ => Ok(()),
         }
+    }
+
+    /// The offset at which the producer state began, if it lacks earlier batches: this replica never had
+    /// them, or has rebuilt the state without them.
+    #[inline]
+    pub fn producers_from(&self) -> Option<Offset> {
+        Some(Offset::new(self.producers_from.load(Ordering::Acquire))).filter(|from| *from > Offset::ZERO)
+    }
+
+    pub(super) fn replace_producers(&self, producers: Producers, from: Offset) {
+        self.producers_from.store(from.raw(), Ordering::Release);
+        *self.producers.lock() = producers;
+    }
+
+    /// What the batches before `end` have left of the producer state, for the tier; `None` if nothing.
+    pub fn copy_producers_before(&self, end: Offset) -> Option<Vec<u8>> {
+        self.producers.lock().copy_before(end)
+    }
+
+    /// Completes the producer state by such a copy from before `end`, if that reaches to where it began. A
+    /// crash before the next checkpoint undoes it. Returns false for bytes that are no copy.
+    pub fn inherit_producers(&self, copy: Option<&[u8]>, end: Offset) -> bool {
+        let Some(other) = copy.map_or(Some(Producers::default()), Producers::from_snapshot) else {
+            return false;
+        };
+        let mut writer = self.writer.lock();
+        if let Some(from) = self.producers_from().filter(|from| *from <= end) {
+            self.producers.lock().inherit(&other, from);
+            self.producers_from.store(0, Ordering::Release);
+            writer.changes += 1;
+        }
+        true
     }
 
     /// The bytes from the batch with `offset` to the log end. May wait for the disk.

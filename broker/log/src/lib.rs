@@ -68,7 +68,7 @@ mod truncation;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::Batch;
@@ -179,6 +179,8 @@ pub struct Log {
     writer: Mutex<Writer>,
     /// Apart from the writer, so that readers never wait for the disk. Locked last.
     producers: Mutex<Producers>,
+    /// The producer state lacks the batches before this offset. Changed under the writer's lock.
+    producers_from: AtomicI64,
     producer_files: Mutex<ProducerFiles>,
     segments: RwLock<Vec<Arc<Segment>>>,
     tail: Mutex<Tail>,
@@ -221,6 +223,7 @@ impl Log {
             config: RwLock::new(config),
             writer: Mutex::new(writer),
             producers: Mutex::default(),
+            producers_from: AtomicI64::new(0),
             producer_files: Mutex::default(),
             segments: RwLock::new(Vec::new()),
             tail: Mutex::new(Tail::default()),
@@ -527,6 +530,7 @@ impl Log {
             integrity: self.integrity.lock().clone(),
             producers,
             producer_snapshot,
+            producers_from: self.producers_from(),
         };
         assert!(
             record.start <= record.end && record.active <= record.end,

@@ -153,7 +153,7 @@ impl Log {
         let segments = self.segments.read().clone();
         let mut corrupt = Vec::new();
         let rebuilt = rebuild(&segments, self.log_start(), now, &mut corrupt);
-        *self.producers.lock() = rebuilt.inspect_err(|error| self.core.fail(error))?;
+        self.replace_producers(rebuilt.inspect_err(|error| self.core.fail(error))?, self.log_start());
         let mut integrity = self.integrity.lock();
         integrity.is_producer_state_partial = !corrupt.is_empty();
         integrity.reported.extend(corrupt);

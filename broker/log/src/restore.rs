@@ -43,6 +43,8 @@ pub(super) struct Recovering {
     pub(super) location: (Offset, u64),
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
+    /// The producer state lacks the batches before it.
+    pub(super) producers_from: Offset,
     pub(super) producer_snapshot: Option<FileId>,
     /// Bytes that the checkpoint or a reference promises and the segments lack: lost, unless the journal
     /// shows their removal.
@@ -110,6 +112,7 @@ impl Recovering {
             location: (start, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),
+            producers_from: start,
             producer_snapshot: None,
             missing: Vec::new(),
             closed: BTreeMap::new(),
@@ -340,7 +343,7 @@ impl Recovering {
 
     /// Discards the state from before the segment with this base offset.
     fn begin_at(&mut self, base: Offset) {
-        (self.end, self.location) = (base, (base, 0));
+        (self.end, self.location, self.producers_from) = (base, (base, 0), base);
         (self.epochs, self.producers) = (Epochs::default(), Producers::default());
     }
 
@@ -433,6 +436,7 @@ impl Recovering {
         if self.producers.needs_rebuild() {
             let mut corrupt = Vec::new();
             self.producers = producer_files::rebuild(&self.segments, start, now, &mut corrupt)?;
+            self.producers_from = start;
             self.integrity.is_producer_state_partial = !corrupt.is_empty();
             self.integrity.reported.extend(corrupt);
             self.survey(interval).map_err(&failed)?;
@@ -558,7 +562,7 @@ impl Recovering {
             Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
         *log.integrity.lock() = self.integrity;
         *log.segments.write() = self.segments;
-        *log.producers.lock() = self.producers;
+        log.replace_producers(self.producers, self.producers_from);
         *log.producer_files.lock() = ProducerFiles::new(self.producer_snapshot);
         log.compaction.restore(self.compaction);
         log.core.start.store(self.start.raw(), Ordering::Release);

@@ -129,7 +129,7 @@ impl Log {
         writer.epochs = Epochs::default();
         self.tail.lock().clear();
         self.producer_files.lock().truncate(offset);
-        *self.producers.lock() = Producers::default();
+        self.replace_producers(Producers::default(), offset);
         writer.changes += 1;
         Ok(())
     }

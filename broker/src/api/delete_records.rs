@@ -108,7 +108,7 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
     }
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
     let offset = partition.deletion_point(Offset::new(requested.offset))?;
-    if partition.is_tiered() {
+    if partition.has_head() {
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
     }
     let start = partition.delete_records(offset)?;

@@ -413,6 +413,7 @@ impl Partition {
         let epoch = self
             .check_writable(epoch)
             .ok()
+            .filter(|_| !self.may_repeat_evicted(&header))
             .filter(|epoch| !rejections.defers(*epoch, &header, moment, has_gap));
         let mut reject = |code| {
             rejections.rejected(&header, code, moment);

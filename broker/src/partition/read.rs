@@ -119,7 +119,9 @@ impl Partition {
         }
         let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
         let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
-        if !is_follower && requested.offset == self.log.log_start() {
+        if requested.offset == self.log.log_start()
+            && (!is_follower || self.epoch_before(requested.offset) == Some(requested.last_epoch))
+        {
             // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
             requested.last_epoch = LeaderEpoch::NONE;
         }
@@ -197,7 +199,7 @@ impl Partition {
 
     fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
         let end = self.progress.replication.lock().inherited_end();
-        let inherited = (self.log.epoch_of(end.plus(-1)).unwrap_or(LeaderEpoch::NONE), end);
+        let inherited = (self.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
         (last_epoch, by.end) > inherited && self.progress.replication.lock().yields_to(by)
     }
 

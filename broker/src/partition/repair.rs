@@ -81,6 +81,7 @@ impl Partition {
     /// The log's; `Closed` when the leader has changed.
     pub fn repair(&self, me: BrokerId, dir: &LogDir, fetch: &mut FetchFrom<'_>) -> Result<bool, LogError> {
         let (role, mut has_changed) = (self.role(), false);
+        has_changed |= self.evict_holes()?;
         let follows = ![me, BrokerId::NONE].contains(&role.leader) && !self.is_candidate();
         if role.leader == me && self.log.is_suspect() {
             let (topic, partition, end) = (&self.topic, self.id, self.log.log_end());

@@ -305,6 +305,11 @@ impl Replication {
         self.announced = self.announced.min(end);
     }
 
+    /// Our own log was replaced from the tier before we served, and ends at `end`.
+    pub fn inherits(&mut self, end: Offset) {
+        (self.epoch_start, self.inherited_end) = (end, end);
+    }
+
     /// Notes the fetch of a follower whose log agrees with ours.
     pub fn fetched(&mut self, by: Fetched, now: Moment) {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {

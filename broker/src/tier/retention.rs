@@ -1,4 +1,5 @@
-//! Evicts local segments each second, and applies retention and DeleteRecords to heads.
+//! Evicts local segments and completes producer state each second, and applies retention and DeleteRecords
+//! to heads.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -48,8 +49,16 @@ pub(super) async fn run(tier: Arc<Tier>) {
             tier.expire(tier.next_round(tier.table.configs().log_retention_check_interval).await, rule).await;
         }
     };
+    let inherit_all = async {
+        loop {
+            let partitions = tier.next_round(EVICTION_INTERVAL).await.into_iter();
+            let lacking: Vec<_> = partitions.filter(|partition| partition.may_inherit_producers()).collect();
+            let inherit = |partition| tier.inherit_producers(partition);
+            futures::stream::iter(lacking).for_each_concurrent(CHECKS_MAX, inherit).await;
+        }
+    };
     // Apart, so that neither of the first two waits for the store.
-    tokio::join!(evict_all, expire_all(locally), expire_all(by_parts));
+    tokio::join!(evict_all, expire_all(locally), expire_all(by_parts), inherit_all);
 }
 
 /// Gives a leader's head without what has expired.
@@ -78,6 +87,14 @@ impl Tier {
                 }
             });
         checks.await;
+    }
+
+    async fn inherit_producers(&self, partition: Arc<Partition>) {
+        let (replica, history) = (Arc::clone(&partition), Arc::clone(&self.history));
+        match blocking(move || replica.inherit_producers(&history)).await {
+            Ok(()) => _ = partition.set_tier_obstacle(None),
+            Err(error) => report(&partition, "read the state of producers", &error),
+        }
     }
 
     async fn expire_one(&self, partition: &Arc<Partition>, rule: Rule) -> Result<(), TaskError> {

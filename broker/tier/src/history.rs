@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use loggos_protocol::ids::Offset;
 use parking_lot::Mutex;
 
@@ -69,12 +70,17 @@ impl History {
         if let Some(page) = self.cached(location) {
             return Ok(page);
         }
-        let name = location.part.to_string();
-        let bytes = self.store.get(&name, Some(location.range()))?;
-        let page = (crc32fast::hash(&bytes) == location.crc).then(|| Page::decode(&bytes)).flatten();
-        let page = Arc::new(page.ok_or(TierError::Corrupt(name))?);
+        let page = Page::decode(&self.bytes(location)?);
+        let page = Arc::new(page.ok_or_else(|| TierError::Corrupt(location.part.to_string()))?);
         self.cache.lock().insert(*location, Arc::clone(&page));
         Ok(page)
+    }
+
+    /// The checked bytes at a location.
+    pub fn bytes(&self, location: &Location) -> Result<Bytes, TierError> {
+        let name = location.part.to_string();
+        let bytes = self.store.get(&name, Some(location.range()))?;
+        if crc32fast::hash(&bytes) == location.crc { Ok(bytes) } else { Err(TierError::Corrupt(name)) }
     }
 
     /// A head's root, which is empty for an empty head.

@@ -52,6 +52,9 @@ pub struct Page {
     /// In a root, each leader epoch with its first offset.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// In a root, the producer state that the batches before the tiered end have left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub producers: Option<Location>,
 }
 
 impl Page {
@@ -63,7 +66,7 @@ impl Page {
             && let first = self.entries[at]
             && self.entries[at..].iter().all(|entry| entry.level == first.level)
         {
-            let page = Self { entries: self.entries.split_off(at), epochs: Vec::new() };
+            let page = Self { entries: self.entries.split_off(at), ..Self::default() };
             let covered = page.entries[1..].iter().fold(first, |all, entry| Entry {
                 end: entry.end,
                 bytes: all.bytes + entry.bytes,

@@ -1,5 +1,5 @@
 //! A part: whole batches as the log has them, then the aborted transactions that overlap them (together its
-//! *body*), then the manifest's new pages and its root. Pure.
+//! *body*), then producer state, the manifest's new pages and its root. Pure.
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_log::{AbortedTransaction, Epochs};
@@ -72,7 +72,17 @@ impl Builder {
     pub fn push(
         &mut self,
         batches: Vec<u8>,
-        mut aborted: Vec<AbortedTransaction>,
+        aborted: Vec<AbortedTransaction>,
+        random_and_now: (u64, Timestamp),
+    ) -> Option<Built> {
+        self.push_with_producers(batches, (aborted, None), random_and_now)
+    }
+
+    /// The same, with a copy of the producer state at the part's end.
+    pub fn push_with_producers(
+        &mut self,
+        batches: Vec<u8>,
+        (mut aborted, producers): (Vec<AbortedTransaction>, Option<Vec<u8>>),
         (random, now): (u64, Timestamp),
     ) -> Option<Built> {
         let Self { topic_id, partition, writer: (generation, leader_epoch), head, .. } = *self;
@@ -103,6 +113,8 @@ impl Builder {
             content.put_i64(aborted.last_offset.raw());
         }
         let (location, bytes) = (located(name, 0, &content), bytes as u64);
+        self.root.producers = producers.as_ref().map(|copy| located(name, location.len, copy));
+        content.extend(producers.into_iter().flatten());
         let newest = if max_timestamp.raw() >= 0 { max_timestamp } else { now };
         let mut write = |page: &Page| {
             let (position, encoded) = (content.len() as u64, page.encode());

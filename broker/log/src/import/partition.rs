@@ -116,6 +116,7 @@ pub(super) fn write(
         producer_files::create(disk, dir, &mut producers).map_err(&failed)?;
     let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
     let record = LogRecord {
+        producers_from: None,
         topic: id.topic.as_str().to_owned(),
         topic_id: id.topic_id.to_string(),
         partition: id.partition,

@@ -5,12 +5,14 @@
 //! | `mod` | [`Producers`]: all producers of a log, the last stable offset, truncation |
 //! | `state` | one producer, and the checks of its batches and markers |
 //! | `aborted` | the index of aborted transactions |
+//! | `evicted` | what a tiered log's evicted batches have left |
 //! | `snapshot` | the stored forms |
 //!
 //! All of it follows from the log's batches, so leaders, followers and recovery feed it through
 //! [`Producers::appended`].
 
 mod aborted;
+mod evicted;
 mod snapshot;
 mod state;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestam
 use serde::{Deserialize, Serialize};
 
 /// Batches remembered per producer: as many as a producer may have in flight.
-const BATCHES_KEPT: usize = 5;
+pub(super) const BATCHES_KEPT: usize = 5;
 
 /// The next sequence of a producer of which the log has only markers: its batches may have been deleted.
 pub(crate) const NO_SEQUENCE: Sequence = Sequence::new(-1);

@@ -85,6 +85,7 @@ pub(super) fn load(
         location: (record.active, record.active_len),
         epochs,
         producers,
+        producers_from: record.producers_from.unwrap_or(Offset::ZERO),
         producer_snapshot: record.producer_snapshot,
         missing: Vec::from_iter((len < record.active_len).then_some(missing)),
         closed: closed.collect(),

@@ -6,11 +6,13 @@
 //! |---|---|
 //! | `mod` | the head as this replica knows it |
 //! | `settling` | a new leader compares its log with the head |
+//! | `producers` | the producer state of evicted batches |
 //! | `upload` | when the log goes into parts, and making them |
 //! | `retention` | eviction, and retention across both tiers |
 //!
 //! All of it is synchronous. The broker's `tier` module drives it, and so does the simulation.
 
+mod producers;
 mod retention;
 mod settling;
 mod upload;
@@ -58,6 +60,8 @@ struct State {
     waiting: upload::Waiting,
     /// Whether the compacted log is being uploaded anew.
     is_rewriting: bool,
+    /// The head that disabling has replaced, in a commit whose outcome may be unknown.
+    emptied: Option<Head>,
     /// Why uploads, eviction or settling make no progress.
     obstacle: Option<String>,
 }
@@ -121,6 +125,12 @@ impl Partition {
         // Read first, because the local start passes a tiered end only after a later head is known.
         let local_start = self.log.log_start();
         self.head().filter(|head| head.end >= local_start).map_or(local_start, |head| head.start)
+    }
+
+    /// The epoch of the record before `offset`, which the log forgets if it has evicted that record.
+    pub(super) fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let tiered = || self.head().filter(|head| head.root.is_some() && head.end == offset);
+        self.log.epoch_of(offset.plus(-1)).or_else(|| tiered().map(|head| head.last_epoch))
     }
 
     /// What a commit needs, if this replica leads and serves in `epoch`.

@@ -21,9 +21,22 @@ impl Partition {
         }
         let mut retention = LocalRetention::of(&config);
         retention.bytes = if is_short { Some(0) } else { retention.bytes };
-        let tiered_end =
-            self.led_head().map_or(Offset::ZERO, |(_, head)| head.end.min(self.high_watermark()));
-        self.log.evict(tiered_end, retention, now)
+        self.log.evict(self.evictable_end(), retention, now)
+    }
+
+    /// Evicts the corrupt offsets that the tier has, since other replicas may have evicted them too; returns
+    /// whether there were any.
+    pub(in crate::partition) fn evict_holes(&self) -> Result<bool, LogError> {
+        let upto = self.evictable_end();
+        let hole = self.log.holes().into_iter().rfind(|hole| hole.start < upto);
+        let Some(hole) = hole.filter(|_| !self.log.is_compacted()) else { return Ok(false) };
+        self.log.delete_records_before(hole.end.min(upto)).map(|_| true)
+    }
+
+    fn evictable_end(&self) -> Offset {
+        let Some((_, head)) = self.led_head() else { return Offset::ZERO };
+        let is_emptied = self.tiering.state.lock().emptied == Some(head);
+        if is_emptied { Offset::ZERO } else { head.end.min(self.high_watermark()) }
     }
 
     /// Deletes the local records before the head's start. Waits for the disk.
@@ -50,6 +63,7 @@ impl Partition {
                 .expired_before(self.high_watermark(), &config, now)?
                 .map_or(head, |start| head.starting_at(start))
         } else if head.root.is_some() {
+            self.tiering.state.lock().emptied = Some(head);
             head.emptied(self.log.log_start().max(head.start))
         } else {
             head
@@ -71,7 +85,12 @@ impl Partition {
             return Ok(None);
         }
         let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
-        let retention = Retention::new(&self.config(), untiered_bytes, now);
+        let mut config = TopicConfig::clone(&self.config());
+        // The size of a whole compacted log is the local one: its parts have superseded records too.
+        config
+            .retention_bytes
+            .take_if(|_| config.cleanup_policy.compact && self.log.log_start() <= head.start);
+        let retention = Retention::new(&config, untiered_bytes, now);
         let expired = retention.is_due(&head).then(|| retention.apply(history, head)).transpose()?;
         Ok(expired.filter(|expired| *expired != head))
     }

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use loggos_protocol::batch::{self, Limits, Marker};
-use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use loggos_registry::clock;
 use loggos_tier::heads::StoredHead;
 use loggos_tier::{Head, History, TierError};
@@ -63,21 +63,20 @@ impl Partition {
             self.download(&head, end, epoch, (history, now))?;
             return Ok(Settling::Downloading);
         }
-        let undecided = self.undecided(&head);
-        let last = if undecided.is_empty() {
-            Vec::new()
-        } else {
-            history.parts_from(&head, head.end.plus(-1), 1)?
-        };
-        let aborted = last.first().map(|part| history.body(part)).transpose()?.map(|body| body.aborted);
+        let mut markers = Vec::new();
+        for (offset, marker) in self.undecided(&head) {
+            // Only a part with a record of the transaction is certain to list it.
+            let parts = history.parts_from(&head, offset, 1)?;
+            let part = parts.first().ok_or(TieringError::Unreadable(offset))?;
+            let is_aborted = history.body(part)?.aborted.iter().any(|aborted| {
+                let is_same = retired(aborted.producer_id) == retired(marker.producer_id);
+                is_same && aborted.overlaps(&(offset..offset.next()))
+            });
+            markers.push(Marker { committed: !is_aborted, ..marker });
+        }
         let _turn = self.leads_in(epoch)?;
         self.log.begin_epoch(epoch);
-        for (first_offset, marker) in undecided {
-            let is_aborted = aborted.iter().flatten().any(|aborted| {
-                aborted.producer_id == marker.producer_id
-                    && aborted.last_offset > first_offset.max(head.end.plus(-1))
-            });
-            let marker = Marker { committed: !is_aborted, ..marker };
+        for marker in markers {
             self.log.append_marker(&marker, MarkerSource::Administrator, epoch, now)?;
         }
         self.log.delete_records_before(head.start)?;
@@ -115,16 +114,21 @@ impl Partition {
     }
 
     /// The transactions that are open here with records in the tier, which has only decided ones; each with
-    /// its first offset and its marker.
+    /// the offset of such a record, and its marker.
     fn undecided(&self, head: &Head) -> Vec<(Offset, Marker)> {
+        if self.role().elr.high_watermark.is_some_and(|committed| committed > self.log.log_end()) {
+            // An eligible replica has more, and new markers would make this log look as long.
+            return Vec::new();
+        }
         let producers = self.log.producers();
         let open = producers.states().filter_map(|(id, state)| {
-            let first_offset =
-                state.first_offset().filter(|first| head.root.is_some() && *first < head.end)?;
+            let first = state.first_offset()?;
+            let later = state.batches.iter().map(|batch| batch.last_offset).filter(|last| *last > first);
+            let offset = later.chain([first]).find(|offset| (head.start..head.end).contains(offset))?;
             let coordinator_epoch = state.last_marker.map_or(0, |last| last.coordinator_epoch);
             let marker =
                 Marker { producer_id: *id, producer_epoch: state.epoch, committed: false, coordinator_epoch };
-            Some((first_offset, marker))
+            Some((offset, marker))
         });
         open.collect()
     }
@@ -146,7 +150,7 @@ impl Partition {
         self.log.restart_at(if is_whole { head.start } else { head.end })?;
         self.tiering.state.lock().downloading_in = Some(epoch);
         self.after_truncation();
-        self.follow_log();
+        self.inherit_log();
         Ok(())
     }
 
@@ -159,13 +163,24 @@ impl Partition {
     ) -> Result<(), TieringError> {
         let parts = history.parts_from(head, from, 1)?;
         let part = parts.first().ok_or(TieringError::Unreadable(from))?;
-        let batches = batch::validate(history.body(part)?.batches, &Limits::replicated())
+        let mut batches = batch::validate(history.body(part)?.batches, &Limits::replicated())
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
+        let is_foreign = part.location.part.topic_id != self.topic_id;
+        for batch in batches.iter_mut().filter(|batch| is_foreign && batch.header.has_producer()) {
+            let header = batch.header;
+            batch.restamp_producer(retired(header.producer_id), header.producer_epoch, header.base_sequence);
+        }
         let _turn = self.leads_in(epoch)?;
         let appended = self.log.append_as_follower(&batches, now);
         self.log.flush();
-        self.follow_log();
+        self.inherit_log();
         Ok(appended?)
+    }
+
+    /// Followers are compared with the log from the tier, and not with the one that was elected.
+    fn inherit_log(&self) {
+        self.progress.replication.lock().inherits(self.log.log_end());
+        self.follow_log();
     }
 
     /// Tells replication where the log ends now.
@@ -182,4 +197,10 @@ impl Partition {
         let turn = self.turn.write();
         if self.unsettled_epoch() == Some(epoch) { Ok(turn) } else { Err(LogError::Closed) }
     }
+}
+
+/// The id of a source's producer in a fork. No producer has it, or its first batches to the fork would be
+/// taken for retries.
+const fn retired(id: ProducerId) -> ProducerId {
+    ProducerId::new(id.raw() | 1 << 62)
 }

@@ -41,12 +41,14 @@ pub enum UploadKind {
     /// As many full parts as there are.
     FullParts,
     Everything,
-    /// The compacted log up to the tiered end, as a new manifest.
+    /// The whole compacted log, as a new manifest.
     Rewrite,
 }
 
 /// A series of parts. Any prefix can be committed, except of a rewrite.
 pub struct Upload {
+    /// The most bytes of batches in a part.
+    pub part_bytes: usize,
     partition: Arc<Partition>,
     kind: UploadKind,
     /// The head that the parts continue or replace.
@@ -71,7 +73,7 @@ impl Partition {
     /// The log's.
     pub fn backlog(&self, now: Timestamp) -> Result<Backlog, LogError> {
         let config = self.config();
-        let Some((_, head)) = self.led_head().filter(|_| config.remote_storage_enable) else {
+        let Some((epoch, head)) = self.led_head().filter(|_| config.remote_storage_enable) else {
             return Ok(Backlog::default());
         };
         let (from, upto) = (head.end.max(self.log.log_start()), self.uploadable_end());
@@ -90,7 +92,9 @@ impl Partition {
         let waited = now.raw().saturating_sub(since.raw());
         // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
         let is_awaited = from < self.log.active_base() && waited >= WAIT_MIN_MS;
-        let due = if bytes > 0 && (waited >= wait_ms || is_awaited || from < known.requested) {
+        let due = if self.lacks_tombstones_for(&head, epoch) {
+            Some(UploadKind::Rewrite)
+        } else if bytes > 0 && (waited >= wait_ms || is_awaited || from < known.requested) {
             Some(UploadKind::Everything)
         } else if bytes >= PART_BYTES as u64 {
             Some(UploadKind::FullParts)
@@ -98,6 +102,16 @@ impl Partition {
             self.is_rewrite_due(&head, now)?.then_some(UploadKind::Rewrite)
         };
         Ok(Backlog { bytes, due: due.filter(|_| !config.remote_log_copy_disable) })
+    }
+
+    /// Whether another leader's parts may have records whose tombstones this replica has removed, before
+    /// tiering was enabled.
+    fn lacks_tombstones_for(&self, head: &Head, epoch: LeaderEpoch) -> bool {
+        let is_whole = head.root.is_some() && self.log.log_start() == head.start;
+        is_whole
+            && head.stamp.leader_epoch != epoch
+            && self.log.has_removed_from(head.end)
+            && self.log.has_cleaned_from(head.end)
     }
 
     /// Whether the cleaner has made the log half as large as its parts, or has removed records that
@@ -130,14 +144,16 @@ impl Partition {
         history: &History,
     ) -> Result<Option<Upload>, TieringError> {
         let Some((epoch, base)) = self.led_head() else { return Ok(None) };
+        self.inherit_producers(history)?;
         let (local_start, is_rewrite) = (self.log.log_start(), kind == UploadKind::Rewrite);
         let head = if is_rewrite { base.emptied(base.start) } else { base.starting_at(self.log_start()) };
         let root = Page::clone(history.root(&head)?.as_ref());
         let builder =
             Builder { topic_id: self.topic_id, partition: self.id, writer: (generation, epoch), head, root };
-        let upto = if is_rewrite { base.end } else { self.uploadable_end() };
+        let upto = self.uploadable_end();
         self.tiering.state.lock().is_rewriting = is_rewrite;
         let upload = Upload {
+            part_bytes: PART_BYTES,
             partition: Arc::clone(self),
             kind,
             base,
@@ -145,7 +161,8 @@ impl Partition {
             upto,
             last_cleaned: self.last_pass().1,
         };
-        Ok((head.end >= local_start && !(is_rewrite && self.last_pass().0)).then_some(upload))
+        let must_wait = is_rewrite && (upto < base.end || self.last_pass().0);
+        Ok((head.end >= local_start && !must_wait).then_some(upload))
     }
 
     /// Whether the cleaner is at work, and when its last completed pass began.
@@ -184,10 +201,10 @@ impl Upload {
         if self.kind == UploadKind::FullParts && bytes < PART_BYTES as u64 {
             return Ok(None);
         }
-        let mut batches = Vec::with_capacity(bytes.min(PART_BYTES as u64) as usize + TRAILER_BYTES);
+        let mut batches = Vec::with_capacity(bytes.min(self.part_bytes as u64) as usize + TRAILER_BYTES);
         let mut next = first;
         while next < self.upto
-            && let limit = (PART_BYTES.saturating_sub(batches.len()), batches.is_empty())
+            && let limit = (self.part_bytes.saturating_sub(batches.len()), batches.is_empty())
             && let Some(slice) = log.read(next, self.upto, limit)?
         {
             next = self.read(slice, next, &mut batches)?;
@@ -197,7 +214,9 @@ impl Upload {
         if self.partition.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
-        self.builder.push(batches, aborted, (random, now)).map(Some).ok_or(TieringError::Unreadable(first))
+        let trailer = (aborted, log.copy_producers_before(next));
+        let built = self.builder.push_with_producers(batches, trailer, (random, now));
+        built.map(Some).ok_or(TieringError::Unreadable(first))
     }
 
     /// Appends a slice's whole batches to `batches`, and returns the offset after them.
@@ -233,7 +252,7 @@ impl Upload {
     pub fn may_commit(&self, built: &Head) -> bool {
         // A pass in between could remove a tombstone whose record is in an earlier part.
         self.kind != UploadKind::Rewrite
-            || (built.end == self.upto && self.partition.last_pass() == (false, self.last_cleaned))
+            || (built.end >= self.upto && self.partition.last_pass() == (false, self.last_cleaned))
     }
 
     /// The change of the head that commits `built`; it gives `None` if the head has changed in another way

@@ -1,0 +1,44 @@
+//! A replica that began at the leader's local start lacks the producer state of the evicted batches. It
+//! inherits that from the newest part, in the background, so that no election waits for the store.
+
+use loggos_protocol::batch::BatchHeader;
+use loggos_tier::{Head, History, TierError};
+
+use super::Partition;
+
+impl Partition {
+    /// Whether [`Partition::inherit_producers`] has work.
+    pub fn may_inherit_producers(&self) -> bool {
+        self.head_with_lacking_producers().is_some()
+    }
+
+    /// Completes the producer state from the tier. Waits for the store.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn inherit_producers(&self, history: &History) -> Result<(), TierError> {
+        let Some(head) = self.head_with_lacking_producers() else { return Ok(()) };
+        let location = if self.is_own(&head) { history.root(&head)?.producers } else { None };
+        let copy = location.map(|location| history.bytes(&location)).transpose()?;
+        let is_valid = self.log.inherit_producers(copy.as_deref(), head.end);
+        location.filter(|_| !is_valid).map_or(Ok(()), |at| Err(TierError::Corrupt(at.part.to_string())))
+    }
+
+    /// Whether a batch is old enough to be the retry of an evicted one that this leader doesn't know yet.
+    pub(in crate::partition) fn may_repeat_evicted(&self, batch: &BatchHeader) -> bool {
+        batch.has_producer()
+            && self
+                .head_with_lacking_producers()
+                .is_some_and(|head| self.is_own(&head) && batch.max_timestamp <= head.newest)
+    }
+
+    fn head_with_lacking_producers(&self) -> Option<Head> {
+        let from = self.log.producers_from()?;
+        self.head().filter(|head| head.end >= from)
+    }
+
+    /// Whether this topic wrote the newest part. A producer numbers its batches for a fork from 0 again.
+    fn is_own(&self, head: &Head) -> bool {
+        head.root.is_some_and(|root| root.part.topic_id == self.topic_id)
+    }
+}
