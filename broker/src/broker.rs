@@ -43,7 +43,7 @@ use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
-use crate::tier::Tier;
+use crate::tier::{Backup, Tier};
 use crate::transaction::{Peers, Transactions};
 
 loggos_metrics::declare! {
@@ -192,6 +192,8 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     ];
     let tier = Tier::new(store, registry.clone(), Arc::clone(&table));
     tasks.extend(tier.spawn());
+    let backup = Backup::new(Arc::clone(&tier), id, metadata.clone(), trust.clone());
+    tasks.push(tokio::spawn(backup.run(options.tier.is_some())));
     await_ready(&metadata, &table, id, epoch).await;
     let configs = {
         let table = Arc::clone(&table);

@@ -6,7 +6,9 @@
 //! | `settling` | follows the tiered partitions, and reads their heads |
 //! | `uploader` | uploads parts, in turns |
 //! | `retention` | evicts and expires |
+//! | `backup` | ownership of the bucket, snapshots and garbage collection |
 
+mod backup;
 mod retention;
 mod settling;
 mod uploader;
@@ -26,6 +28,8 @@ use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
 use crate::partition::tier::TieringError;
 use crate::partition::{Partition, Table};
+
+pub use backup::Backup;
 
 /// A commit is repeated so often, while this broker learns of a new partition state.
 const COMMIT_ATTEMPTS: usize = 5;

@@ -11,17 +11,25 @@
 //! | `heads` | reads and commits heads in the registry |
 //! | `history` | reads manifests and parts from a store |
 //! | `retention` | which parts have expired |
+//! | `pack` | the records after the heads, for snapshots |
+//! | `snapshot` | the registry's nodes with all heads and tails, as an object |
+//! | `catalog` | what the registry knows of snapshots |
+//! | `ownership` | whose a bucket is |
 //!
 //! Calls to a store block; only those to the registry are `async`.
 
+pub mod catalog;
 mod error;
 mod head;
 pub mod heads;
 mod history;
 mod manifest;
 mod name;
+pub mod ownership;
+pub mod pack;
 pub mod part;
 pub mod retention;
+pub mod snapshot;
 pub mod store;
 
 pub use error::TierError;

@@ -7,7 +7,7 @@ use super::topic::TopicConfig;
 use crate::sources::ConfigSources;
 use crate::typed::choice;
 use crate::value::Kind::{Boolean, Double, HostCounts, Int, Long, OneOf, OneOfIgnoreCase, Text};
-use crate::value::{ANY, at_least};
+use crate::value::{ANY, at_least, between};
 
 configs! {
     /// A broker's effective configs. A change of its sources yields a new one.
@@ -98,6 +98,16 @@ configs! {
             .read_only();
         /// Rate at which flushed data is checked for corruption; 0 disables it.
         loggos_scrub_bytes_per_second: i64 = ("loggos.scrub.bytes.per.second", Long(at_least(0)), "4194304");
+        /// How often the tier is listed for objects that failed uploads have left.
+        loggos_tier_orphan_scan_interval: Duration =
+            ("loggos.tier.orphan.scan.interval.ms", Long(at_least(100)), "86400000");
+        /// How often a snapshot is written to the tier, if anything has changed.
+        loggos_tier_snapshot_interval: Duration =
+            ("loggos.tier.snapshot.interval.ms", Long(at_least(100)), "60000");
+        /// For how many hours one snapshot per hour is kept, with the deleted records that it has.
+        loggos_tier_snapshots_hours: u32 = ("loggos.tier.snapshots.hours", Int(between(0, 2400)), "24");
+        /// How many of the newest snapshots are kept.
+        loggos_tier_snapshots_newest: usize = ("loggos.tier.snapshots.newest", Int(between(1, 1000)), "3");
         /// Transactional ids above which the longest idle are evicted. At twice as many, new ones are
         /// rejected.
         loggos_transaction_ids_max: usize = ("loggos.transaction.ids.max", Int(at_least(1)), "200000");

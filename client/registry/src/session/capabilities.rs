@@ -37,6 +37,10 @@ impl Capabilities {
         }
     }
 
+    pub fn has(&self, ability: Capability) -> bool {
+        !self.lacks(ability).load(Ordering::Acquire)
+    }
+
     /// Runs `work`, which needs a capability; `None` if a server has rejected it, now or before.
     pub async fn if_supported<T, F: Future<Output = Result<T, zk::Error>>>(
         &self,
@@ -44,7 +48,7 @@ impl Capabilities {
         client: &zk::Client,
         work: impl FnMut() -> F,
     ) -> Result<Option<T>, RegistryError> {
-        if self.lacks(ability).load(Ordering::Acquire) {
+        if !self.has(ability) {
             return Ok(None);
         }
         let states = client.state_watcher();

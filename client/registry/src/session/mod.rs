@@ -292,6 +292,11 @@ impl Session {
         found.collect()
     }
 
+    /// Whether [`Session::get_many`] reads at one point in time, which needs ZooKeeper 3.6.
+    pub fn reads_many_atomically(&self) -> bool {
+        self.shared.capabilities.has(Capability::ReadMany)
+    }
+
     /// The names of a node's children; none if there is no node.
     pub async fn children(&self, path: &str) -> Result<Vec<String>, RegistryError> {
         let client = self.client();

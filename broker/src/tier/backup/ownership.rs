@@ -1,0 +1,129 @@
+//! Checks that this broker's store has the cluster's snapshots and no others, after each snapshot and at
+//! least once per interval. The controller also claims an empty store, and enters snapshots in the catalog.
+
+use std::time::Duration;
+
+use loggos_registry::{RegistryError, clock};
+use loggos_tier::catalog::{self, Catalog};
+use loggos_tier::heads::HEADS;
+use loggos_tier::ownership::{self, Refusal, Verdict};
+use loggos_tier::snapshot::Header;
+use tokio::time::Instant;
+
+use super::{Backup, BackupError, POLL_INTERVAL};
+use crate::features;
+use crate::tier::Ownership;
+
+/// A check is repeated so often while the catalog changes under it.
+const ATTEMPTS: usize = 5;
+/// The pause after a check without a verdict doubles between these bounds.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+
+#[derive(Debug, Default)]
+pub(super) struct Checked {
+    /// The catalog's newest number at the last check.
+    number: u64,
+    /// When the next check is due, if that number stays.
+    next: Option<Instant>,
+    backoff: Duration,
+    /// The last failure that was logged.
+    failure: Option<String>,
+}
+
+impl Backup {
+    pub(super) async fn guard_ownership(&self) {
+        loop {
+            let number = self.seen.borrow().catalog.newest.number;
+            let is_due = {
+                let checked = self.checked.lock().await;
+                number > checked.number || checked.next.is_none_or(|next| next <= Instant::now())
+            };
+            if is_due {
+                let _ = self.check_ownership().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sets the tier's ownership, and returns the catalog with its version if the store is this cluster's.
+    pub(super) async fn check_ownership(&self) -> Result<(Catalog, Option<i32>), BackupError> {
+        let mut checked = self.checked.lock().await;
+        checked.number = self.seen.borrow().catalog.newest.number;
+        let outcome = self.compare_with_store().await;
+        let known = self.tier.ownership.borrow().clone();
+        let ownership = match &outcome {
+            Ok((catalog, _)) => {
+                checked.number = catalog.newest.number;
+                Ownership::Owner { generation: catalog.newest.generation }
+            }
+            Err(BackupError::Refused(refusal)) => Ownership::Refused(refusal.to_string()),
+            Err(BackupError::Unclaimed) => Ownership::Unknown,
+            // An outage takes nothing from an owner, and gives nothing to a broker that has just started.
+            Err(error @ BackupError::Task(_)) if self.tier.generation().is_none() => {
+                Ownership::Refused(error.to_string())
+            }
+            Err(_) => known.clone(),
+        };
+        let has_verdict = matches!(outcome, Ok(_) | Err(BackupError::Refused(_)));
+        checked.backoff = if has_verdict { Duration::ZERO } else { checked.backoff * 2 }.clamp(BACKOFF.0, BACKOFF.1);
+        checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });
+        match (&outcome, &ownership) {
+            (Ok(_), Ownership::Owner { generation }) => {
+                if checked.failure.take().is_some() || ownership != known {
+                    tracing::info!(generation, "this cluster owns the tier's store");
+                }
+            }
+            (Err(error), Ownership::Refused(reason)) if !matches!(error, BackupError::Registry(_)) => {
+                // The text of an outage may differ each time, and so may the number of a clone's snapshot.
+                let kind = match error {
+                    BackupError::Refused(refusal) => format!("{:?}", std::mem::discriminant(refusal)),
+                    _ => String::new(),
+                };
+                if checked.failure.replace(kind.clone()) != Some(kind) {
+                    tracing::error!("tiered storage uploads, evicts and collects nothing: {reason}");
+                }
+            }
+            _ => {}
+        }
+        self.tier.ownership.send_replace(ownership);
+        outcome
+    }
+
+    async fn compare_with_store(&self) -> Result<(Catalog, Option<i32>), BackupError> {
+        let registry = &self.tier.registry;
+        for _ in 0..ATTEMPTS {
+            let (catalog, version) = catalog::read(registry).await?;
+            let (cluster_id, known) = (self.metadata.view().cluster_id.clone(), catalog.clone());
+            match self.on_store(move |store| ownership::check(store, &cluster_id, &known)).await? {
+                Verdict::Created(header) if self.is_controller() => {
+                    let catalog = Catalog { is_restoring: catalog.is_restoring, ..Catalog::of(header) };
+                    let version = catalog::write(registry, &catalog, version).await?;
+                    return Ok((catalog, Some(version)));
+                }
+                Verdict::Created(_) if catalog.newest.number == 0 => return Err(BackupError::Unclaimed),
+                Verdict::Owner | Verdict::Created(_) => return Ok((catalog, version)),
+                Verdict::Unclaimed => self.claim(catalog, version).await?,
+                Verdict::Refused(refusal) => {
+                    if catalog::read(registry).await?.1 == version {
+                        return Err(refusal.into());
+                    }
+                }
+            }
+        }
+        Err(RegistryError::Conflict.into())
+    }
+
+    async fn claim(&self, mut catalog: Catalog, version: Option<i32>) -> Result<(), BackupError> {
+        let (registry, view) = (&self.tier.registry, self.metadata.view());
+        if !self.is_controller() || view.brokers.keys().any(|id| view.lacks(*id, features::TIER)) {
+            return Err(BackupError::Unclaimed);
+        }
+        if registry.session().children(HEADS).await?.is_empty() && self.on_store(ownership::has_parts).await? {
+            return Err(Refusal::NotEmpty.into());
+        }
+        let token = *catalog.pending.get_or_insert_with(rand::random);
+        catalog::write(registry, &catalog, version).await?;
+        let before = Header::default();
+        self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, (token, clock::now()))).await
+    }
+}

@@ -1,0 +1,147 @@
+//! What the registry knows of the cluster's snapshots, and requests for one.
+
+use std::time::Duration;
+
+use loggos_protocol::ids::Timestamp;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Op, Registry, RegistryError, Znode};
+use serde::{Deserialize, Serialize};
+
+use crate::snapshot::{Header, Summary};
+
+const TIER: &str = "/tier";
+/// The node of the [`Catalog`]. A fork from a snapshot checks its version, since garbage collection follows
+/// only a change of it.
+pub const CATALOG: &str = "/tier/catalog";
+/// The node of the [`Status`].
+pub const STATUS: &str = "/tier/status";
+/// Its version counts the requests for a snapshot.
+pub const REQUEST: &str = "/tier/request";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The default is that of a cluster that owns no bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// The header of the newest snapshot or claim, which lists the kept snapshots.
+    pub newest: Header,
+    /// The token of the next number, from just before its first upload. That may succeed at any later time.
+    pub pending: Option<u64>,
+    /// While a restore sets it, brokers may upload, but no snapshot is taken and nothing is collected.
+    #[serde(default)]
+    pub is_restoring: bool,
+}
+
+impl Record for Catalog {
+    const WHAT: &'static str = "the catalog of snapshots";
+}
+
+impl Catalog {
+    /// The catalog once the store is known to have this header.
+    pub const fn of(newest: Header) -> Self {
+        Self { newest, pending: None, is_restoring: false }
+    }
+
+    pub fn newest_snapshot(&self) -> Option<&Summary> {
+        self.newest.kept.last()
+    }
+
+    pub fn newest_exact_snapshot(&self) -> Option<&Summary> {
+        self.newest.kept.iter().rfind(|summary| summary.is_exact)
+    }
+}
+
+/// How the last round and the last garbage collection went.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// When the newest snapshot was last known to be current. A round writes none if nothing has changed.
+    pub current: Option<Timestamp>,
+    /// The same for the newest exact one.
+    pub exact_current: Option<Timestamp>,
+    /// Why the last round failed, or the controller may not use the store.
+    pub obstacle: Option<String>,
+    /// The first few reasons why the newest snapshot is inexact.
+    pub inexact: Vec<String>,
+    /// The version of the last request that a round has followed.
+    pub request: i32,
+    pub collection: Collection,
+}
+
+impl Record for Status {
+    const WHAT: &'static str = "the status of snapshots";
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Collection {
+    /// When the last collection ended.
+    pub time: Option<Timestamp>,
+    /// The objects that it deleted.
+    pub deleted: u64,
+    /// When the bucket was last listed for orphans.
+    pub scanned: Option<Timestamp>,
+    /// Why it left garbage behind.
+    pub obstacle: Option<String>,
+}
+
+/// A record with its node's version; the default and `None` without a node.
+pub fn decode<R: Record + Default>(node: Option<&Znode>) -> Result<(R, Option<i32>), RegistryError> {
+    let record = node.map(|node| R::from_bytes(&node.data)).transpose()?;
+    Ok((record.unwrap_or_default(), node.map(|node| node.version)))
+}
+
+/// The latest catalog, with its version.
+pub async fn read(registry: &Registry) -> Result<(Catalog, Option<i32>), RegistryError> {
+    decode(registry.session().get_latest(CATALOG).await?.as_ref())
+}
+
+pub async fn status(registry: &Registry) -> Result<Status, RegistryError> {
+    Ok(decode(registry.session().get_latest(STATUS).await?.as_ref())?.0)
+}
+
+/// Replaces the catalog of `version`, and returns the new version.
+pub async fn write(
+    registry: &Registry,
+    catalog: &Catalog,
+    version: Option<i32>,
+) -> Result<i32, RegistryError> {
+    let (path, data) = (CATALOG.to_owned(), catalog.to_bytes());
+    if version.is_none() {
+        registry.session().create_path(TIER).await?;
+    }
+    let op = if version.is_some() { Op::Set { path, data, version } } else { Op::create(path, data) };
+    registry.session().multi(&[op]).await?;
+    Ok(version.map_or(0, |version| version.wrapping_add(1)))
+}
+
+/// Replaces a node below `/tier` whatever it holds, or creates it; returns its version, which is above 0.
+pub async fn overwrite(registry: &Registry, path: &str, data: &[u8]) -> Result<i32, RegistryError> {
+    let session = registry.session();
+    match session.set(path, data, None).await {
+        Err(RegistryError::Absent) => {
+            session.create_path(path.rsplit_once('/').map_or(TIER, |(parent, _)| parent)).await?;
+            session.create_if_absent(path, data).await?;
+            session.set(path, data, None).await
+        }
+        written => written,
+    }
+}
+
+/// Requests a snapshot, and waits for a round that begins afterwards. That has written the catalog's newest
+/// snapshot, unless the status has an obstacle.
+///
+/// # Errors
+/// `Timeout` after `deadline`, as in a cluster that uses no tier.
+pub async fn request_snapshot(registry: &Registry, deadline: Duration) -> Result<Status, RegistryError> {
+    let request = overwrite(registry, REQUEST, b"").await?;
+    let served = async {
+        loop {
+            match status(registry).await {
+                Ok(status) if status.request >= request => return Ok(status),
+                Err(error) if !error.retriable() => return Err(error),
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    tokio::time::timeout(deadline, served).await.map_err(|_| RegistryError::Timeout)?
+}

@@ -1,0 +1,269 @@
+//! A snapshot: the registry's nodes, and each partition's head and tail. It is the object
+//! `snapshots/<number>`, with three checksummed sections: the header, the topics and the nodes. Only the
+//! nodes are sealed, so a later owner collects garbage without the secret of an earlier one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::ControlFlow;
+
+use bytes::{BufMut, Bytes};
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_trust::ClusterSecret;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::pack::Tail;
+use crate::store::Store;
+use crate::{Head, TierError};
+
+/// The directory of all snapshots.
+pub const SNAPSHOTS: &str = "snapshots";
+const MAGIC: &[u8; 8] = b"LGSNAP01";
+const ZSTD_LEVEL: i32 = 3;
+
+/// The registry's persistent nodes by their paths, without `/tier`. A parent sorts before its children.
+pub type Nodes = BTreeMap<String, Vec<u8>>;
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Tier(#[from] TierError),
+    #[error("snapshot {number} is sealed; it needs the cluster's secret with id {secret_id}, or a later one")]
+    Sealed { number: u64, secret_id: String },
+}
+
+/// A kept snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    pub number: u64,
+    /// When its transactions were read.
+    pub time: Timestamp,
+    pub is_exact: bool,
+    pub is_sealed: bool,
+    /// Equal for snapshots with the same content.
+    pub digest: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    pub number: u64,
+    /// Random, so that a cluster tells its snapshots from those of a clone.
+    pub token: u64,
+    pub generation: u32,
+    pub cluster_id: String,
+    pub time: Timestamp,
+    /// The public id of the secret that has sealed the nodes.
+    pub secret_id: Option<String>,
+    /// The first number of each owner. Such a *claim* has no topics or nodes. It is never deleted, so it
+    /// takes the next number of the owner before for good.
+    pub claims: Vec<u64>,
+    /// The snapshots that can be restored, the oldest first. This one is the last, unless it is a claim.
+    pub kept: Vec<Summary>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicSnapshot {
+    #[serde(with = "topic_id_text")]
+    pub id: TopicId,
+    /// If not, its heads and tails are empty.
+    pub is_tiered: bool,
+    pub partitions: BTreeMap<PartitionId, PartitionSnapshot>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionSnapshot {
+    /// That of its state, or of the leader that wrote its tail if that is later.
+    pub leader_epoch: LeaderEpoch,
+    /// It was read before the transactions, so they know the outcome of each transaction in it.
+    pub head: Head,
+    pub tail: Tail,
+}
+
+/// Something that a snapshot lacks, or has from another time than the rest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inexact {
+    /// The partition whose tail is short; `None` if it concerns the nodes.
+    pub partition: Option<(TopicName, PartitionId)>,
+    pub reason: String,
+}
+
+impl fmt::Display for Inexact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.partition {
+            Some((topic, partition)) => write!(f, "{topic}-{partition}: {}", self.reason),
+            None => f.write_str(&self.reason),
+        }
+    }
+}
+
+/// A snapshot without its nodes, which [`load_nodes`] reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    #[serde(skip)]
+    pub header: Header,
+    /// All topics, except those that were being created or deleted.
+    pub topics: BTreeMap<TopicName, TopicSnapshot>,
+    /// Empty if it is exact.
+    pub inexact: Vec<Inexact>,
+}
+
+impl Snapshot {
+    /// Its object. With a secret the nodes are sealed, and the header has to name that secret.
+    pub fn encode(&self, nodes: &Nodes, secret: Option<&ClusterSecret>) -> Bytes {
+        assert_eq!(self.header.secret_id.is_some(), secret.is_some(), "the header says whether it is sealed");
+        let mut plain = Vec::new();
+        for field in nodes.iter().flat_map(|(path, data)| [path.as_bytes(), data.as_slice()]) {
+            plain.put_u32(field.len() as u32);
+            plain.put_slice(field);
+        }
+        let mut nodes = compress(&plain);
+        if let Some(secret) = secret {
+            nodes = secret.wrap(&name(self.header.number), &nodes).into_bytes();
+        }
+        let mut content = MAGIC.to_vec();
+        for section in [to_json(&self.header), compress(&to_json(self)), nodes] {
+            content.put_u32(section.len() as u32);
+            content.put_u32(crc32fast::hash(&section));
+            content.put_slice(&section);
+        }
+        content.into()
+    }
+
+    /// Each partition with its topic's id.
+    pub fn partitions(&self) -> impl Iterator<Item = (TopicId, PartitionId, &PartitionSnapshot)> {
+        let topics = self.topics.values();
+        topics.flat_map(|topic| topic.partitions.iter().map(|(id, partition)| (topic.id, *id, partition)))
+    }
+}
+
+pub fn name(number: u64) -> String {
+    format!("{SNAPSHOTS}/{number:012}")
+}
+
+/// The numbers in a store, ascending: of kept snapshots, of claims, and of those that await deletion.
+pub fn numbers(store: &dyn Store) -> Result<Vec<u64>, TierError> {
+    let mut numbers = Vec::new();
+    store.list(SNAPSHOTS, &mut |object| {
+        let number = object.name.rsplit('/').next().and_then(|digits| digits.parse::<u64>().ok());
+        numbers.extend(number.filter(|number| name(*number) == object.name && *number < u64::MAX));
+    })?;
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// The newest header that is intact; `None` without one.
+pub fn newest_header(store: &dyn Store) -> Result<Option<Header>, TierError> {
+    let numbers = numbers(store)?;
+    for number in numbers.iter().rev() {
+        match load_header(store, *number) {
+            Err(error) if error.is_data_loss() => tracing::warn!(%error, "skipping a snapshot"),
+            header => return header.map(Some),
+        }
+    }
+    Ok(None)
+}
+
+/// The snapshots that can be restored, the oldest first.
+pub fn list(store: &dyn Store) -> Result<Vec<Summary>, TierError> {
+    Ok(newest_header(store)?.map(|header| header.kept).unwrap_or_default())
+}
+
+pub fn load_header(store: &dyn Store, number: u64) -> Result<Header, TierError> {
+    let [header] = read_sections(store, number)?;
+    decode_header(&header, number)
+}
+
+/// Reads a snapshot's header and topics, which need no secret.
+pub fn load(store: &dyn Store, number: u64) -> Result<Snapshot, TierError> {
+    let [header, topics] = read_sections(store, number)?;
+    let snapshot: Snapshot = from_compressed(&topics).ok_or_else(|| corrupt(number))?;
+    Ok(Snapshot { header: decode_header(&header, number)?, ..snapshot })
+}
+
+/// Reads a snapshot's nodes. A secret also opens what its predecessors have sealed.
+pub fn load_nodes(
+    store: &dyn Store,
+    number: u64,
+    secret: Option<&ClusterSecret>,
+) -> Result<Nodes, SnapshotError> {
+    let [header, _, mut nodes] = read_sections(store, number)?;
+    if let Some(secret_id) = decode_header(&header, number)?.secret_id {
+        let opened = secret.and_then(|secret| secret.unwrap(&name(number), str::from_utf8(&nodes).ok()?));
+        nodes = opened.ok_or(SnapshotError::Sealed { number, secret_id })?.to_vec();
+    }
+    Ok(decode_nodes(&nodes).ok_or_else(|| corrupt(number))?)
+}
+
+fn corrupt(number: u64) -> TierError {
+    TierError::Corrupt(name(number))
+}
+
+fn decode_header(bytes: &[u8], number: u64) -> Result<Header, TierError> {
+    let header = serde_json::from_slice::<Header>(bytes).ok();
+    header.filter(|header| header.number == number).ok_or_else(|| corrupt(number))
+}
+
+fn decode_nodes(compressed: &[u8]) -> Option<Nodes> {
+    let plain = zstd::decode_all(compressed).ok()?;
+    let (mut rest, mut nodes) = (plain.as_slice(), Nodes::new());
+    while !rest.is_empty() {
+        let len = take_u32(&mut rest)?;
+        let path = str::from_utf8(rest.split_off(..len as usize)?).ok()?;
+        let len = take_u32(&mut rest)?;
+        nodes.insert(path.to_owned(), rest.split_off(..len as usize)?.to_vec());
+    }
+    Some(nodes)
+}
+
+fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(bytes.split_off(..4)?.try_into().ok()?))
+}
+
+/// Downloads no more than the first `N` sections.
+fn read_sections<const N: usize>(store: &dyn Store, number: u64) -> Result<[Vec<u8>; N], TierError> {
+    let mut content = Vec::new();
+    store.read(&name(number), None, &mut |chunk| {
+        content.extend_from_slice(chunk);
+        if split::<N>(&content).is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    let is_intact = |sections: &[(u32, &[u8]); N]| {
+        sections.iter().all(|(crc, section)| crc32fast::hash(section) == *crc)
+    };
+    let sections = split::<N>(&content).filter(is_intact).ok_or_else(|| corrupt(number))?;
+    Ok(sections.map(|(_, section)| section.to_vec()))
+}
+
+/// The first sections, each with its CRC-32.
+fn split<const N: usize>(content: &[u8]) -> Option<[(u32, &[u8]); N]> {
+    let (mut rest, mut sections) = (content.strip_prefix(MAGIC)?, [(0, &content[..0]); N]);
+    for section in &mut sections {
+        let len = take_u32(&mut rest)?;
+        *section = (take_u32(&mut rest)?, rest.split_off(..len as usize)?);
+    }
+    Some(sections)
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("it has only maps, lists, text and numbers")
+}
+
+pub(crate) fn compress(bytes: &[u8]) -> Vec<u8> {
+    zstd::encode_all(bytes, ZSTD_LEVEL).expect("compressing into memory")
+}
+
+pub(crate) fn from_compressed<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(&zstd::decode_all(bytes).ok()?).ok()
+}
+
+pub(crate) mod topic_id_text {
+    use loggos_protocol::ids::TopicId;
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub fn serialize<S: Serializer>(id: &TopicId, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(id)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TopicId, D::Error> {
+        TopicId::parse(&String::deserialize(deserializer)?).ok_or_else(|| de::Error::custom("not a topic id"))
+    }
+}
