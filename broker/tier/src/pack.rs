@@ -109,9 +109,10 @@ impl Tail {
         mut visit: impl FnMut(Bytes) -> ControlFlow<()>,
     ) -> Result<(), TierError> {
         let parts = self.parts.map(|later| history.parts_from(&later, head.end, usize::MAX)).transpose()?;
-        let parts = parts.into_iter().flatten().map(|part| {
-            history.body(&part).map(|body| (part.location.part.to_string(), body.batches))
-        });
+        let parts = parts
+            .into_iter()
+            .flatten()
+            .map(|part| history.body(&part).map(|body| (part.location.part.to_string(), body.batches)));
         let packs = self.packs.iter().map(|range| {
             range.read(history.store().as_ref()).map(|batches| (range.pack.to_string(), batches))
         });

@@ -226,9 +226,8 @@ fn read_sections<const N: usize>(store: &dyn Store, number: u64) -> Result<[Vec<
         content.extend_from_slice(chunk);
         if split::<N>(&content).is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    let is_intact = |sections: &[(u32, &[u8]); N]| {
-        sections.iter().all(|(crc, section)| crc32fast::hash(section) == *crc)
-    };
+    let is_intact =
+        |sections: &[(u32, &[u8]); N]| sections.iter().all(|(crc, section)| crc32fast::hash(section) == *crc);
     let sections = split::<N>(&content).filter(is_intact).ok_or_else(|| corrupt(number))?;
     Ok(sections.map(|(_, section)| section.to_vec()))
 }

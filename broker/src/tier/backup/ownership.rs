@@ -65,7 +65,8 @@ impl Backup {
             Err(_) => known.clone(),
         };
         let has_verdict = matches!(outcome, Ok(_) | Err(BackupError::Refused(_)));
-        checked.backoff = if has_verdict { Duration::ZERO } else { checked.backoff * 2 }.clamp(BACKOFF.0, BACKOFF.1);
+        checked.backoff =
+            if has_verdict { Duration::ZERO } else { checked.backoff * 2 }.clamp(BACKOFF.0, BACKOFF.1);
         checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });
         match (&outcome, &ownership) {
             (Ok(_), Ownership::Owner { generation }) => {
@@ -118,12 +119,14 @@ impl Backup {
         if !self.is_controller() || view.brokers.keys().any(|id| view.lacks(*id, features::TIER)) {
             return Err(BackupError::Unclaimed);
         }
-        if registry.session().children(HEADS).await?.is_empty() && self.on_store(ownership::has_parts).await? {
+        if registry.session().children(HEADS).await?.is_empty() && self.on_store(ownership::has_parts).await?
+        {
             return Err(Refusal::NotEmpty.into());
         }
         let token = *catalog.pending.get_or_insert_with(rand::random);
         catalog::write(registry, &catalog, version).await?;
         let before = Header::default();
-        self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, (token, clock::now()))).await
+        self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, (token, clock::now())))
+            .await
     }
 }
