@@ -129,7 +129,7 @@ impl Text {
         let integer =
             || encoding::integer(bytes).is_some_and(|own| self.pattern.is_match(own.to_string().as_bytes()));
         self.pattern.is_match(bytes)
-            || (self.escaped.is_match(bytes)
+            || (memchr::memchr(b'\\', bytes).is_some_and(|at| self.escaped.is_match(&bytes[at..]))
                 && escapes::any_reading(bytes, |bytes| self.pattern.is_match(bytes)))
             || (self.is_number && integer())
     }

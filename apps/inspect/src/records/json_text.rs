@@ -17,13 +17,14 @@ pub fn valid(bytes: &[u8]) -> Option<&str> {
 
 /// The length of the string at the start of `text`, with both its quotes.
 pub(super) fn quoted_len(text: &str, quote: u8) -> Option<usize> {
-    let mut is_escaped = false;
-    let end = text.bytes().skip(1).position(|byte| {
-        let is_end = byte == quote && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        is_end
-    });
-    Some(end? + 2)
+    let (bytes, mut at) = (text.as_bytes(), 1);
+    loop {
+        at += memchr::memchr2(quote, b'\\', bytes.get(at..)?)?;
+        if bytes[at] == quote {
+            return Some(at + 1);
+        }
+        at += 2;
+    }
 }
 
 /// Splits off the next token: a string, a number, a word or a punctuation mark.
@@ -32,7 +33,10 @@ fn token<'a>(text: &mut &'a str) -> Option<&'a str> {
     let len = match rest.as_bytes().first()? {
         b'{' | b'}' | b'[' | b']' | b',' | b':' => 1,
         b'"' => quoted_len(rest, b'"')?,
-        _ => rest.find(|c: char| c.is_ascii_whitespace() || ",]}".contains(c)).unwrap_or(rest.len()),
+        _ => {
+            let is_end = |byte: u8| byte.is_ascii_whitespace() || matches!(byte, b',' | b']' | b'}');
+            rest.bytes().position(is_end).unwrap_or(rest.len())
+        }
     };
     *text = &rest[len..];
     Some(&rest[..len])

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use loggos_client::producer::of_key;
 use loggos_client::{ClientError, Marks, SimpleConsumer, Uncommitted};
 use loggos_protocol::batch::Record;
@@ -139,18 +140,21 @@ impl Search {
         Some(step)
     }
 
-    async fn fetch(&mut self, index: usize) -> Result<(), ClientError> {
-        let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
-        if allowed_at > Instant::now() {
-            sleep_until(allowed_at).await;
-        }
-        let (id, cursor) = &mut self.cursors[index];
-        let (records, marks, next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
-        let before = cursor.remaining();
-        cursor.feed(&records, &marks, next, &self.filter);
-        self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
-        self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
-        Ok(())
+    /// Boxed, so that it is compiled here and not in the unoptimised console.
+    fn fetch(&mut self, index: usize) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
+            if allowed_at > Instant::now() {
+                sleep_until(allowed_at).await;
+            }
+            let (id, cursor) = &mut self.cursors[index];
+            let (records, marks, next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
+            let before = cursor.remaining();
+            cursor.feed(&records, &marks, next, &self.filter);
+            self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
+            self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
+            Ok(())
+        })
     }
 }
 
