@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, ConfigOwner};
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
@@ -18,36 +19,38 @@ const FORECAST_HOURS: u32 = 24;
 
 impl Inspector {
     /// The live brokers, and then the absent ones that have replicas.
-    pub async fn brokers(&self) -> Vec<BrokerSummary> {
-        let query = Query {
-            traffic: true,
-            series: vec![Series::DiskUsed],
-            hours: FORECAST_HOURS,
-            ..Query::default()
-        };
-        let (dirs, mut facts) = tokio::join!(self.log_dirs(), self.all_facts(query));
-        let mut brokers = broker::summaries(&self.metadata);
-        for broker in &mut brokers {
-            broker.responds = self.responsive.contains_key(&broker.broker);
-            if let Some((address, advertised)) =
-                broker.address.as_mut().zip(self.advertised.get(&broker.broker))
-            {
-                address.clone_from(advertised);
+    pub fn brokers(&self) -> BoxFuture<'_, Vec<BrokerSummary>> {
+        Box::pin(async move {
+            let query = Query {
+                traffic: true,
+                series: vec![Series::DiskUsed],
+                hours: FORECAST_HOURS,
+                ..Query::default()
+            };
+            let (dirs, mut facts) = tokio::join!(self.log_dirs(), self.all_facts(query));
+            let mut brokers = broker::summaries(&self.metadata);
+            for broker in &mut brokers {
+                broker.responds = self.responsive.contains_key(&broker.broker);
+                if let Some((address, advertised)) =
+                    broker.address.as_mut().zip(self.advertised.get(&broker.broker))
+                {
+                    address.clone_from(advertised);
+                }
+                if let Some(dirs) = dirs.get(&broker.broker) {
+                    broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
+                    (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
+                    broker.disk_health.clone_from(&dirs.health);
+                }
+                let Some(facts) = facts.remove(&broker.broker) else { continue };
+                let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
+                broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
+                broker.process = facts.broker;
+                if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
+                    disk.forecast(used, self.now);
+                }
             }
-            if let Some(dirs) = dirs.get(&broker.broker) {
-                broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
-                (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
-                broker.disk_health.clone_from(&dirs.health);
-            }
-            let Some(facts) = facts.remove(&broker.broker) else { continue };
-            let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
-            broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
-            broker.process = facts.broker;
-            if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
-                disk.forecast(used, self.now);
-            }
-        }
-        brokers
+            brokers
+        })
     }
 
     /// One broker, which may be absent.

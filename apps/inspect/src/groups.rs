@@ -31,7 +31,15 @@ pub enum Scope<'a> {
 impl Inspector {
     /// Groups by name.
     pub fn groups<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Vec<Group>> {
-        // Boxed, so that the crates that await it don't compile it again.
+        Box::pin(async move {
+            let mut groups = self.groups_with_lag(scope).await;
+            self.diagnose(&mut groups).await;
+            groups
+        })
+    }
+
+    /// The same with only their partitions' lag in records, for which no broker reads a log.
+    pub(super) fn groups_with_lag<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Vec<Group>> {
         Box::pin(self.collect_groups(scope))
     }
 
@@ -66,6 +74,7 @@ impl Inspector {
         let coordinator = self.accept(found, "groups").ok_or_else(|| error_of(code))?;
         let mut groups = self.load(coordinator, std::slice::from_ref(id)).await;
         self.measure(&mut groups).await;
+        self.diagnose(&mut groups).await;
         let is_certain = self.responsive.contains_key(&coordinator) && self.missing().is_empty();
         let absent =
             if is_certain { ErrorCode::GROUP_ID_NOT_FOUND } else { ErrorCode::COORDINATOR_NOT_AVAILABLE };
@@ -127,7 +136,7 @@ impl Inspector {
         found.into_iter().map(|(group, offsets)| (group, plain(offsets))).collect()
     }
 
-    /// Adds lag and findings. End offsets are read after the commits, so that a fast group isn't ahead of
+    /// Adds the lag in records. End offsets are read after the commits, so that a fast group isn't ahead of
     /// them.
     async fn measure(&self, groups: &mut [Group]) {
         let mut ids = BTreeSet::new();
@@ -137,10 +146,16 @@ impl Inspector {
         }
         let ids = Vec::from_iter(ids);
         let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
+        for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
+            row.set_range(firsts.get(&row.id).copied(), ends.get(&row.id).copied());
+        }
+    }
+
+    /// Adds the lag in seconds, the sums and the findings.
+    async fn diagnose(&self, groups: &mut [Group]) {
         let outages = health::outages(&self.metadata, &self.leaderless_since());
         for group in groups.iter_mut() {
             for row in &mut group.partitions {
-                row.set_range(firsts.get(&row.id).copied(), ends.get(&row.id).copied());
                 row.outage = outages.get(&row.id).cloned();
             }
             if group.facts.is_none() {

@@ -1,5 +1,8 @@
 //! One inspection of a cluster. It first finds the brokers that respond, and then queries only those, so that
 //! a lost broker delays it once and briefly. What can't be learned is listed, and hides nothing else.
+//!
+//! The costly calls return boxed futures. Otherwise each crate that awaits them compiles them again, and the
+//! console does so without optimisation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,7 +63,6 @@ impl Inspector {
         timeout: Duration,
         seen: SeenCommits,
     ) -> BoxFuture<'_, Result<Self, ClientError>> {
-        // Boxed, so that the crates that await it don't compile it again.
         Box::pin(Self::find_brokers(cluster, timeout, seen))
     }
 
@@ -265,16 +267,18 @@ impl Inspector {
     }
 
     /// The offset of each partition at a time, `EARLIEST` or `LATEST`; -1 where no record is that new.
-    pub async fn offsets(
-        &self,
-        partitions: &[TopicPartition],
+    pub fn offsets<'a>(
+        &'a self,
+        partitions: &'a [TopicPartition],
         at: Timestamp,
-    ) -> BTreeMap<TopicPartition, Offset> {
-        self.timed_offsets(partitions, at)
-            .await
-            .into_iter()
-            .map(|(partition, offset, _)| (partition, offset))
-            .collect()
+    ) -> BoxFuture<'a, BTreeMap<TopicPartition, Offset>> {
+        Box::pin(async move {
+            self.timed_offsets(partitions, at)
+                .await
+                .into_iter()
+                .map(|(partition, offset, _)| (partition, offset))
+                .collect()
+        })
     }
 
     /// The same with the records' times. It takes one request for each leader.

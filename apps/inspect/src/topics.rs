@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use loggos_client::ClientError;
 use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{Query, Rates};
@@ -31,19 +32,21 @@ impl Inspector {
     }
 
     /// Adds the estimated record count to some topics.
-    pub async fn add_records(&self, topics: &mut [TopicSummary]) {
-        let ids = |topic: &TopicSummary| self.partitions(&topic.topic).unwrap_or_default();
-        let all: Vec<TopicPartition> = topics.iter().flat_map(ids).collect();
-        let (firsts, nexts) = tokio::join!(self.offsets(&all, EARLIEST), self.offsets(&all, LATEST));
-        for summary in topics {
-            let records = |id| topic::records(firsts.get(&id).copied(), nexts.get(&id).copied());
-            summary.records = ids(summary).into_iter().map(records).sum();
-        }
+    pub fn add_records<'a>(&'a self, topics: &'a mut [TopicSummary]) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let ids = |topic: &TopicSummary| self.partitions(&topic.topic).unwrap_or_default();
+            let all: Vec<TopicPartition> = topics.iter().flat_map(ids).collect();
+            let (firsts, nexts) = tokio::join!(self.offsets(&all, EARLIEST), self.offsets(&all, LATEST));
+            for summary in topics {
+                let records = |id| topic::records(firsts.get(&id).copied(), nexts.get(&id).copied());
+                summary.records = ids(summary).into_iter().map(records).sum();
+            }
+        })
     }
 
     /// Adds the most lagging group to some topics, unless a group that is unknown could lag more.
     pub async fn add_lag(&self, topics: &mut [TopicSummary]) {
-        let groups = self.groups(Scope::All).await;
+        let groups = self.groups_with_lag(Scope::All).await;
         if !self.knows_all_groups() {
             return;
         }
@@ -124,24 +127,26 @@ impl Inspector {
         self.configs(&[owner], &[]).await.into_values().next().unwrap_or_default()
     }
 
-    pub(super) async fn usage(&self) -> Usage {
-        let (dirs, facts) =
-            tokio::join!(self.log_dirs(), self.all_facts(Query { traffic: true, ..Query::default() }));
-        let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
-        for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
-            let largest = bytes.entry(id).or_default();
-            *largest = size.max(*largest);
-        }
-        let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
-        for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
-            for (partition, of_broker) in partitions {
-                rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
+    pub(super) fn usage(&self) -> BoxFuture<'_, Usage> {
+        Box::pin(async move {
+            let (dirs, facts) =
+                tokio::join!(self.log_dirs(), self.all_facts(Query { traffic: true, ..Query::default() }));
+            let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
+            for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
+                let largest = bytes.entry(id).or_default();
+                *largest = size.max(*largest);
             }
-        }
-        Usage {
-            bytes,
-            rates,
-            metered: self.responsive.keys().copied().filter(|id| self.has_rates(*id)).collect(),
-        }
+            let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
+            for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
+                for (partition, of_broker) in partitions {
+                    rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
+                }
+            }
+            Usage {
+                bytes,
+                rates,
+                metered: self.responsive.keys().copied().filter(|id| self.has_rates(*id)).collect(),
+            }
+        })
     }
 }

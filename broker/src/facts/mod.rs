@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use self::clients::Clients;
 use self::history::Sample;
 use self::meter::Meter;
+use self::next_record::NextRecords;
 use crate::client_metrics::ClientMetrics;
 use crate::group::ownership::table::Groups;
 use crate::metadata::Metadata;
@@ -61,6 +62,7 @@ pub struct Collector {
     groups: Arc<Groups>,
     started: Timestamp,
     meter: Mutex<Meter>,
+    next_records: NextRecords,
     trends: Mutex<BTreeMap<GroupId, Points>>,
     leaderless: Mutex<BTreeMap<TopicPartition, Timestamp>>,
     history_dir: OnceLock<PathBuf>,
@@ -83,6 +85,7 @@ impl Collector {
             groups,
             started: clock::now(),
             meter: Mutex::new(Meter::new()),
+            next_records: NextRecords::default(),
             trends: Mutex::default(),
             leaderless: Mutex::default(),
             history_dir: OnceLock::new(),
@@ -132,6 +135,7 @@ impl Collector {
     /// Takes a sample. Brokers pass the same times, so that their samples can be added. Waits for the disk.
     pub fn sample(&self, at: Timestamp, lags: Vec<Lag>) {
         self.note_leaderless(at);
+        self.next_records.age();
         let mut sample = self.sample_traffic();
         sample.extend(self.sample_lags(at, lags));
         if let Ok(disk) = rustix::fs::statvfs(self.table.dir().path()) {

@@ -1,8 +1,11 @@
 //! Finds the record that a consumer at an offset gets next. Its age is the consumer's lag in seconds.
 
+use std::collections::HashMap;
+
 use loggos_protocol::batch::{self, Batch, BatchHeader, HEADER_LEN, TimestampType};
-use loggos_protocol::facts::NextRecord;
-use loggos_protocol::ids::Offset;
+use loggos_protocol::facts::{ITEMS_MAX, NextRecord};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
+use parking_lot::Mutex;
 
 use crate::log::{Log, LogSlice};
 use crate::partition::Partition;
@@ -12,23 +15,68 @@ const SKIPPED_MAX: usize = 64;
 /// A batch whose records are closer in time than this isn't decoded: its header gives the time.
 const PRECISION_MS: i64 = 500;
 
-/// The first record at or after `from`. Waits for the disk.
-pub(super) fn find(partition: &Partition, from: Offset) -> NextRecord {
-    search(partition, from).unwrap_or(NextRecord::Unknown)
+/// An offset with its leader epoch, so that a truncation can't give it another record.
+type Position = (TopicId, PartitionId, LeaderEpoch, Offset);
+
+/// Remembers the times of the records that it has found. Idle groups are probed at the same offsets again and
+/// again, and reopening their segments would close those of busy partitions.
+#[derive(Default)]
+pub(super) struct NextRecords {
+    /// Those used since the last sample, and in the interval before it.
+    times: Mutex<[HashMap<Position, Timestamp>; 2]>,
 }
 
-fn search(partition: &Partition, from: Offset) -> Option<NextRecord> {
-    let (log, end) = (partition.log(), partition.high_watermark());
-    let mut from = from.max(log.log_start());
+impl NextRecords {
+    /// The first record at or after `from`. Waits for the disk.
+    pub(super) fn find(&self, partition: &Partition, from: Offset) -> NextRecord {
+        let (log, end) = (partition.log(), partition.high_watermark());
+        let from = from.max(log.log_start());
+        let is_lasting = from < end && !log.config().cleanup_policy.compact && !log.needs_repair();
+        let epoch = log.epoch_of(from).filter(|_| is_lasting);
+        let position = epoch.map(|epoch| (partition.topic_id(), partition.id(), epoch, from));
+        if let Some(timestamp) = position.and_then(|position| self.recall(position)) {
+            return NextRecord::Found { offset: from, timestamp };
+        }
+        let Some((next, is_final)) = search(log, from, end) else { return NextRecord::Unknown };
+        if let (Some(position), NextRecord::Found { offset, timestamp }) = (position, next)
+            && is_final
+            && offset == from
+            && let [recent, _] = &mut *self.times.lock()
+            && recent.len() < ITEMS_MAX
+        {
+            recent.insert(position, timestamp);
+        }
+        next
+    }
+
+    fn recall(&self, position: Position) -> Option<Timestamp> {
+        let [recent, older] = &mut *self.times.lock();
+        if recent.len() < ITEMS_MAX {
+            recent.extend(older.remove_entry(&position));
+        }
+        recent.get(&position).or_else(|| older.get(&position)).copied()
+    }
+
+    /// Forgets what was not used since the last call.
+    pub(super) fn age(&self) {
+        let [recent, older] = &mut *self.times.lock();
+        *older = std::mem::take(recent);
+    }
+}
+
+/// The next record, and whether it is outside a transaction, which might yet abort.
+fn search(log: &Log, mut from: Offset, end: Offset) -> Option<(NextRecord, bool)> {
     for _ in 0..SKIPPED_MAX {
-        let Some(slice) = log.read(from, end, (1, true)).ok()? else { return Some(NextRecord::None) };
+        let Some(slice) = log.read(from, end, (1, true)).ok()? else {
+            return Some((NextRecord::None, false));
+        };
         let mut bytes = [0; HEADER_LEN];
         slice.file().read_exact_at(&mut bytes, slice.position()).ok()?;
         let header = BatchHeader::decode(&bytes).ok()?;
         if !header.is_control() && !is_aborted(log, &header) {
             match within(&slice, &header, from)? {
                 NextRecord::None => {}
-                found => return Some(found),
+                found => return Some((found, !header.is_transactional())),
             }
         }
         from = header.next_offset();

@@ -10,7 +10,7 @@ use loggos_protocol::facts::{
 use loggos_protocol::ids::GroupId;
 use loggos_registry::clock;
 
-use super::{Collector, history, next_record};
+use super::{Collector, history};
 
 /// Series of one query: each is a pass over the history.
 const SERIES_MAX: usize = 8;
@@ -86,7 +86,7 @@ impl Collector {
                 .flatten()
                 .filter_map(|one| one.fetcher(partition.topic_id(), partition.id()));
             let fetchers = fetchers.take(FETCHERS_MAX).collect();
-            Some(ProbeResult { next: next_record::find(&partition, probe.offset), fetchers })
+            Some(ProbeResult { next: self.next_records.find(&partition, probe.offset), fetchers })
         };
         probes.iter().take(ITEMS_MAX).map(|probe| result(probe).unwrap_or_default()).collect()
     }
