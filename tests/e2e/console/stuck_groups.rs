@@ -165,6 +165,25 @@ fn partitions_that_wait_for_a_slow_member_are_not_blamed() {
 }
 
 #[test]
+fn lag_in_seconds_follows_a_recreated_topic() {
+    let (_server, api) = start(&[]);
+    for hours in [5, 2] {
+        api.topic("again", 1, 0);
+        let (producer, now) = (api.producer(&[]), loggos_registry::clock::now().raw());
+        let record = BaseRecord::<(), _>::to("again").payload("x").timestamp(now - hours * 3_600_000);
+        producer.send(record).unwrap();
+        producer.flush(DEADLINE).unwrap();
+        drop(producer);
+        api.commit("late", "again", 0);
+        // The second time, the broker remembers the record's time.
+        for _ in 0..2 {
+            api.wait("groups/late", |group| group["lag_seconds"].as_i64().is_some_and(|s| s / 3600 == hours));
+        }
+        api.post("topics/again/delete", json!({ "confirm": "again" }));
+    }
+}
+
+#[test]
 fn lag_is_exact_survives_a_restart_and_ends_with_its_group() {
     const GROUP: &str = "groups/a%2F..%23%22%40%5C";
     let (mut server, api) = start(&[]);
