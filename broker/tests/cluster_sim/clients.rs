@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use loggos_broker::log::MarkerSource;
+use bytes::Bytes;
+use loggos_broker::log::{AbortedTransaction, MarkerSource};
 use loggos_broker::partition::{Acks, FetchOrigin, Partition, ReadRequest, Ticket};
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
@@ -33,6 +34,7 @@ enum Kind {
 
 /// A producer of one partition.
 pub struct Producer {
+    pub id: ProducerId,
     partition: PartitionId,
     kind: Kind,
     /// For a mirror, its next offset.
@@ -68,14 +70,21 @@ impl Producer {
         let kinds = [Kind::Idempotent, Kind::Transactional, Kind::Plain, Kind::Mirror];
         let kinds = kinds.into_iter().filter(|kind| !is_compacted || *kind != Kind::Plain);
         let kinds = kinds.filter(|kind| is_copy == (*kind == Kind::Mirror));
-        let of = |kind, partition| Self {
+        let of = |(id, (kind, partition))| Self {
+            id: ProducerId::new(id),
             partition,
             kind,
             sequence: 0,
             has_records: false,
             queue: VecDeque::new(),
         };
-        kinds.flat_map(|kind| PARTITIONS.map(|partition| of(kind, partition))).collect()
+        (0..).zip(kinds.flat_map(|kind| PARTITIONS.map(|partition| (kind, partition)))).map(of).collect()
+    }
+
+    /// Replaces it by a new producer.
+    pub fn renew(&mut self) {
+        (self.id, self.sequence, self.has_records) = (ProducerId::new(self.id.raw() + 100), 0, false);
+        self.queue.clear();
     }
 
     pub fn is_idle(&self) -> bool {
@@ -115,12 +124,17 @@ pub fn consume(
         origin: FetchOrigin::RackConsumer,
         read_committed,
     };
-    let (mut read, bytes) = replication::read(partition, read_request, LeaderEpoch::NONE)?;
+    let (read, bytes) = replication::read(partition, read_request, LeaderEpoch::NONE)?;
+    Ok(filter(bytes, read.aborted, from))
+}
+
+/// The records of a response from the offset `from` on, without the `aborted` ones.
+pub fn filter(bytes: Bytes, mut aborted: Vec<AbortedTransaction>, from: Offset) -> Consumed {
     let (mut consumed, mut hidden) = (Consumed { records: Vec::new(), next: from }, BTreeSet::new());
     for batch in split(bytes) {
         let batch = batch.expect("a response has only whole batches and one partial one");
         batch.check_crc().expect("a corrupt batch is never served");
-        let begun = read.aborted.extract_if(.., |aborted| aborted.first_offset <= batch.header.last_offset());
+        let begun = aborted.extract_if(.., |aborted| aborted.first_offset <= batch.header.last_offset());
         hidden.extend(begun.map(|aborted| aborted.producer_id));
         if let Some(marker) = Marker::of(&batch) {
             hidden.retain(|producer| marker.committed || *producer != marker.producer_id);
@@ -131,7 +145,7 @@ pub fn consume(
         }
         consumed.next = batch.header.next_offset();
     }
-    Ok(consumed)
+    consumed
 }
 
 impl World {
@@ -160,7 +174,15 @@ impl World {
     fn enqueue(&mut self, at: usize) {
         let (producer, now) = (&mut self.producers[at], clock::now());
         let history = self.histories.get_mut(&producer.partition).unwrap();
-        let (producer_id, producer_epoch) = (ProducerId::new(at as i64), ProducerEpoch::new(0));
+        // Only a producer that has stopped has no batch in the local log.
+        if self.tier.is_used
+            && producer.kind == Kind::Idempotent
+            && producer.is_idle()
+            && self.rng.random_bool(0.15)
+        {
+            producer.renew();
+        }
+        let (producer_id, producer_epoch) = (producer.id, ProducerEpoch::new(0));
         let transaction = (producer.kind == Kind::Transactional).then_some(history.outcomes.len());
         let request = |batch, acks| Request { batch, acks, transaction, attempt: None, is_done: false };
         if producer.has_records
@@ -324,7 +346,9 @@ impl World {
                 self.check_consumed((broker, id), from, &consumed, read_committed);
             }
             Err(code) => {
-                let is_healthy_leader = partition.leads() && self.faults.corrupted != Some(broker);
+                let is_healthy_leader = partition.leads()
+                    && partition.unsettled_epoch().is_none()
+                    && self.faults.corrupted != Some(broker);
                 let must_serve = is_healthy_leader && !self.faults.has_had_sick_disk && from.raw() < end;
                 assert!(!must_serve, "broker {broker} refuses the committed offset {from}: {code}");
             }

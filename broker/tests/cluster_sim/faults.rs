@@ -11,8 +11,7 @@ use crate::process::{election_write, reassignment_write};
 use crate::registry::topic;
 use crate::world::{Event, PARTITIONS, World};
 
-/// The kind of run. In all but a storm, three brokers have three replicas, and only one of them is ever
-/// faulty.
+/// The kind of run. In all but a storm, three brokers have three replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
     /// Any faults but corruption on any number of brokers, with reassignments and replaced directories.
@@ -23,11 +22,28 @@ pub enum Scenario {
     SickDisk,
     /// Its files are corrupted or rolled back while it is down, also after a power cut of all brokers.
     Corruption,
+    /// A tiered topic gets any replica as its leader, or loses all disks.
+    Unclean,
+    /// Tiering and compaction are enabled and disabled while brokers fail.
+    Reconfiguration,
 }
 
 impl Scenario {
     pub const fn of(seed: u64) -> Self {
-        [Self::Storm, Self::Network, Self::SickDisk, Self::Corruption][(seed % 4) as usize]
+        let all = [
+            Self::Storm,
+            Self::Network,
+            Self::SickDisk,
+            Self::Corruption,
+            Self::Unclean,
+            Self::Reconfiguration,
+        ];
+        all[(seed % if seed < crate::TIER_SEEDS.start { 4 } else { 6 }) as usize]
+    }
+
+    /// Whether only one broker is ever faulty.
+    pub const fn has_one_victim(self) -> bool {
+        matches!(self, Self::Network | Self::SickDisk | Self::Corruption)
     }
 
     /// How long it runs before the first fault.
@@ -38,7 +54,7 @@ impl Scenario {
     /// When its faults end.
     pub const fn duration_ms(self) -> i64 {
         match self {
-            Self::Storm => 5_000,
+            Self::Storm | Self::Unclean | Self::Reconfiguration => 5_000,
             Self::Network | Self::SickDisk => 7_000,
             Self::Corruption => 3_000,
         }
@@ -113,6 +129,7 @@ impl World {
             Scenario::Network => self.network_fault(victim),
             Scenario::SickDisk => self.next_disk_fault(victim),
             Scenario::Corruption => self.corruption_fault(victim),
+            Scenario::Unclean | Scenario::Reconfiguration => self.tier_fault(),
         };
         self.trace(format_args!("{:?}", self.faults));
         self.after(pause, Event::Fault);
@@ -235,7 +252,7 @@ impl World {
         });
     }
 
-    fn pause(&mut self, broker: BrokerId, duration: i64) {
+    pub fn pause(&mut self, broker: BrokerId, duration: i64) {
         if let Some(process) = self.running.get_mut(&broker) {
             process.paused_until = self.now + duration;
         }
@@ -293,14 +310,16 @@ impl World {
         }
     }
 
-    fn delete_records(&mut self, broker: BrokerId) {
+    pub fn delete_records(&mut self, broker: BrokerId) {
         let id = self.any(&PARTITIONS);
         let Some(partition) = self.running.get(&broker).and_then(|process| process.partition(id)) else {
             return;
         };
         let history = self.histories.get_mut(&id).unwrap();
         let offset = Offset::new(self.rng.random_range(0..=history.never_retried_end.raw()));
-        if partition.leads() && !self.is_compacted {
+        if partition.has_head() {
+            self.delete_tiered_records(broker, &partition, offset);
+        } else if partition.leads() && !self.is_compacted {
             // It may take effect although it fails.
             history.deleted_end = history.deleted_end.max(offset);
             let _ = partition.delete_records(offset);
@@ -308,7 +327,7 @@ impl World {
     }
 
     /// Begins or cancels a reassignment, or elects the preferred replica.
-    fn administer(&mut self, broker: BrokerId) {
+    pub fn administer(&mut self, broker: BrokerId) {
         let Some(view) = self.running.get(&broker).and_then(|process| process.view.clone()) else { return };
         let (id, mut target) = (self.any(&PARTITIONS), self.brokers());
         target.rotate_left(self.rng.random_range(0..3));

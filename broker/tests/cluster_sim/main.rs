@@ -12,6 +12,7 @@
 //! | `clients` | producers and consumers |
 //! | `faults`, `directories`, `corruption` | what goes wrong |
 //! | `oracle` | what must hold |
+//! | `tier` | tiered storage, with faults and an oracle of its own |
 //!
 //! `LOGGOS_REPLICA_SEED` replays one seed with a trace. `LOGGOS_REPLICA_SEEDS` is a number of seeds, or a
 //! range `A..B`, and `LOGGOS_REPLICA_SCENARIO` keeps to one [`Scenario`].
@@ -28,6 +29,7 @@ mod oracle;
 mod process;
 mod registry;
 mod replication;
+mod tier;
 mod world;
 
 use std::ops::Range;
@@ -42,6 +44,8 @@ const SEEDS: u64 = 80;
 const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316, 32499, 39139, 4_294_967_325];
 /// From this seed on, the topic is a mirror's copy. `make test` runs a few of them.
 const COPY_SEEDS: Range<u64> = 1 << 32..(1 << 32) + 12;
+/// From this seed on, the topic is tiered.
+const TIER_SEEDS: Range<u64> = 10_000_000_000..10_000_000_030;
 /// A deliberate bug that so many seeds of its scenario don't find counts as missed.
 const BUG_SEEDS: usize = 400;
 
@@ -64,6 +68,14 @@ pub(crate) enum Bug {
     ContinuesAcrossRemovals,
     CountsSentRecords,
     ReportsUnflushedRecords,
+    EvictsBeforeCommit,
+    TrustsShortLog,
+    CommitsUnfenced,
+    CommitsFailedUploads,
+    ForgetsEvictedProducers,
+    ExpiresEarly,
+    DeletesOnlyLocally,
+    UploadsWithoutTimeout,
 }
 
 const BUGS: &[(Bug, Scenario)] = &[
@@ -83,6 +95,17 @@ const BUGS: &[(Bug, Scenario)] = &[
     (Bug::ContinuesAcrossRemovals, Scenario::Storm),
     (Bug::CountsSentRecords, Scenario::Storm),
     (Bug::ReportsUnflushedRecords, Scenario::Storm),
+];
+
+const TIER_BUGS: &[(Bug, Scenario)] = &[
+    (Bug::EvictsBeforeCommit, Scenario::Storm),
+    (Bug::TrustsShortLog, Scenario::Unclean),
+    (Bug::CommitsUnfenced, Scenario::Storm),
+    (Bug::CommitsFailedUploads, Scenario::Network),
+    (Bug::ForgetsEvictedProducers, Scenario::Unclean),
+    (Bug::ExpiresEarly, Scenario::Network),
+    (Bug::DeletesOnlyLocally, Scenario::Reconfiguration),
+    (Bug::UploadsWithoutTimeout, Scenario::Network),
 ];
 
 fn variable(name: &str) -> Option<String> {
@@ -107,7 +130,7 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    for seed in seeds().chain(FOUND.iter().copied()).chain(COPY_SEEDS).filter(is_chosen) {
+    for seed in seeds().chain(FOUND.iter().copied()).chain(COPY_SEEDS).chain(TIER_SEEDS).filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {
             Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
             Err(_) => {
@@ -125,17 +148,26 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     }
 }
 
-#[test]
-fn every_deliberate_bug_is_found() {
+fn assert_found(bugs: &[(Bug, Scenario)], first_seed: u64) {
     if variable("LOGGOS_REPLICA_SEED").is_some() {
         return;
     }
     let is_found = |(bug, scenario): &&(Bug, Scenario)| {
-        let mut seeds = (0..).filter(|seed| Scenario::of(*seed) == *scenario).take(BUG_SEEDS);
+        let mut seeds = (first_seed..).filter(|seed| Scenario::of(*seed) == *scenario).take(BUG_SEEDS);
         let found = seeds.find(|seed| catch_unwind(|| World::new(*seed, Some(*bug)).run()).is_err());
         eprintln!("{bug:?}: {found:?}");
         found.is_some()
     };
-    let missed: Vec<_> = BUGS.iter().filter(|bug| !is_found(bug)).collect();
+    let missed: Vec<_> = bugs.iter().filter(|bug| !is_found(bug)).collect();
     assert!(missed.is_empty(), "bugs that no seed finds: {missed:?}");
+}
+
+#[test]
+fn every_deliberate_bug_is_found() {
+    assert_found(BUGS, 0);
+}
+
+#[test]
+fn every_deliberate_bug_of_tiering_is_found() {
+    assert_found(TIER_BUGS, TIER_SEEDS.start);
 }

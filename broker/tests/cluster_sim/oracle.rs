@@ -8,9 +8,11 @@ use bytes::Bytes;
 use loggos_broker::partition::{Acks, Partition};
 use loggos_protocol::batch::{Batch, Record, records};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
+use loggos_registry::clock;
+use loggos_tier::Head;
 
 use crate::clients::{Attempt, Consumed, Producer, Request, consume};
-use crate::faults::Scenario;
+use crate::tier;
 use crate::world::{PARTITIONS, World};
 
 /// A record that was acknowledged or consumed.
@@ -33,8 +35,9 @@ pub struct History {
     pub acknowledged_at: i64,
     /// No batch before this offset will be sent again, so that its deletion can't lead to a duplicate.
     pub never_retried_end: Offset,
-    /// The records before it were deleted on request.
+    /// The records before it may be deleted, on request or by retention.
     pub deleted_end: Offset,
+    pub tier: tier::Known,
     /// The furthest that each broker has ever flushed.
     flushed: BTreeMap<BrokerId, Offset>,
     /// The process that acknowledged in each epoch.
@@ -73,6 +76,25 @@ impl History {
             (self.acknowledged_end.max(batch.header.next_offset()), now);
     }
 
+    /// Takes a part's records as acknowledged, since an unclean election keeps them.
+    pub fn adopt(&mut self, all: &[Record], committed: &[Record]) {
+        for record in all {
+            let known = self.note(record);
+            if !std::mem::replace(&mut known.is_acknowledged, true) && !committed.contains(record) {
+                known.transaction = Some(usize::MAX);
+            }
+        }
+    }
+
+    /// After an unclean election, other records may come to lie after the tiered end.
+    pub fn keep_only(&mut self, head: &Head) {
+        self.committed.retain(|offset, _| *offset < head.end);
+        self.tier.forget_from(head.end);
+        for end in [&mut self.acknowledged_end, &mut self.never_retried_end, &mut self.deleted_end] {
+            *end = head.end.min(*end);
+        }
+    }
+
     fn is_visible(&self, record: &Committed) -> bool {
         record.transaction.is_none_or(|number| self.outcomes.get(number) == Some(&true))
     }
@@ -106,6 +128,7 @@ impl World {
         let needed = self.min_in_sync.min(partition.role().replicas.len());
         assert!(copies >= needed, "{appended:?} is acknowledged with {copies} of {needed} copies");
         if !request.batch.header.is_control() {
+            history.tier.acknowledged(&request.batch, appended.base_offset);
             let mut batch = request.batch.clone();
             batch.header.base_offset = appended.base_offset;
             for record in records(&batch).unwrap() {
@@ -115,7 +138,7 @@ impl World {
         }
         (history.acknowledged_end, history.acknowledged_at) =
             (history.acknowledged_end.max(appended.end), self.now);
-        let is_leased = process.table.lease().holds(loggos_registry::clock::moment());
+        let is_leased = process.table.lease().holds(clock::moment());
         self.count(if is_leased || self.faults.has_quorum {
             "acknowledged"
         } else {
@@ -124,7 +147,7 @@ impl World {
         self.check_candidates();
     }
 
-    /// Every registered replica that may be elected has flushed all that was acknowledged.
+    /// Every registered replica that may be elected has flushed all that was acknowledged, or the tier has it.
     pub fn check_candidates(&self) {
         for (id, history) in &self.histories {
             let state = &self.registry.states[id];
@@ -141,7 +164,7 @@ impl World {
                 let Some(partition) = process.and_then(|process| process.partition(*id)) else { continue };
                 let (flushed, acknowledged) = (partition.log().flushed_end(), history.acknowledged_end);
                 assert!(
-                    flushed >= acknowledged,
+                    flushed.max(self.tier.head(*id).end) >= acknowledged,
                     "broker {broker} has {flushed} of {acknowledged} offsets of {id}: {state:?}"
                 );
             }
@@ -184,7 +207,7 @@ impl World {
     /// A partition takes writes again soon after the last change of the faults.
     pub fn check_progress(&self, id: PartitionId) {
         let gap = self.now - self.histories[&id].acknowledged_at.max(self.faults.changed_at);
-        let is_promised = self.scenario != Scenario::Storm && !self.is_healing;
+        let is_promised = self.scenario.has_one_victim() && !self.is_healing;
         let state = &self.registry.states[&id];
         assert!(
             !is_promised || gap <= self.faults.gap_max_ms(),
@@ -207,7 +230,17 @@ impl World {
             for broker in partition.replicas {
                 let replica = self.running.get(&broker).and_then(|process| process.partition(id));
                 let replica = replica.ok_or_else(|| format!("broker {broker} has no replica"))?;
-                views.push((replica.log().log_end(), self.check_replica(broker, &replica)?));
+                let local_start = replica.log().log_start();
+                if self.tier.is_used {
+                    self.check_uploaded(&replica)?;
+                    // The tier alone has to give the same, once the leader has nothing more to upload.
+                    if replica.backlog(clock::now()).is_ok_and(|backlog| backlog.due.is_some()) {
+                        return Err(format!("an upload of {id} is due"));
+                    } else if replica.led_head().is_some() {
+                        self.check_replica(broker, &replica, local_start.max(self.tier.head(id).end))?;
+                    }
+                }
+                views.push((replica.log().log_end(), self.check_replica(broker, &replica, local_start)?));
             }
             if !views.iter().all(|(end, _)| *end == views[0].0) {
                 return Err(format!("the replicas of {id} end apart"));
@@ -218,8 +251,14 @@ impl World {
         Ok(())
     }
 
-    /// Reads a whole replica with `read_committed`, and compares it with what was acknowledged.
-    fn check_replica(&mut self, broker: BrokerId, replica: &Partition) -> Result<Vec<Record>, String> {
+    /// Reads a whole replica with `read_committed`, and compares it with what was acknowledged. The offsets
+    /// before `seam` come from the tier.
+    fn check_replica(
+        &mut self,
+        broker: BrokerId,
+        replica: &Partition,
+        seam: Offset,
+    ) -> Result<Vec<Record>, String> {
         let (id, end) = (replica.id(), replica.log().log_end());
         let History { deleted_end, acknowledged_end, .. } = self.histories[&id];
         if end < acknowledged_end || replica.last_stable_offset() < end {
@@ -230,7 +269,12 @@ impl World {
         }
         let (mut read, mut from) = (Vec::new(), deleted_end);
         while from < end {
-            let consumed = consume(replica, from, 2_000, true);
+            let is_tiered = from < seam && from < self.tier.head(id).end;
+            let consumed = if is_tiered {
+                Ok(self.consume_tier(id, from, true))
+            } else {
+                consume(replica, from, 2_000, true)
+            };
             let consumed =
                 consumed.map_err(|code| format!("broker {broker} refuses offset {from} of {id}: {code}"))?;
             if consumed.next <= from {
@@ -244,7 +288,11 @@ impl World {
         if self.is_compacted {
             let is_known = |record: &Record| history.committed[&record.offset].is_acknowledged;
             assert!(read.iter().all(is_known), "broker {broker} has a duplicate in {id}");
-            let visible = history.committed.values().filter(|record| history.is_visible(record));
+            let visible = history
+                .committed
+                .range(deleted_end..)
+                .map(|(_, record)| record)
+                .filter(|record| history.is_visible(record));
             let expected = table(visible.map(|record| (&record.key, &record.value)));
             let found = table(read.iter().map(|record| (&record.key, &record.value)));
             assert_eq!(found, expected, "broker {broker} has lost or revived a key of {id}");

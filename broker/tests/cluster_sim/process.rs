@@ -23,6 +23,7 @@ use crate::disk_health::Watchdog;
 use crate::faults::DiskFault;
 use crate::registry::{SESSION_MS, TOPIC_ID, Write, topic};
 use crate::replication::{FetchSession, Fetcher};
+use crate::tier::Tasks;
 use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
 
 pub const DATA: &str = "/data";
@@ -39,6 +40,7 @@ pub struct Process {
     /// Its followers' connections.
     pub fetch_sessions: BTreeMap<u64, FetchSession>,
     pub watchdog: Watchdog,
+    pub tier: Tasks,
     /// Whether it has a registration in `session`.
     is_registered: bool,
     /// The version of its incarnations node after it has fenced its earlier incarnations, and after it has
@@ -99,6 +101,7 @@ impl World {
             fetchers: BTreeMap::new(),
             fetch_sessions: BTreeMap::new(),
             watchdog: Watchdog::new(),
+            tier: Tasks::new(&self.tier),
             is_registered: false,
             fenced: None,
             disowned: None,
@@ -124,6 +127,7 @@ impl World {
                 }
                 _ => {}
             },
+            BrokerEvent::Head(request, stored) => self.take_head(broker, &request, stored),
             BrokerEvent::Fetch { from, connection, request } => {
                 self.take_fetch(broker, (from, connection), *request)
             }
@@ -192,6 +196,9 @@ impl World {
         }
         if !self.is_hung(broker) {
             self.maintain(broker);
+        }
+        if self.tier.is_used {
+            self.run_tier_tasks(broker);
         }
     }
 
@@ -311,7 +318,7 @@ impl World {
             if self.is_compacted && self.rng.random_bool(0.06) {
                 self.compact(&table, &partition);
             }
-            if partition.log().partly_deleted_segment().is_some() && self.rng.random_bool(0.05) {
+            if partition.partly_deleted_segment().is_some() && self.rng.random_bool(0.05) {
                 let _ = partition.log().erase_deleted(&mut |_| {});
             }
             if self.faults.corrupted == Some(broker) && self.rng.random_bool(0.05) {

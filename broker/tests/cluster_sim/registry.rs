@@ -95,6 +95,10 @@ impl Registry {
         Arc::make_mut(self.edit().topics.values_mut().next().unwrap())
     }
 
+    pub fn set_config(&mut self, name: &str, value: &str) {
+        self.edit_topic().configs.insert(name.to_owned(), value.to_owned());
+    }
+
     pub fn connect(&mut self, now: i64) -> u64 {
         self.zxid += 1;
         self.sessions.insert(self.zxid.unsigned_abs(), now + SESSION_MS);
@@ -147,6 +151,11 @@ impl Registry {
         let (version, _) = self.incarnations.entry(broker).or_default();
         *version += 1;
         *version
+    }
+
+    /// Makes a broker's id as new.
+    pub fn forget_incarnations(&mut self, broker: BrokerId) {
+        self.incarnations.entry(broker).or_default().1.clear();
     }
 
     /// Registers a broker whose directory holds the incarnations `held`.

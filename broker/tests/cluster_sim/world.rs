@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use loggos_broker::config::Configs;
 use loggos_broker::metadata::View;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use loggos_registry::{Fate, clock};
+use loggos_tier::heads::StoredHead;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -17,7 +19,8 @@ use crate::directories::Directory;
 use crate::faults::{Faults, Scenario};
 use crate::oracle::History;
 use crate::process::Process;
-use crate::registry::{Registry, Write};
+use crate::registry::{Registry, Write, topic};
+use crate::tier::{self, HeadRequest, Tier};
 
 pub const PARTITIONS: [PartitionId; 2] = [PartitionId::new(0), PartitionId::new(1)];
 /// How long the cluster may take to heal once the faults have ended.
@@ -48,6 +51,17 @@ pub const EXPECTED: &[&str] = &[
     "repaired",
     "snapshot restored",
     "truncated",
+    "all disks lost",
+    "commit fenced",
+    "downloaded",
+    "elected uncleanly",
+    "evicted",
+    "evicted batch retried",
+    "expired",
+    "producers inherited",
+    "restarted from the tier",
+    "tiered records deleted",
+    "uploaded anew",
 ];
 
 #[derive(Debug)]
@@ -65,6 +79,10 @@ pub enum Event {
         write: Option<Box<Write>>,
     },
     Broker(Address, BrokerEvent),
+    Head(Address, Box<HeadRequest>),
+    /// An object appears in the store.
+    Put(String, Bytes),
+    StoreFault,
 }
 
 #[derive(Debug)]
@@ -74,6 +92,7 @@ pub enum BrokerEvent {
     View(Arc<View>),
     Probed { session: u64, sent: i64, is_live: bool },
     Written(Box<Write>, Fate),
+    Head(Box<HeadRequest>, StoredHead),
     Fetch { from: Address, connection: u64, request: Box<FetchRequest> },
     FetchTimeout { connection: u64, turn: i32 },
     Fetched { connection: u64, turn: i32, response: Box<FetchResponse> },
@@ -99,6 +118,7 @@ pub struct World {
     pub faults: Faults,
     pub producers: Vec<Producer>,
     pub histories: BTreeMap<PartitionId, History>,
+    pub tier: Tier,
     pub min_in_sync: usize,
     pub is_compacted: bool,
     /// Whether the faults have ended.
@@ -125,7 +145,12 @@ impl World {
         let assignment = |first| brokers.iter().copied().cycle().skip(first).take(factor).collect();
         let is_compacted = rng.random_bool(0.5);
         let mut configs = topic_configs(min_in_sync, is_compacted, bug);
-        let is_copy = seed >= crate::COPY_SEEDS.start;
+        let is_tiered = seed >= crate::TIER_SEEDS.start;
+        let is_copy = seed >= crate::COPY_SEEDS.start
+            && (!is_tiered || (scenario != Scenario::Unclean && rng.random_bool(0.1)));
+        if is_tiered {
+            configs.extend(tier::topic_configs(scenario, is_compacted, &mut rng));
+        }
         configs.extend(is_copy.then(|| ("loggos.append.offsets".to_owned(), "given".to_owned())));
         let mut world = Self {
             registry: Registry::new((0..PARTITIONS.len()).map(assignment).collect(), configs, bug),
@@ -141,6 +166,7 @@ impl World {
             ),
             producers: Producer::all(is_compacted, is_copy),
             histories: PARTITIONS.map(|id| (id, History::default())).into(),
+            tier: Tier::new(is_tiered),
             rng,
             now: 0,
             scenario,
@@ -158,6 +184,9 @@ impl World {
         let first = brokers.into_iter().map(Event::Start).chain(PARTITIONS.map(Event::Produce));
         first.chain([Event::Consume, Event::Operate]).for_each(|event| world.after(0, event));
         world.after(scenario.calm_ms(), Event::Fault);
+        if is_tiered {
+            world.after(scenario.calm_ms(), Event::StoreFault);
+        }
         world
     }
 
@@ -231,10 +260,7 @@ impl World {
     }
 
     pub fn run(mut self) -> Counts {
-        self.trace(format_args!(
-            "{:?}, compacted: {}, min in sync: {}",
-            self.scenario, self.is_compacted, self.min_in_sync
-        ));
+        self.trace(format_args!("{:?}: {:?}", self.scenario, topic(&self.registry.view).configs));
         self.run_until(self.scenario.duration_ms());
         self.is_healing = true;
         self.heal();
@@ -272,7 +298,10 @@ impl World {
             Event::Operate => self.operate(),
             Event::Fault if self.is_healing => {}
             Event::Fault => self.inject_fault(),
-            Event::Coordinator { .. } if !self.faults.has_quorum => {}
+            Event::Put(name, content) => self.apply_put(&name, content),
+            Event::StoreFault => self.change_store_fault(),
+            Event::Coordinator { .. } | Event::Head(..) if !self.faults.has_quorum => {}
+            Event::Head(from, request) => self.serve_head(from, request),
             Event::Coordinator { from, session, sent, write } => {
                 self.at_coordinator(from, (session, sent), write)
             }

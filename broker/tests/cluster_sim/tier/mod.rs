@@ -1,0 +1,343 @@
+//! Tiered storage: the calls that the tasks of `broker/src/tier` make into the production code.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | a broker's settling, uploads, eviction and retention; heads in the registry |
+//! | `store` | the object store and its faults |
+//! | `faults` | unclean elections, the loss of all disks, and changes of the topic's configs |
+//! | `oracle` | what must hold |
+
+mod faults;
+mod oracle;
+mod store;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use loggos_broker::config::Configs;
+use loggos_broker::partition::Partition;
+use loggos_broker::partition::tier::{Settling, TieringError, Upload, UploadKind};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp};
+use loggos_registry::clock;
+use loggos_tier::heads::{Leadership, StoredHead};
+use loggos_tier::{Head, History};
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use crate::Bug;
+use crate::faults::Scenario;
+use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
+pub use oracle::Known;
+use store::FaultyStore;
+
+/// How long an upload may take.
+const UPLOAD_TIMEOUT_MS: i64 = 700;
+
+/// What the brokers share.
+pub struct Tier {
+    pub is_used: bool,
+    store: Arc<FaultyStore>,
+    heads: BTreeMap<PartitionId, StoredHead>,
+}
+
+impl Tier {
+    pub fn new(is_used: bool) -> Self {
+        let heads = PARTITIONS.map(|id| (id, StoredHead::default())).into();
+        Self { is_used, store: Arc::default(), heads }
+    }
+
+    pub fn head(&self, id: PartitionId) -> Head {
+        self.heads[&id].head
+    }
+}
+
+/// The configs that a tiered topic has in addition.
+pub fn topic_configs(scenario: Scenario, is_compacted: bool, rng: &mut SmallRng) -> Configs {
+    let is_enabled = scenario != Scenario::Reconfiguration || rng.random();
+    let mut configs = vec![
+        ("remote.storage.enable", is_enabled.to_string()),
+        ("local.retention.bytes", rng.random_range(0..2_000).to_string()),
+        ("local.retention.ms", "1000".to_owned()),
+    ];
+    match rng.random_range(0..6) {
+        0 if is_enabled && !is_compacted => configs.push(("retention.ms", "2500".to_owned())),
+        1 if is_enabled && !is_compacted => configs.push(("retention.bytes", "4000".to_owned())),
+        _ => {}
+    }
+    configs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// A read of a head, after a commit unless it is for `Purpose::Read`.
+#[derive(Debug)]
+pub struct HeadRequest {
+    id: PartitionId,
+    purpose: Purpose,
+    /// The version of the head to replace, and its replacement.
+    commit: Option<(Leadership, Option<i32>, Head)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    /// With the epoch in which the broker has to settle.
+    Read(Option<LeaderEpoch>),
+    /// With the head that the part ends.
+    Upload(Head),
+    Delete(Offset),
+    Expire,
+}
+
+/// What one process has in memory.
+pub struct Tasks {
+    history: Arc<History>,
+    settling: BTreeMap<PartitionId, (LeaderEpoch, StoredHead)>,
+    uploads: BTreeMap<PartitionId, Uploading>,
+}
+
+impl Tasks {
+    pub fn new(tier: &Tier) -> Self {
+        let history = Arc::new(History::new(tier.store.clone()));
+        Self { history, settling: BTreeMap::new(), uploads: BTreeMap::new() }
+    }
+}
+
+struct Uploading {
+    upload: Upload,
+    /// Each part's head, and when its PUT ends and whether well.
+    parts: VecDeque<(Head, (i64, bool))>,
+    is_committing: bool,
+    deadline: i64,
+}
+
+impl World {
+    /// One step of each task of a broker.
+    pub fn run_tier_tasks(&mut self, broker: BrokerId) {
+        for partition in self.process(broker).partitions() {
+            self.check_replica_start(broker, &partition);
+            if !partition.has_head() {
+                continue;
+            }
+            let (id, epoch) = (partition.id(), partition.unsettled_epoch());
+            if epoch.is_some() || self.rng.random_bool(0.1) {
+                self.request_head(broker, HeadRequest { id, purpose: Purpose::Read(epoch), commit: None });
+            }
+            if self.is_hung(broker) {
+                continue;
+            }
+            self.settle(broker, &partition);
+            self.upload(broker, &partition);
+            match self.rng.random_range(0..16) {
+                0..4 => self.evict(&partition),
+                4 | 5 => self.expire(broker, &partition),
+                6 => self.inherit_producers(broker, &partition),
+                7..11 => self.retry_late(&partition),
+                11 => self.end_orphans(&partition),
+                _ => {}
+            }
+        }
+    }
+
+    fn history_of(&self, broker: BrokerId) -> Arc<History> {
+        Arc::clone(&self.running[&broker].tier.history)
+    }
+
+    fn request_head(&mut self, broker: BrokerId, request: HeadRequest) {
+        let is_late = request.commit.is_some() && !self.is_healing && self.rng.random_bool(0.08);
+        let event = Event::Head(self.running[&broker].address, Box::new(request));
+        if self.reaches_coordinator(broker) && is_late {
+            let delay = self.rng.random_range(100..1_500);
+            self.after(delay, event);
+        } else if self.reaches_coordinator(broker) {
+            self.send(event);
+        }
+    }
+
+    /// As one attempt of `Tier::change_head`; false if there is nothing to commit.
+    fn change_head(
+        &mut self,
+        (broker, partition): (BrokerId, &Partition),
+        (epoch, purpose): (LeaderEpoch, Purpose),
+        change: impl Fn(Head) -> Option<Head>,
+    ) -> bool {
+        let Some((leader, stored)) = partition.leadership(epoch) else { return false };
+        let Some(head) = change(stored.head) else { return false };
+        if self.bug == Some(Bug::EvictsBeforeCommit) {
+            partition.learn_head(StoredHead { head, version: Some(stored.version.map_or(0, |at| at + 1)) });
+        }
+        let commit = Some((leader, stored.version, head));
+        self.request_head(broker, HeadRequest { id: partition.id(), purpose, commit });
+        true
+    }
+
+    /// As `heads::commit` and `heads::read` at the coordinator.
+    pub fn serve_head(&mut self, from: Address, request: Box<HeadRequest>) {
+        let (id, before) = (request.id, self.tier.heads[&request.id]);
+        if let Some((leader, version, head)) = &request.commit {
+            let is_leader = self.registry.partition(id).state_version == Some(leader.state_version);
+            if (is_leader || self.bug == Some(Bug::CommitsUnfenced)) && *version == before.version {
+                self.trace(format_args!("broker {} commits {id}: {head:?}", from.broker));
+                let version = Some(version.map_or(0, |version| version + 1));
+                self.tier.heads.insert(id, StoredHead { head: *head, version });
+                self.check_commit((from.broker, id), before.head, *head);
+            } else {
+                self.count("commit fenced");
+            }
+        }
+        let is_lost = request.commit.is_some() && !self.is_healing && self.rng.random_bool(0.05);
+        if self.reaches_coordinator(from.broker) && !is_lost {
+            self.send(Event::Broker(from, BrokerEvent::Head(request, self.tier.heads[&id])));
+        }
+    }
+
+    pub fn take_head(&mut self, broker: BrokerId, request: &HeadRequest, mut stored: StoredHead) {
+        let (id, is_hung) = (request.id, self.is_hung(broker));
+        let Some(partition) = self.process(broker).partition(id) else { return };
+        partition.learn_head(stored);
+        let is_committed = request.commit.as_ref().is_some_and(|(_, _, head)| *head == stored.head);
+        match request.purpose {
+            Purpose::Read(Some(epoch)) if partition.unsettled_epoch() == Some(epoch) => {
+                if self.bug == Some(Bug::TrustsShortLog) && partition.log().log_end() < stored.head.end {
+                    stored.head = stored.head.emptied(partition.log().log_start());
+                }
+                if !partition.try_settle(epoch, stored) {
+                    self.process(broker).tier.settling.insert(id, (epoch, stored));
+                }
+            }
+            Purpose::Upload(built) => {
+                let uploads = &mut self.process(broker).tier.uploads;
+                let is_awaited =
+                    |running: &&mut Uploading| running.parts.front().is_some_and(|(head, _)| *head == built);
+                match uploads.get_mut(&id).filter(is_awaited) {
+                    Some(running) if is_committed => {
+                        running.upload.committed(built);
+                        running.parts.pop_front();
+                        running.is_committing = false;
+                    }
+                    Some(_) => drop(uploads.remove(&id)),
+                    None => {}
+                }
+            }
+            Purpose::Delete(offset) if is_committed && !is_hung => self.delete_locally(&partition, offset),
+            _ => {}
+        }
+    }
+
+    fn settle(&mut self, broker: BrokerId, partition: &Partition) {
+        let (id, end) = (partition.id(), partition.log().log_end());
+        let Some((epoch, stored)) = self.process(broker).tier.settling.remove(&id) else { return };
+        let settled = partition.settle(epoch, stored, (&self.history_of(broker), clock::now()));
+        self.trace(format_args!("broker {broker} settles {:?} from {end}: {settled:?}", partition.log()));
+        match settled {
+            Ok(Settling::Downloading) => {
+                self.count("downloaded");
+                self.process(broker).tier.settling.insert(id, (epoch, stored));
+            }
+            Ok(Settling::Done) if end < stored.head.end => self.count("restarted from the tier"),
+            // A leader on a disk that was rolled back may need the store.
+            Err(TieringError::Tier(_)) if self.scenario == Scenario::Corruption => {
+                self.faults.changed_at = self.now;
+            }
+            _ => {}
+        }
+    }
+
+    fn upload(&mut self, broker: BrokerId, partition: &Arc<Partition>) {
+        let (id, now) = (partition.id(), self.now);
+        let running = self.process(broker).tier.uploads.remove(&id);
+        let Some(mut running) = running.or_else(|| self.begin_upload(broker, partition)) else { return };
+        while !running.is_committing
+            && let Some(&(head, (_, is_stored))) = running.parts.front().filter(|(_, (at, _))| *at <= now)
+        {
+            if !is_stored && self.bug != Some(Bug::CommitsFailedUploads) {
+                return;
+            } else if !running.upload.may_commit(&head) {
+                running.parts.pop_front();
+                continue;
+            }
+            let (upload, purpose) = (&running.upload, Purpose::Upload(head));
+            if !self.change_head((broker, partition), (upload.epoch(), purpose), upload.change_to(head)) {
+                return;
+            }
+            running.is_committing = true;
+        }
+        if !running.parts.is_empty()
+            && (now < running.deadline || self.bug == Some(Bug::UploadsWithoutTimeout))
+        {
+            self.process(broker).tier.uploads.insert(id, running);
+        }
+    }
+
+    fn begin_upload(&mut self, broker: BrokerId, partition: &Arc<Partition>) -> Option<Uploading> {
+        if !self.is_healing && self.rng.random_bool(0.15) {
+            partition.request_upload();
+        }
+        let kind = partition.backlog(clock::now()).ok()?.due?;
+        if self.bug == Some(Bug::ForgetsEvictedProducers) {
+            self.inherit_producers(broker, partition);
+        }
+        let mut upload = partition.begin_upload(kind, 1, &self.history_of(broker)).ok()??;
+        upload.part_bytes = self.rng.random_range(if kind == UploadKind::Rewrite { 900 } else { 200 }..3_000);
+        let mut parts = VecDeque::new();
+        while let Ok(Some(built)) = upload.next(self.rng.random(), clock::now()) {
+            parts.push_back((built.head, self.put(built.name.to_string(), built.content)));
+        }
+        Some(Uploading { upload, parts, is_committing: false, deadline: self.now + UPLOAD_TIMEOUT_MS })
+    }
+
+    fn evict(&mut self, partition: &Partition) {
+        let _ = partition.follow_head_start();
+        let start = partition.log().log_start();
+        let _ = partition.evict(self.rng.random_bool(0.1), clock::now());
+        if partition.log().log_start() > start {
+            self.trace(format_args!("{:?} evicts before {}", partition.log(), partition.log().log_start()));
+            self.count("evicted");
+        }
+    }
+
+    fn expire(&mut self, broker: BrokerId, partition: &Partition) {
+        let Some((epoch, head)) = partition.led_head() else { return };
+        let early_ms = if self.bug == Some(Bug::ExpiresEarly) { 500 } else { 0 };
+        let now = Timestamp::new(clock::now().raw() + early_ms);
+        let expired = if self.rng.random() {
+            partition.expire_locally(head, now).ok().flatten()
+        } else {
+            partition.expire_parts(head, &self.history_of(broker), now).ok().flatten()
+        };
+        let Some(expired) = expired else { return };
+        self.check_expiry(partition, head, expired.start);
+        let change = |current: Head| current.expired_like(&head, expired);
+        self.change_head((broker, partition), (epoch, Purpose::Expire), change);
+    }
+
+    fn inherit_producers(&mut self, broker: BrokerId, partition: &Partition) {
+        if !partition.may_inherit_producers() {
+            return;
+        }
+        if self.bug == Some(Bug::ForgetsEvictedProducers) {
+            partition.log().inherit_producers(None, partition.log().log_end());
+        } else if partition.inherit_producers(&self.history_of(broker)).is_ok() {
+            self.count("producers inherited");
+        }
+    }
+
+    /// As the handler of DeleteRecords, for a partition that may have a head.
+    pub fn delete_tiered_records(&mut self, broker: BrokerId, partition: &Partition, offset: Offset) {
+        let Some((epoch, _)) = partition.led_head().filter(|_| partition.deletion_point(offset).is_ok())
+        else {
+            return;
+        };
+        let history = self.histories.get_mut(&partition.id()).unwrap();
+        history.deleted_end = history.deleted_end.max(offset);
+        if self.bug == Some(Bug::DeletesOnlyLocally) {
+            return self.delete_locally(partition, offset);
+        }
+        let change = |current: Head| Some(current.starting_at(offset));
+        self.change_head((broker, partition), (epoch, Purpose::Delete(offset)), change);
+    }
+
+    fn delete_locally(&mut self, partition: &Partition, offset: Offset) {
+        if partition.delete_records(offset).is_ok() {
+            self.count("tiered records deleted");
+            self.histories.get_mut(&partition.id()).unwrap().tier.erased(offset);
+        }
+    }
+}
