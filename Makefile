@@ -14,7 +14,7 @@ fmt:
 	$(CARGO) fmt --all --check
 
 lint:
-	$(CARGO) clippy --workspace --all-targets --features loggos/cloud -- -D warnings
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
 # The test programs in other languages.
 .PHONY: lint-programs
@@ -53,9 +53,9 @@ fix:
 build:
 	$(CARGO) build --release
 
-# The binary for packages and images, with link-time optimisation and object stores: target/dist/loggos.
+# The binary for packages and images, with link-time optimisation: target/dist/loggos.
 dist:
-	$(CARGO) build --profile dist --locked --bin loggos --features cloud
+	$(CARGO) build --profile dist --locked --bin loggos
 
 # The Debian package, in target/debian.
 .PHONY: deb packages
@@ -85,7 +85,6 @@ interop: setup build
 	LOGGOS_DIFFERENTIAL_SEEDS=$${LOGGOS_DIFFERENTIAL_SEEDS:-3000} \
 	$(CARGO) test --release -p loggos-coordinator --test differential
 	tests/interop/conformance --release
-	$(CARGO) test -p loggos --features cloud --test e2e -- object
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
 

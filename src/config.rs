@@ -488,6 +488,9 @@ pub fn dump<O: RoleOptions>(options: &O) -> Result<String, OptionsError> {
         let pairs = pairs.into_iter().map(|(key, value)| (key, Value::String(value))).collect();
         table.insert("set".to_owned(), Value::Table(pairs));
     }
+    if let Some(Value::String(url)) = table.get_mut("tier") {
+        *url = loggos_tier::store::without_secrets(url);
+    }
     Ok(toml::to_string(&table)?)
 }
 

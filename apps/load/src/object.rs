@@ -11,7 +11,7 @@ use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutP
 use object_store::{WriteMultipart, parse_url_opts};
 use tokio::task::block_in_place;
 
-use crate::environment::{staging_directories, store_options};
+use crate::environment::staging_directories;
 use crate::store_types::{MANIFEST, StoreError, TempFile, is_data};
 
 /// Larger files are uploaded in parts of this size.
@@ -29,11 +29,8 @@ pub struct Bucket {
 impl Bucket {
     /// Opens a URL such as s3://bucket/prefix, configured by the environment (AWS_…, GOOGLE_…, AZURE_…).
     pub fn open(url: &str) -> Result<Self, StoreError> {
-        // The only built-in provider; a second call finds it installed.
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-
         let parsed = url::Url::parse(url).map_err(|error| StoreError::InvalidUrl(url.to_owned(), error))?;
-        let environment = store_options(std::env::vars_os());
+        let environment = loggos_tier::store::cloud::options::from_environment();
         let (store, prefix) = parse_url_opts(&parsed, environment)
             .map_err(|error| StoreError::InvalidStore(url.to_owned(), error))?;
         Ok(Self { store: Arc::from(store), prefix })

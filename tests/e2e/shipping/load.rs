@@ -400,8 +400,8 @@ impl ObjectStore {
 }
 
 #[test]
-#[cfg_attr(not(feature = "cloud"), ignore = "needs --features cloud: make interop")]
-fn an_object_store_holds_each_record_once_too() {
+#[ignore = "slow: make interop"]
+fn interop_an_object_store_holds_each_record_once_too() {
     let Some(store) = ObjectStore::start() else { return };
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
@@ -449,8 +449,8 @@ fn an_object_store_holds_each_record_once_too() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "cloud"), ignore = "needs --features cloud: make interop")]
-fn a_large_object_is_put_in_pieces() {
+#[ignore = "slow: make interop"]
+fn interop_a_large_object_is_put_in_pieces() {
     let Some(store) = ObjectStore::start() else { return };
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();

@@ -9,6 +9,7 @@
 //! | `cluster`, `combined` | several of them |
 //! | `coordinator`, `ensemble` | one `loggos coordinator`, and several |
 //! | `java`, `kafka`, `zookeeper` | JVMs, and the servers that Loggos is compared with |
+//! | `minio`, `store_proxy` | an object store, and faults in front of it |
 //! | `wire`, `probes` | bare clients: Kafka's protocol, HTTP, four-letter words |
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
@@ -23,6 +24,7 @@ mod daemon;
 mod ensemble;
 mod java;
 pub mod kafka;
+mod minio;
 mod paths;
 mod ports;
 mod probes;
@@ -31,6 +33,7 @@ pub mod register;
 mod secured;
 mod server;
 mod skip;
+mod store_proxy;
 mod wait;
 pub mod wire;
 pub mod zookeeper;
@@ -40,10 +43,12 @@ pub use coordinator::Coordinator;
 pub use daemon::Daemon;
 pub use ensemble::{Ensemble, Node};
 pub use java::Java;
+pub use minio::Minio;
 pub use paths::{fetched, peer_path, python, root};
 pub use ports::{free_address, free_port};
 pub use probes::{four_letter, http, http_get};
 pub use process::{Process, child_log};
 pub use server::{Addresses, STEADY, Server};
 pub use skip::{have, is_root, report_skip};
+pub use store_proxy::{StoreFault, StoreProxy};
 pub use wait::{DEADLINE, eventually};

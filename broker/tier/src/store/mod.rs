@@ -1,8 +1,12 @@
 //! An object store. Names are relative to the store's URL, with `/` between their components.
 
+#[cfg(feature = "cloud")]
+pub mod cloud;
 mod directory;
 mod memory;
 mod metered;
+#[cfg(test)]
+mod tests;
 
 use std::fmt::Debug;
 use std::ops::{ControlFlow, Range};
@@ -42,11 +46,20 @@ pub enum StoreError {
 /// Opens `s3://…`, `gs://…`, `az://…`, `file://…` or a directory's path. It sends no request and creates
 /// nothing.
 pub fn open(url: &str) -> Result<Arc<dyn Store>, StoreError> {
-    match url.split_once("://") {
+    match scheme(url) {
         None => open_directory(url.as_ref()),
-        Some(("file", path)) => open_directory(path.as_ref()),
+        Some((_, rest)) if !rest.starts_with("//") => Err(invalid(url, "a URL begins as in s3://BUCKET")),
+        Some(("file", path)) => open_directory(path[2..].as_ref()),
+        #[cfg(feature = "cloud")]
+        Some(_) => Ok(Arc::new(Metered(cloud::CloudStore::open(url)?))),
+        #[cfg(not(feature = "cloud"))]
         Some(_) => Err(invalid(url, "this program was built without object stores (Cargo feature cloud)")),
     }
+}
+
+/// A URL's scheme, and what follows its colon; `None` for a path.
+fn scheme(url: &str) -> Option<(&str, &str)> {
+    url.split_once(':').filter(|(scheme, _)| !scheme.contains('/'))
 }
 
 /// As [`open`], for a directory.
@@ -57,9 +70,26 @@ pub fn open_directory(path: &Path) -> Result<Arc<dyn Store>, StoreError> {
 
 /// A store's URL for messages: without its options and user, which may be credentials.
 pub fn redacted(url: &str) -> String {
-    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let Some((scheme, rest)) = scheme(url) else { return url.to_owned() };
     let location = rest.split(['?', '#']).next().unwrap_or_default();
-    format!("{scheme}://{}", location.rsplit('@').next().unwrap_or_default())
+    match location.rsplit_once('@') {
+        Some((_, bucket)) => format!("{scheme}://{bucket}"),
+        // A password that has a `?` or a `#`.
+        None if location.contains(':') && rest.contains('@') => format!("{scheme}://…"),
+        None => format!("{scheme}:{location}"),
+    }
+}
+
+/// As [`redacted`], with all options: only the values of keys, secrets and tokens are hidden.
+pub fn without_secrets(url: &str) -> String {
+    let Some((_, query)) = url.split_once('?').filter(|_| scheme(url).is_some()) else {
+        return redacted(url);
+    };
+    let is_secret = |name: &str| ["key", "secret", "token"].iter().any(|word| name.contains(word));
+    let options = query.split('&').filter_map(|option| option.split_once('='));
+    let options =
+        options.map(|(name, value)| format!("{name}={}", if is_secret(name) { "***" } else { value }));
+    format!("{}?{}", redacted(url), options.collect::<Vec<_>>().join("&"))
 }
 
 fn invalid(url: &str, reason: impl ToString) -> StoreError {

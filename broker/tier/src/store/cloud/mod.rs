@@ -1,0 +1,174 @@
+//! S3, GCS and Azure, through `object_store`. Its retries are off, so that callers see throttling.
+
+mod errors;
+pub mod options;
+
+use std::fmt;
+use std::ops::{ControlFlow, Range};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode};
+use tokio::runtime::{Builder, Runtime};
+
+use super::{Object, Store, StoreError, redacted};
+
+/// The object with which conditional writes are probed. It stays, so that a later probe is one request.
+const PROBE: &str = "conditional-write-probe";
+
+/// Drives the connections away from the broker's threads, which renew its lease.
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
+    Builder::new_multi_thread().worker_threads(threads).thread_name("tier-store").enable_all().build()
+});
+
+pub(super) struct CloudStore {
+    client: Box<dyn ObjectStore>,
+    prefix: Path,
+    /// Without credentials.
+    url: String,
+    is_probed: AtomicBool,
+}
+
+impl fmt::Debug for CloudStore {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.url)
+    }
+}
+
+/// Runs requests on the calling thread, which therefore also signs them.
+fn block_on(requests: impl Future<Output = Result<(), StoreError>>) -> Result<(), StoreError> {
+    let runtime = RUNTIME.as_ref().map_err(|error| StoreError::Unavailable(error.to_string()))?;
+    let _context = runtime.enter();
+    futures::executor::block_on(tokio::task::unconstrained(requests))
+}
+
+impl CloudStore {
+    pub(super) fn open(url: &str) -> Result<Self, StoreError> {
+        let (client, prefix) =
+            options::client(url, options::from_environment()).map_err(|error| super::invalid(url, error))?;
+        Ok(Self { client, prefix, url: redacted(url), is_probed: AtomicBool::new(false) })
+    }
+
+    /// Joins part by part, because `Path::join` escapes a slash.
+    fn path(&self, name: &str) -> Path {
+        name.split('/').fold(self.prefix.clone(), Path::join)
+    }
+
+    fn write(&self, name: &str, content: Bytes, mode: PutMode) -> Result<(), StoreError> {
+        block_on(async {
+            match self.client.put_opts(&self.path(name), content.into(), mode.into()).await {
+                Ok(_) => Ok(()),
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
+                    Err(StoreError::Exists(name.to_owned()))
+                }
+                Err(error) => Err(errors::classify(&self.url, None, &error)),
+            }
+        })
+    }
+
+    /// Some stores accept the condition and ignore it.
+    fn probe(&self) -> Result<(), StoreError> {
+        for _ in 0..2 {
+            match self.write(PROBE, Bytes::from_static(b"loggos"), PutMode::Create) {
+                Err(StoreError::Exists(_)) => {
+                    self.is_probed.store(true, Ordering::Relaxed);
+                    return Ok(());
+                }
+                written => written?,
+            }
+        }
+        Err(StoreError::Unconditional(format!("{} ignores If-None-Match", self.url)))
+    }
+}
+
+impl Store for CloudStore {
+    fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
+        self.write(name, content, PutMode::Overwrite)
+    }
+
+    fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
+        if !self.is_probed.load(Ordering::Relaxed) {
+            self.probe()?;
+        }
+        let error = match self.write(name, content.clone(), PutMode::Create) {
+            Err(error @ (StoreError::Exists(_) | StoreError::Unavailable(_))) => error,
+            written => return written,
+        };
+        // It may be our own write, whose response was lost.
+        match (self.get(name, None), error) {
+            (Ok(found), _) if found == content => Ok(()),
+            (Ok(_), _) => Err(StoreError::Exists(name.to_owned())),
+            (Err(StoreError::NotFound(_)), StoreError::Exists(_)) => Err(StoreError::Unavailable(format!(
+                "{}: a concurrent write of {name} is unfinished",
+                self.url
+            ))),
+            (Err(unread), StoreError::Exists(_)) => Err(unread),
+            (Err(_), error) => Err(error),
+        }
+    }
+
+    fn read(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        if range.as_ref().is_some_and(Range::is_empty) {
+            return Ok(());
+        }
+        let range = range.map(|range| match i64::try_from(range.end) {
+            Ok(_) => GetRange::Bounded(range),
+            Err(_) => GetRange::Offset(range.start),
+        });
+        let failed = |error: Error| errors::classify(&self.url, Some(name), &error);
+        block_on(async {
+            let options = GetOptions { range, ..GetOptions::default() };
+            let mut chunks = match self.client.get_opts(&self.path(name), options).await {
+                Err(error) if errors::is_beyond_end(&error) => return Ok(()),
+                response => response.map_err(failed)?.into_stream(),
+            };
+            while let Some(chunk) = chunks.next().await {
+                if sink(&chunk.map_err(failed)?).is_break() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {
+        let (mut objects, mut next) = (self.client.list(Some(&self.path(directory))), None);
+        loop {
+            // `visit` runs outside, since it may call the store.
+            block_on(async {
+                next = objects
+                    .next()
+                    .await
+                    .transpose()
+                    .map_err(|error| errors::classify(&self.url, None, &error))?;
+                Ok(())
+            })?;
+            let Some(object) = next.take() else { return Ok(()) };
+            let below = object.location.as_ref().strip_prefix(self.prefix.as_ref()).unwrap_or_default();
+            visit(Object { name: below.trim_start_matches('/').to_owned(), len: object.size });
+        }
+    }
+
+    fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        block_on(async {
+            let mut deleted = self.client.delete_stream(futures::stream::iter(paths).boxed());
+            while let Some(outcome) = deleted.next().await {
+                match outcome.map_err(|error| errors::classify(&self.url, Some(""), &error)) {
+                    Ok(_) | Err(StoreError::NotFound(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,231 @@
+//! Configures a client from the environment and from a URL's query, as in `s3://bucket/prefix?region=…`. Both
+//! take the names of `object_store`.
+
+use std::ffi::OsString;
+use std::str::FromStr;
+
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::path::Path;
+use object_store::{ObjectStore, RetryConfig};
+use url::Url;
+
+/// `object_store` also knows its keys without these prefixes, but `TOKEN` or `ENDPOINT` are meant for other
+/// programs.
+const PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
+/// Azure sets this for a managed identity.
+const AZURE_IDENTITY: &str = "IDENTITY_ENDPOINT";
+
+type Options = Vec<(String, String)>;
+
+struct Cloud {
+    /// The options that name a custom endpoint.
+    endpoints: &'static str,
+    /// Each way to get credentials, as the options that it needs.
+    credentials: &'static [&'static str],
+}
+
+const S3: Cloud = Cloud {
+    endpoints: "endpoint aws_endpoint_url_s3",
+    credentials: &[
+        "access_key_id secret_access_key",
+        "access_key_id secret_access_key session_token",
+        "web_identity_token_file role_arn",
+        "container_credentials_relative_uri",
+        "container_credentials_full_uri container_authorization_token_file",
+        "metadata_endpoint",
+        "skip_signature",
+    ],
+};
+const GCS: Cloud = Cloud {
+    endpoints: "base_url",
+    credentials: &[
+        "service_account",
+        "service_account_key",
+        "application_credentials",
+        "bearer_token",
+        "skip_signature",
+    ],
+};
+const AZURE: Cloud = Cloud {
+    endpoints: "endpoint",
+    credentials: &[
+        "account_key",
+        "sas_token",
+        "bearer_token",
+        "client_id client_secret tenant_id",
+        "client_id federated_token_file tenant_id",
+        "msi_endpoint",
+        "use_azure_cli",
+        "use_emulator",
+        "skip_signature",
+    ],
+};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OptionsError {
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    #[error("give s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory")]
+    Scheme,
+    #[error("credentials don't go before the bucket; put them into the environment, as in AWS_ACCESS_KEY_ID")]
+    User,
+    /// It isn't repeated, since it may be a piece of a secret.
+    #[error("option {0} of its query is unknown")]
+    Unknown(usize),
+    #[error("a custom endpoint needs credentials, in the environment or the URL's query; give one of: {}", .0.join("; "))]
+    NoCredentials(&'static [&'static str]),
+    #[error(transparent)]
+    Prefix(#[from] object_store::path::Error),
+    #[error(transparent)]
+    Client(#[from] object_store::Error),
+}
+
+/// The variables that configure a store, under the names that `object_store` parses. It also installs the TLS
+/// provider, which a client needs.
+pub fn from_environment() -> Options {
+    // The only built-in provider; a second call finds it installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    of_stores(std::env::vars_os())
+}
+
+fn of_stores(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Options {
+    let option = |(name, value): (OsString, OsString)| {
+        let (name, value) = (name.into_string().ok()?.to_ascii_uppercase(), value.into_string().ok()?);
+        let is_ours = name == AZURE_IDENTITY || PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        (is_ours && !value.is_empty()).then(|| (name.to_ascii_lowercase(), value))
+    };
+    variables.into_iter().filter_map(option).collect()
+}
+
+impl Cloud {
+    /// The environment's options, followed by the query's, which override them.
+    fn merge<K: FromStr + PartialEq>(
+        &self,
+        environment: Options,
+        query: Options,
+    ) -> Result<Vec<(K, String)>, OptionsError> {
+        let keys = |names: &str| names.split(' ').filter_map(|name| name.parse().ok()).collect::<Vec<K>>();
+        let parse = |(name, value): (String, String)| Some((name.parse::<K>().ok()?, value));
+        let query = (1..).zip(query).map(|(at, option)| parse(option).ok_or(OptionsError::Unknown(at)));
+        let query: Vec<_> = query.collect::<Result<_, _>>()?;
+        let mut all: Vec<_> = environment.into_iter().filter_map(parse).collect();
+        let endpoints = keys(self.endpoints);
+        // A mixture of both, such as these keys with that session token, would be neither.
+        for group in [&endpoints, &keys(&self.credentials.join(" "))] {
+            if query.iter().any(|(key, _)| group.contains(key)) {
+                all.retain(|(key, _)| !group.contains(key));
+            }
+        }
+        all.extend(query);
+        let Some((_, endpoint)) = all.iter().find(|(key, _)| endpoints.contains(key)) else { return Ok(all) };
+        // Otherwise the machine's own credentials would be fetched, and used with that endpoint.
+        let is_off =
+            |value: &str| ["", "0", "false", "off", "no", "n"].contains(&value.to_lowercase().as_str());
+        let is_given = |needed: &K| all.iter().any(|(key, value)| key == needed && !is_off(value));
+        if !self.credentials.iter().any(|names| keys(names).iter().all(is_given)) {
+            return Err(OptionsError::NoCredentials(self.credentials));
+        }
+        if endpoint.starts_with("http://") {
+            all.extend(parse(("allow_http".to_owned(), true.to_string())));
+        }
+        Ok(all)
+    }
+}
+
+/// A client without retries, and the URL's prefix.
+pub(super) fn client(url: &str, environment: Options) -> Result<(Box<dyn ObjectStore>, Path), OptionsError> {
+    let mut url = Url::parse(url)?;
+    // A plus in a key is no space.
+    let query = url.query().unwrap_or_default().replace('+', "%2B");
+    let query: Options = url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+    url.set_query(None);
+    url.set_fragment(None);
+    // Azure's own form is az://CONTAINER@ACCOUNT.blob.core.windows.net.
+    if url.password().is_some() || (!url.username().is_empty() && url.scheme() != "az") {
+        return Err(OptionsError::User);
+    }
+    macro_rules! build {
+        ($builder:ident, $cloud:ident) => {{
+            let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+            let mut builder = $builder::new().with_url(url.as_str()).with_retry(retry);
+            for (key, value) in $cloud.merge(environment, query)? {
+                builder = builder.with_config(key, value);
+            }
+            Box::new(builder.build()?)
+        }};
+    }
+    let client: Box<dyn ObjectStore> = match url.scheme() {
+        "s3" => build!(AmazonS3Builder, S3),
+        "gs" => build!(GoogleCloudStorageBuilder, GCS),
+        "az" => build!(MicrosoftAzureBuilder, AZURE),
+        _ => return Err(OptionsError::Scheme),
+    };
+    Ok((client, Path::from_url_path(url.path())?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStringExt;
+
+    use object_store::aws::AmazonS3ConfigKey;
+    use object_store::azure::AzureConfigKey;
+    use object_store::gcp::GoogleConfigKey;
+
+    use super::*;
+
+    fn options(words: &str) -> Options {
+        let pairs = words.split(' ').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn only_the_stores_own_variables_count() {
+        let text =
+            [("TOKEN", "t"), ("REGION", "r"), ("ENDPOINT", "e"), ("AWS_TOKEN", ""), ("AWS_REGION", "eu")];
+        let variables = text.map(|(name, value)| (name.into(), value.into()));
+        let not_text = ("NAME".into(), OsString::from_vec(vec![0xff]));
+        assert_eq!(of_stores(variables.into_iter().chain([not_text])), options("aws_region=eu"));
+    }
+
+    #[test]
+    fn all_listed_options_exist() {
+        fn unknown<K: FromStr>(cloud: &Cloud) -> Vec<&'static str> {
+            let names = cloud.credentials.iter().chain([&cloud.endpoints]).flat_map(|names| names.split(' '));
+            names.chain(["allow_http"]).filter(|name| name.parse::<K>().is_err()).collect()
+        }
+        let all = [
+            unknown::<AmazonS3ConfigKey>(&S3),
+            unknown::<GoogleConfigKey>(&GCS),
+            unknown::<AzureConfigKey>(&AZURE),
+        ];
+        assert_eq!(all.concat(), [""; 0]);
+    }
+
+    #[test]
+    fn a_custom_endpoint_needs_keys_or_an_explicit_choice() {
+        for (environment, query, is_valid) in [
+            ("", "", true),
+            ("aws_endpoint_url=e", "", false),
+            ("", "endpoint=e skip_signature=False", false),
+            ("aws_web_identity_token_file=f", "endpoint=e", false),
+            ("", "endpoint=e metadata_endpoint=m", true),
+            ("aws_access_key_id=k aws_secret_access_key=s", "endpoint=e", true),
+        ] {
+            let merged = S3.merge::<AmazonS3ConfigKey>(options(environment), options(query));
+            assert_eq!(merged.is_ok(), is_valid, "{environment} {query}");
+        }
+    }
+
+    #[test]
+    fn the_query_replaces_the_environments_endpoint_and_credentials() {
+        let environment = options("aws_endpoint_url_s3=old aws_session_token=old aws_region=eu");
+        let merged = S3.merge::<AmazonS3ConfigKey>(
+            environment,
+            options("endpoint=e access_key_id=k secret_access_key=s"),
+        );
+        let values: Vec<_> = merged.expect("valid").into_iter().map(|(_, value)| value).collect();
+        assert_eq!(values, ["eu", "e", "k", "s"]);
+    }
+}
