@@ -15,10 +15,12 @@
 //! | `snapshot` | the registry's nodes with all heads and tails, as an object |
 //! | `catalog` | what the registry knows of snapshots |
 //! | `ownership` | whose a bucket is |
+//! | `decisions` | how the tails of a snapshot end, for a restore (pure) |
 //!
 //! Calls to a store block; only those to the registry are `async`.
 
 pub mod catalog;
+pub mod decisions;
 mod error;
 mod head;
 pub mod heads;

@@ -1,0 +1,146 @@
+//! Makes the tails of a snapshot agree with its transactions, for a restore. Pure.
+//!
+//! The tails were read after the registry, each at another moment. So they have every record of the
+//! transactions that the registry has committed, and parts of later ones. A tail is truncated before the first
+//! commit that the registry doesn't know, and its open transactions end as the registry says.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_log::{Producers, precedes};
+use loggos_protocol::batch::{Batch, Marker};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp, TransactionalId};
+use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::registry::transaction::{Outcome, Participant, TransactionRecord, TransactionState};
+
+/// A producer id that began after the snapshot can't reach this epoch before its tails are read.
+const OLD_EPOCH: i16 = i16::MAX / 2;
+/// Nor can it have a marker that is so much older than the snapshot, by any broker's clock.
+const OLD_MARKER_MS: i64 = 30_000;
+
+/// The transactions of a snapshot.
+#[derive(Clone, Debug)]
+pub struct Decisions {
+    time: Timestamp,
+    records: BTreeMap<TransactionalId, TransactionRecord>,
+    ids: BTreeMap<ProducerId, TransactionalId>,
+}
+
+/// A tail without open transactions.
+#[derive(Debug)]
+pub struct Finished {
+    pub batches: Vec<Batch>,
+    /// The state after them, which has their aborted transactions.
+    pub producers: Producers,
+}
+
+impl Decisions {
+    /// `time` is when the registry was read.
+    pub fn new(time: Timestamp, records: BTreeMap<TransactionalId, TransactionRecord>) -> Self {
+        let mut ids = BTreeMap::new();
+        for (id, record) in &records {
+            // A decision that exhausts the epochs moves the record to a new producer id.
+            let decided = match record.state {
+                TransactionState::Prepare(marker) => Some(marker.producer),
+                _ => None,
+            };
+            for producer in [Some(record.producer), record.previous, decided].into_iter().flatten() {
+                ids.insert(producer.id, id.clone());
+            }
+        }
+        Self { time, records, ids }
+    }
+
+    pub const fn records(&self) -> &BTreeMap<TransactionalId, TransactionRecord> {
+        &self.records
+    }
+
+    fn record(&self, producer: ProducerId) -> Option<&TransactionRecord> {
+        self.records.get(self.ids.get(&producer)?)
+    }
+
+    /// The number of batches before the first commit that was decided after the snapshot. Those before
+    /// `previous_end` are known to be older than it.
+    pub fn known_len(&self, tail: &[Batch], previous_end: Offset) -> usize {
+        let is_recent = |at: usize| tail[at].header.base_offset >= previous_end;
+        let markers = || tail.iter().enumerate().filter_map(|(at, batch)| Some((at, Marker::of(batch)?)));
+        // A producer id that the snapshot lacks is either newer, or has expired or used up its epochs.
+        let is_old = |at: usize, marker: &Marker| {
+            !is_recent(at)
+                || marker.producer_epoch.raw() >= OLD_EPOCH
+                || tail[at].header.max_timestamp.raw() < self.time.raw().saturating_sub(OLD_MARKER_MS)
+        };
+        let old: BTreeSet<_> = markers()
+            .filter(|(at, marker)| is_old(*at, marker))
+            .map(|(_, marker)| marker.producer_id)
+            .collect();
+        let is_known = |marker: &Marker| match self.record(marker.producer_id) {
+            Some(record) if marker.coordinator_epoch == record.number => {
+                record.state != TransactionState::Ongoing
+            }
+            Some(record) => precedes(Sequence::new(marker.coordinator_epoch), Sequence::new(record.number)),
+            None => old.contains(&marker.producer_id),
+        };
+        let unknown = markers().find(|(at, marker)| is_recent(*at) && marker.committed && !is_known(marker));
+        unknown.map_or(tail.len(), |(at, _)| at)
+    }
+
+    /// Truncates a tail to `known_len` batches, and appends a marker in `epoch` for each open transaction.
+    ///
+    /// `last_marker` looks for a producer's last marker before the tail, and needs to look only after a time.
+    /// It is rarely called: in protocol version 1, only that marker separates a transaction from the next.
+    pub fn finish<E>(
+        &self,
+        partition: &Participant,
+        (mut tail, known_len): (Vec<Batch>, usize),
+        (epoch, now): (LeaderEpoch, Timestamp),
+        mut last_marker: impl FnMut(ProducerId, Timestamp) -> Result<Option<Marker>, E>,
+    ) -> Result<Finished, E> {
+        let truncated = tail.split_off(known_len);
+        let mut producers = Producers::default();
+        tail.iter().for_each(|batch| producers.appended(batch, now));
+        let mut markers = Vec::new();
+        for (&producer_id, state) in producers.states().filter(|(_, state)| state.transaction.is_some()) {
+            let record = self.record(producer_id);
+            let committed = match record.map(|record| (record, record.state)) {
+                Some((record, TransactionState::Prepare(decision)))
+                    if decision.outcome == Outcome::Commit
+                        && decision.producer.id == producer_id
+                        && record.participants.contains(partition) =>
+                {
+                    let is_earlier = |number| precedes(Sequence::new(number), Sequence::new(decision.number));
+                    let next =
+                        truncated.iter().filter_map(Marker::of).find(|one| one.producer_id == producer_id);
+                    match (state.last_marker, next) {
+                        _ if state.epoch != decision.producer.epoch => state.epoch < decision.producer.epoch,
+                        (Some(last), _) => is_earlier(last.coordinator_epoch),
+                        (None, Some(next)) => next.coordinator_epoch == decision.number,
+                        (None, None) => last_marker(producer_id, record.started)?
+                            .is_none_or(|last| is_earlier(last.coordinator_epoch)),
+                    }
+                }
+                _ => false,
+            };
+            let coordinator_epoch = record.map_or(0, |record| record.number);
+            markers.push(Marker { producer_id, producer_epoch: state.epoch, committed, coordinator_epoch });
+        }
+        for marker in markers {
+            let mut batch = marker.to_batch(now);
+            batch.header.base_offset = tail.last().map_or(Offset::ZERO, |last| last.header.next_offset());
+            batch.header.leader_epoch = epoch;
+            producers.appended(&batch, now);
+            tail.push(batch);
+        }
+        Ok(Finished { batches: tail, producers })
+    }
+
+    /// A group's offset after its pending ones are committed or dropped; `None` if nothing is left.
+    pub fn offset(&self, record: OffsetRecord) -> Option<OffsetRecord> {
+        record.pending().to_vec().into_iter().try_fold(record, |record, pending| {
+            let outcome = pending.key.resolve(self.records.get(&pending.transactional_id));
+            record.end_transaction(pending.key, outcome.unwrap_or(Outcome::Abort))
+        })
+    }
+}
