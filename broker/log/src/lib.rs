@@ -13,6 +13,7 @@
 //! | `aside` | copies of truncated records |
 //! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
 //! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
+//! | `cached_part` | local copies of the tier's parts, which are read like segments |
 //! | `times` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
@@ -27,6 +28,7 @@
 
 mod aside;
 mod break_even;
+mod cached_part;
 mod checkpoint;
 mod checksums;
 mod commit;
@@ -75,6 +77,7 @@ use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
 use parking_lot::{Mutex, RwLock};
 
+pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
 pub use dir::{DiskStatus, LogDir, LogDirOptions, ScrubPosition};

@@ -171,6 +171,11 @@ impl SegmentFile {
         })
     }
 
+    /// Makes it read `file`, which has no path and is never closed.
+    pub(super) fn hold(&self, file: Arc<dyn DiskFile>) {
+        *self.slot.lock() = Some(Arc::new(WriteBehind::new(file)));
+    }
+
     pub(super) fn path(&self) -> &Path {
         &self.path
     }

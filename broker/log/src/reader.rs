@@ -19,12 +19,12 @@ use loggos_storage::disk::DiskFile;
 use crate::checksums::{Checked, Checksums};
 use crate::segment::Segment;
 use crate::segment::{BatchPosition, EmptyPairs, is_corruption};
-use crate::{Log, LogError};
+use crate::{CachedPart, Log, LogError};
 
 /// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
 const TAIL_BATCHES: usize = 128;
 /// With batches of this size, sending a partial one costs more than the lookup that avoids it.
-const LARGE_BATCH_BYTES: u64 = 64 << 10;
+pub(super) const LARGE_BATCH_BYTES: u64 = 64 << 10;
 
 /// The positions of the last batches.
 #[derive(Debug, Default)]
@@ -90,21 +90,23 @@ impl Tail {
 /// A range of a segment file that starts with a batch. Its last batch may be partial.
 #[derive(Clone, Debug)]
 pub struct LogSlice {
-    file: Arc<dyn DiskFile>,
-    position: u64,
-    len: usize,
-    segment: Arc<Segment>,
-    log: Weak<Log>,
+    pub(super) file: Arc<dyn DiskFile>,
+    pub(super) position: u64,
+    pub(super) len: usize,
+    pub(super) segment: Arc<Segment>,
+    pub(super) log: Weak<Log>,
     /// The base offset of its first batch.
-    base: Offset,
+    pub(super) base: Offset,
     /// The limit of the read.
-    upto: Offset,
-    has_more: bool,
+    pub(super) upto: Offset,
+    pub(super) has_more: bool,
     /// Whether its first batch has offsets without a record.
-    starts_sparse: bool,
-    avoids_empty_pairs: bool,
+    pub(super) starts_sparse: bool,
+    pub(super) avoids_empty_pairs: bool,
     /// The bytes of its first batch.
-    first_len: u64,
+    pub(super) first_len: u64,
+    /// The cached part that it is of; it has no log then.
+    pub(super) part: Option<Arc<CachedPart>>,
 }
 
 /// The bytes after a slice, which its consumer will fetch next.
@@ -228,7 +230,7 @@ impl LogSlice {
 
     /// The `bytes` after this slice, if they exist and may have to come from the disk.
     pub fn read_ahead(&self, bytes: usize) -> Option<ReadAhead> {
-        if !self.has_more {
+        if !self.has_more || self.part.is_some() {
             return None;
         }
         let position = self.position + self.len as u64;
@@ -250,7 +252,10 @@ impl LogSlice {
     /// # Errors
     /// `Corrupt` when its first batch is corrupt.
     pub fn check(&mut self) -> Result<(), LogError> {
-        self.verify()?;
+        match &self.part {
+            Some(part) => part.verify()?,
+            None => self.verify().map(drop)?,
+        }
         self.end_before_empty_pair();
         Ok(())
     }
@@ -394,6 +399,7 @@ impl Log {
             starts_sparse,
             avoids_empty_pairs: false,
             first_len,
+            part: None,
         }))
     }
 

@@ -79,7 +79,7 @@ impl Log {
 }
 
 /// The first record of a batch at or after `time` and `start`.
-fn record_at(
+pub(super) fn record_at(
     segment: &Segment,
     located: &BatchPosition,
     time: Timestamp,

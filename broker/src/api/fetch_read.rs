@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use loggos_protocol::acl::Operation::{ClusterAction, Read};
 use loggos_protocol::acl::Resource;
@@ -19,6 +20,9 @@ use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::Access;
 
 pub(super) type FetchResult = (FetchedPartition<LogSlice>, Transactions);
+
+/// A read that waits for the tier is repeated this often, which keeps its turn for a download.
+const COLD_POLL: Duration = Duration::from_secs(1);
 
 /// What decides the content of a response.
 pub(super) struct Limits {
@@ -47,6 +51,8 @@ pub(super) struct Limits {
 struct Size {
     bytes: usize,
     slices: usize,
+    /// Whether a partition has waited for the tier.
+    is_pending: bool,
 }
 
 impl Limits {
@@ -87,6 +93,7 @@ pub(super) async fn collect(
             () = &mut overtaken => break,
             () = watch.moved() => {}
             () = tokio::time::sleep_until(deadline) => break,
+            () = async { tokio::time::sleep(COLD_POLL).await }, if size.is_pending => {}
         }
         session.take_moved();
     }
@@ -118,7 +125,7 @@ fn read_due(
     session: &mut Session,
     limits: &Limits,
     results: &mut BTreeMap<PartitionKey, FetchResult>,
-    Size { bytes, slices }: &mut Size,
+    Size { bytes, slices, is_pending }: &mut Size,
 ) -> bool {
     session.take_moved();
     let mut must_respond = false;
@@ -156,17 +163,21 @@ fn read_due(
         let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
         let budget =
             if throttled && !context.table.may_send_throttled() { (0, false) } else { (left, at_least_one) };
-        let (mut result, transactions) = read(context, cached, budget, limits);
+        let ((mut result, transactions), waits_for_tier) = read(context, cached, budget, limits);
+        *is_pending |= waits_for_tier;
         if throttled {
             context.table.sent_throttled(result.records.as_ref().map_or(0, LogSlice::len));
         }
         if let (Some(rack), Some(partition)) = (&limits.rack, &cached.partition)
             && result.error.is_none()
+            && cached.requested.offset >= partition.log().log_start()
             && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
         {
             (result.preferred, result.records) = (Some(replica), None);
         }
-        must_respond |= !result.error.is_none() || result.diverging.is_some() || result.preferred.is_some();
+        // The tier's error waits for the deadline, because clients repeat the fetch at once.
+        must_respond |= !result.error.is_none() && !waits_for_tier;
+        must_respond |= result.diverging.is_some() || result.preferred.is_some();
         // Waiting would not make this slice any longer.
         must_respond |= result.records.as_ref().is_some_and(LogSlice::has_more);
         must_respond |= limits.sends_high_watermark && cached.last_sent != Some(offsets(&result));
@@ -181,7 +192,7 @@ fn read_due(
         }
         if !has_slot {
             session.defer(&key);
-        } else if len > 0 || budget.0 == 0 {
+        } else if len > 0 || budget.0 == 0 || waits_for_tier {
             // The partition may have more records.
             session.due.insert(key.clone());
         }
@@ -208,21 +219,22 @@ pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> Fetch
     (result, Transactions { last_stable_offset: none, aborted: None })
 }
 
+/// Reads one partition, and returns whether it waits for the tier.
 fn read(
     context: &Context,
     CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
     (left, at_least_one): (usize, bool),
     limits: &Limits,
-) -> FetchResult {
+) -> (FetchResult, bool) {
     let (mut result, mut transactions) = without_records(requested.partition, ErrorCode::NONE);
     if !may_read(context, requested, partition.as_deref(), limits) {
         result.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-        return (result, transactions);
+        return ((result, transactions), false);
     }
     let Some(partition) = partition else {
         let absent = context.absent(requested.topic(), requested.partition);
         (result.error, result.leader) = (absent.code, absent.leader);
-        return (result, transactions);
+        return ((result, transactions), false);
     };
     let read_request = partition::ReadRequest {
         offset: requested.offset,
@@ -234,7 +246,15 @@ fn read(
         origin: limits.origin,
         read_committed: limits.read_committed,
     };
-    match partition.read(read_request.at(*cursor), requested.current_leader_epoch) {
+    let is_consumer = matches!(limits.origin, FetchOrigin::Consumer | FetchOrigin::RackConsumer);
+    let read = context.tier.cold().read(partition, read_request.at(*cursor), requested.current_leader_epoch);
+    let waits_for_tier = match &read {
+        Ok(read) => read.is_pending,
+        Err(code) => {
+            *code == ErrorCode::KAFKA_STORAGE_ERROR && requested.offset < partition.log().log_start()
+        }
+    };
+    match read {
         Ok(read) => {
             result.high_watermark = read.high_watermark;
             result.log_start = read.log_start;
@@ -252,7 +272,8 @@ fn read(
         Err(code) => {
             result.error = code;
             if code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                result.log_start = partition.log().log_start();
+                result.log_start =
+                    if is_consumer { partition.log_start() } else { partition.log().log_start() };
                 transactions.last_stable_offset = partition.last_stable_offset();
                 result.high_watermark = partition.high_watermark();
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
@@ -263,7 +284,7 @@ fn read(
             }
         }
     }
-    (result, transactions)
+    ((result, transactions), waits_for_tier)
 }
 
 /// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
@@ -346,7 +367,7 @@ async fn verify_slice(
         // The batch may be intact, after corruption that its lookup could not pass.
         let log = Arc::clone(partition.log());
         let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
-        (*result, *transactions) = read(context, cached, (1, true), limits);
+        (*result, *transactions) = read(context, cached, (1, true), limits).0;
     }
     let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };
     let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));

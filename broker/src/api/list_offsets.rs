@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use loggos_protocol::acl::Operation::Describe;
-use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp};
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_offsets_request::ListOffsetsPartition;
 use loggos_protocol::kafka::messages::list_offsets_response::{
@@ -13,10 +13,11 @@ use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{READ_COMMITTED, RequestContext, names};
-use crate::log::{Log, LogError, TimedOffset};
+use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
+use crate::log::TimedOffset;
 use crate::offsets_topic;
-use crate::partition::{Partition, code_of};
+use crate::partition::Partition;
+use crate::partition::tier::cold::{ColdReads, Unready};
 
 /// The first version with leader epochs.
 const LEADER_EPOCHS: i16 = 4;
@@ -27,9 +28,9 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The record with the largest timestamp (KIP-734).
 const MAX_TIMESTAMP: i64 = -3;
-/// The earliest local offset (KIP-405), which is the earliest, as there is one tier.
+/// The earliest local offset (KIP-405).
 const EARLIEST_LOCAL: i64 = -4;
-/// The latest tiered offset (KIP-1005), which never exists.
+/// The latest tiered offset (KIP-1005).
 const LATEST_TIERED: i64 = -5;
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
@@ -55,77 +56,76 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     if request.topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
         context.offsets_topic.catch_up().await;
     }
-    // A timestamp lookup reads files, which must not block a network thread.
-    let context = Arc::clone(&context.broker);
-    let work = move || {
-        let topics = request.topics.iter().map(|topic| {
+    let lookups = request
+        .topics
+        .iter()
+        .flat_map(|topic| {
             let name = names::topic(&topic.name);
-            let partitions = topic.partitions.iter().map(|requested| {
-                let partition =
-                    context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index));
-                let result = list(
-                    partition.as_deref().map_err(|absent| absent.code),
-                    requested,
-                    version,
-                    read_committed,
-                );
-                if version >= LEADER_EPOCHS { result } else { result.with_leader_epoch(-1) }
-            });
-            ListOffsetsTopicResponse::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect())
-        });
-        ListOffsetsResponse::default().with_topics(topics.collect())
+            topic.partitions.iter().map(move |requested| {
+                (
+                    context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index)),
+                    requested.clone(),
+                )
+            })
+        })
+        .collect();
+    let look_up = move |cold: &ColdReads, partition: &Arc<Partition>, requested: &ListOffsetsPartition| {
+        list(cold, partition, requested, version, read_committed)
     };
-    tokio::task::spawn_blocking(work).await.unwrap_or_default()
+    let mut results = cold_lookups::run(context, lookups, look_up).await.into_iter();
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut results).map(|(requested, result)| {
+            let found = result.ok().flatten();
+            let epoch =
+                found.filter(|_| version >= LEADER_EPOCHS).map_or(-1, |found| found.leader_epoch.raw());
+            ListOffsetsPartitionResponse::default()
+                .with_partition_index(requested.partition_index)
+                .with_error_code(result.err().unwrap_or(ErrorCode::NONE).raw())
+                .with_timestamp(found.map_or(-1, |found| found.timestamp.raw()))
+                .with_offset(found.map_or(-1, |found| found.offset.raw()))
+                .with_leader_epoch(epoch)
+        });
+        ListOffsetsTopicResponse::default()
+            .with_name(topic.name.clone())
+            .with_partitions(partitions.collect())
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
 fn list(
-    partition: Result<&Partition, ErrorCode>,
+    cold: &ColdReads,
+    partition: &Arc<Partition>,
     requested: &ListOffsetsPartition,
     version: i16,
     read_committed: bool,
-) -> ListOffsetsPartitionResponse {
-    let response = ListOffsetsPartitionResponse::default()
-        .with_partition_index(requested.partition_index)
-        .with_timestamp(-1)
-        .with_offset(-1)
-        .with_leader_epoch(-1);
-    let failed = |code: ErrorCode| response.clone().with_error_code(code.raw());
-    let current_leader_epoch = LeaderEpoch::new(requested.current_leader_epoch);
+) -> Result<Option<TimedOffset>, Unready> {
     let is_earliest = matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL);
     let check = if is_earliest { Partition::check_committed } else { Partition::check_latest };
-    let (partition, epoch) =
-        match partition.and_then(|found| Ok((found, check(found, current_leader_epoch)?))) {
-            Ok(led) => led,
-            Err(code) => return failed(code),
-        };
+    let epoch = check(partition, LeaderEpoch::new(requested.current_leader_epoch))?;
     if !partition.knows_high_watermark() && !is_earliest {
         // Right after an election, the high watermark may be too low (KIP-207).
         let newer = version >= NOT_AVAILABLE;
-        return failed(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
+        return Err(
+            if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE }.into()
+        );
     }
     let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
-    match find(partition.log(), requested.timestamp, end, epoch) {
-        Ok(Some(found)) => response
-            .with_timestamp(found.timestamp.raw())
-            .with_offset(found.offset.raw())
-            .with_leader_epoch(found.leader_epoch.raw()),
-        Ok(None) => response,
-        Err(error) => failed(code_of(&error)),
-    }
-}
-
-fn find(log: &Log, timestamp: i64, end: Offset, epoch: LeaderEpoch) -> Result<Option<TimedOffset>, LogError> {
-    let at = |offset: Offset| {
-        let leader_epoch = log.epoch_of(offset).unwrap_or(epoch);
-        Some(TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch })
+    let at = |offset, leader_epoch| TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch };
+    // Without its epoch an offset is still of use, so that never waits for the store.
+    let with_epoch = |offset| match cold.epoch_of(partition, offset) {
+        Ok(known) => Ok(Some(at(offset, known.unwrap_or(epoch)))),
+        Err(_) => Ok(Some(at(offset, LeaderEpoch::NONE))),
     };
-    match timestamp {
-        LATEST => Ok(Some(TimedOffset { offset: end, timestamp: Timestamp::NONE, leader_epoch: epoch })),
-        EARLIEST | EARLIEST_LOCAL => Ok(at(log.log_start())),
-        MAX_TIMESTAMP => log.latest_by_time(end),
-        LATEST_TIERED => Ok(None),
-        time => log.offset_at(Timestamp::new(time), end),
+    match requested.timestamp {
+        LATEST => Ok(Some(at(end, epoch))),
+        EARLIEST => with_epoch(partition.log_start()),
+        EARLIEST_LOCAL => with_epoch(partition.log().log_start().max(partition.log_start())),
+        MAX_TIMESTAMP => cold.latest_by_time(partition, end),
+        LATEST_TIERED => {
+            let head =
+                partition.head().filter(|head| head.root.is_some() && head.end > partition.log_start());
+            Ok(head.map(|head| at(head.end.plus(-1), head.last_epoch)))
+        }
+        time => cold.offset_at(partition, Timestamp::new(time), end),
     }
 }

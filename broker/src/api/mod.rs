@@ -17,6 +17,7 @@ mod api_versions;
 mod audit;
 mod call;
 mod client_quotas;
+mod cold_lookups;
 mod connection;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
@@ -122,7 +123,7 @@ table::api_keys! {
     DeleteTopicsRequest: delete_topics(guard, async handle) throttled audited;
     DeleteRecordsRequest: delete_records(guard, async handle) throttled audited;
     InitProducerIdRequest: init_producer_id(guard, async handle) throttled;
-    OffsetForLeaderEpochRequest: offset_for_leader_epoch(guard, sync handle) throttled;
+    OffsetForLeaderEpochRequest: offset_for_leader_epoch(guard, async handle) throttled;
     AddPartitionsToTxnRequest: add_partitions_to_txn(guard, async handle) throttled;
     AddOffsetsToTxnRequest: add_offsets_to_txn(guard, async handle) throttled;
     EndTxnRequest: end_txn(guard, async handle) throttled;

@@ -1,8 +1,10 @@
 //! OffsetForLeaderEpoch: where an epoch ends, so that a client can detect truncation (KIP-101, KIP-320).
 
+use std::sync::Arc;
+
 use loggos_protocol::acl::Operation::{ClusterAction, Describe};
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::{
@@ -12,7 +14,9 @@ use loggos_protocol::kafka::messages::{OffsetForLeaderEpochRequest, OffsetForLea
 
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{Context, RequestContext, names};
+use super::{RequestContext, cold_lookups, names};
+use crate::partition::Partition;
+use crate::partition::tier::cold::{ColdReads, Unready};
 
 pub(super) fn guard(
     request: &mut OffsetForLeaderEpochRequest,
@@ -35,14 +39,27 @@ pub(super) fn guard(
     Verdict::append(denied, |response| &mut response.topics)
 }
 
-pub(super) fn handle(
+pub(super) async fn handle(
     context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
+    let lookups = request
+        .topics
+        .iter()
+        .flat_map(|topic| {
+            let name = names::topic(&topic.topic);
+            topic.partitions.iter().map(move |requested| {
+                (
+                    context.replica(Topic::Name(&name), PartitionId::new(requested.partition)),
+                    requested.clone(),
+                )
+            })
+        })
+        .collect();
+    let mut ends = cold_lookups::run(context, lookups, end_of).await.into_iter();
     let topics = request.topics.iter().map(|topic| {
-        let name = names::topic(&topic.topic);
-        let partitions = topic.partitions.iter().map(|requested| {
-            let (code, end) = match end_of(context, &name, requested) {
+        let partitions = topic.partitions.iter().zip(&mut ends).map(|(requested, end)| {
+            let (code, end) = match end {
                 Ok(end) => (ErrorCode::NONE, end),
                 Err(code) => (code, None),
             };
@@ -61,18 +78,15 @@ pub(super) fn handle(
 }
 
 fn end_of(
-    context: &Context,
-    topic: &TopicName,
+    cold: &ColdReads,
+    partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
-) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
-    let partition = context.replica(Topic::Name(topic), PartitionId::new(requested.partition))?;
+) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
     let current = partition.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
-    let (epoch, log) = (LeaderEpoch::new(requested.leader_epoch), partition.log());
+    let epoch = LeaderEpoch::new(requested.leader_epoch);
     if epoch == current {
-        return Ok(Some((epoch, log.log_end())));
+        return Ok(Some((epoch, partition.log().log_end())));
     }
-    // An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for
-    // a truncation, resets its position, and skips what it hasn't read.
     let is_past = requested.leader_epoch >= 0 && epoch < current;
-    Ok(is_past.then(|| log.epoch_end(epoch).unwrap_or((epoch, log.log_start()))))
+    is_past.then(|| cold.epoch_end(partition, epoch)).transpose()
 }

@@ -27,10 +27,12 @@ pub struct Read {
     pub last_stable_offset: Offset,
     /// The aborted transactions in the slice, for `read_committed`.
     pub aborted: Vec<AbortedTransaction>,
-    /// The first offset that can be read.
+    /// The first offset that can be read: for a broker, the local start.
     pub log_start: Offset,
     /// If the fetcher's log diverges: the largest epoch that both may know, and its end offset.
     pub diverging: Option<(LeaderEpoch, Offset)>,
+    /// Whether the read waits for the tier; see [`ColdReads::read`](super::tier::cold::ColdReads::read).
+    pub is_pending: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +112,47 @@ impl Partition {
                 self.check_committed(current_epoch).map(|_| true)?
             }
         };
+        let local = self.read_local(request, current_epoch, leads);
+        if self.has_head() && !matches!(request.origin, FetchOrigin::Follower(..)) {
+            return self.with_history(local, &request, leads);
+        }
+        local
+    }
+
+    /// Corrects a consumer's read for the offsets that only the tier has. That comes last, because eviction
+    /// can overtake the read.
+    fn with_history(
+        &self,
+        local: Result<Read, ErrorCode>,
+        request: &ReadRequest,
+        leads: bool,
+    ) -> Result<Read, ErrorCode> {
+        let has_evicted_epoch =
+            || request.last_epoch != LeaderEpoch::NONE && self.log.epoch_end(request.last_epoch).is_none();
+        let is_cold = match &local {
+            Ok(read) if read.slice.is_some() || read.diverging.is_some() => false,
+            _ if request.offset < self.log.log_start() => true,
+            Err(ErrorCode::OFFSET_OUT_OF_RANGE) => {
+                has_evicted_epoch() && (!leads || self.evicted().is_some())
+            }
+            _ => false,
+        };
+        let log_start = self.log_start();
+        match (leads, is_cold) {
+            // A follower's head may be old, so only the leader can tell what is out of range.
+            (false, true) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            (true, _) if request.offset < log_start => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
+            (true, true) => Ok(Read { log_start, is_pending: true, ..self.empty_read() }),
+            (_, false) => local.map(|read| Read { log_start, ..read }),
+        }
+    }
+
+    fn read_local(
+        &self,
+        request: ReadRequest,
+        current_epoch: LeaderEpoch,
+        leads: bool,
+    ) -> Result<Read, ErrorCode> {
         if let FetchOrigin::Follower(broker, _) = request.origin
             && !self.progress.replication.lock().role().replicas.contains(&broker)
         {
@@ -214,6 +257,7 @@ impl Partition {
             aborted: Vec::new(),
             log_start,
             diverging: None,
+            is_pending: false,
         }
     }
 

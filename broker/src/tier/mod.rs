@@ -5,10 +5,12 @@
 //! | `mod` | [`Tier`]: what the tasks share; commits of heads |
 //! | `settling` | follows the tiered partitions, and reads their heads |
 //! | `uploader` | uploads parts, in turns |
+//! | `downloader` | runs the downloads of cold reads |
 //! | `retention` | evicts and expires |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
 
 mod backup;
+mod downloader;
 mod retention;
 mod settling;
 mod uploader;
@@ -27,6 +29,7 @@ use tokio::task::JoinHandle;
 use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
 use crate::partition::tier::TieringError;
+use crate::partition::tier::cold::ColdReads;
 use crate::partition::{Partition, Table};
 
 pub use backup::Backup;
@@ -74,6 +77,7 @@ impl TaskError {
 
 pub struct Tier {
     history: Arc<History>,
+    cold: Arc<ColdReads>,
     registry: Registry,
     table: Arc<Table>,
     ownership: watch::Sender<Ownership>,
@@ -85,8 +89,10 @@ pub struct Tier {
 
 impl Tier {
     pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<Table>) -> Arc<Self> {
+        let history = Arc::new(History::new(store));
         Arc::new(Self {
-            history: Arc::new(History::new(store)),
+            cold: ColdReads::new(Arc::clone(&history), table.dir()),
+            history,
             registry,
             table,
             ownership: watch::Sender::new(Ownership::Unknown),
@@ -100,8 +106,13 @@ impl Tier {
         vec![
             tokio::spawn(settling::run(Arc::clone(self))),
             tokio::spawn(uploader::run(Arc::clone(self))),
+            tokio::spawn(downloader::run(Arc::clone(self))),
             tokio::spawn(retention::run(Arc::clone(self))),
         ]
+    }
+
+    pub const fn cold(&self) -> &Arc<ColdReads> {
+        &self.cold
     }
 
     /// This broker's replicas that may have a head.

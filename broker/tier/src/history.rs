@@ -100,9 +100,19 @@ impl History {
     pub fn walk<T>(
         &self,
         head: &Head,
-        mut visit: impl FnMut(&Entry) -> ControlFlow<T, bool>,
+        visit: impl FnMut(&Entry) -> ControlFlow<T, bool>,
     ) -> Result<Option<T>, TierError> {
-        let mut pending: Vec<Entry> = self.root(head)?.entries.iter().rev().copied().collect();
+        Self::walk_pages(head, |location| self.page(location), visit)
+    }
+
+    /// As [`History::walk`], with the pages that `page` gives.
+    pub fn walk_pages<T, E>(
+        head: &Head,
+        page: impl Fn(&Location) -> Result<Arc<Page>, E>,
+        mut visit: impl FnMut(&Entry) -> ControlFlow<T, bool>,
+    ) -> Result<Option<T>, E> {
+        let Some(root) = &head.root else { return Ok(None) };
+        let mut pending: Vec<Entry> = page(root)?.entries.iter().rev().copied().collect();
         while let Some(entry) = pending.pop() {
             if entry.end <= head.start {
                 continue;
@@ -110,7 +120,7 @@ impl History {
             match visit(&entry) {
                 ControlFlow::Break(found) => return Ok(Some(found)),
                 ControlFlow::Continue(true) if entry.level > 0 => {
-                    pending.extend(self.page(&entry.location)?.entries.iter().rev());
+                    pending.extend(page(&entry.location)?.entries.iter().rev());
                 }
                 ControlFlow::Continue(_) => {}
             }

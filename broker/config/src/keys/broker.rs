@@ -108,6 +108,8 @@ configs! {
         loggos_tier_snapshots_hours: u32 = ("loggos.tier.snapshots.hours", Int(between(0, 2400)), "24");
         /// How many of the newest snapshots are kept.
         loggos_tier_snapshots_newest: usize = ("loggos.tier.snapshots.newest", Int(between(1, 1000)), "3");
+        /// The disk cache for reads from the tier. It also stays within a tenth of the disk.
+        loggos_tier_cache_bytes: u64 = ("loggos.tier.cache.bytes", Long(at_least(1)), "4294967296");
         /// Transactional ids above which the longest idle are evicted. At twice as many, new ones are
         /// rejected.
         loggos_transaction_ids_max: usize = ("loggos.transaction.ids.max", Int(at_least(1)), "200000");

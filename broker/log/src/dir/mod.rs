@@ -5,6 +5,7 @@
 //! <dir>/lock          held by the process
 //! <dir>/journal/      storage::journal's files, and the replay fence
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
+//! <dir>/cache/        copies of the tier's parts; removed at a start
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
 
@@ -219,6 +220,10 @@ impl LogDir {
 
     pub fn logs(&self) -> Vec<Arc<Log>> {
         self.inner.logs.read().values().cloned().collect()
+    }
+
+    pub(crate) fn files(&self) -> &Arc<OpenFiles> {
+        &self.inner.files
     }
 
     pub fn open_files_limit(&self) -> usize {

@@ -165,6 +165,12 @@ impl Segment {
         }
     }
 
+    /// A segment over a file that another has written, and that no log has.
+    pub(super) fn over(files: &Arc<OpenFiles>, base: Offset, file: Arc<SegmentFile>) -> Self {
+        let bare = Self::bare(files, file.path().parent().unwrap_or(file.path()), base, 0);
+        Self { file, ..bare }
+    }
+
     pub(super) fn path(&self) -> &Path {
         self.file.path()
     }

@@ -8,10 +8,12 @@
 //! | `settling` | a new leader compares its log with the head |
 //! | `producers` | the producer state of evicted batches |
 //! | `upload` | when the log goes into parts, and making them |
+//! | `cold` | reads and lookups before the local start |
 //! | `retention` | eviction, and retention across both tiers |
 //!
 //! All of it is synchronous. The broker's `tier` module drives it, and so does the simulation.
 
+pub mod cold;
 mod producers;
 mod retention;
 mod settling;

@@ -1,0 +1,354 @@
+//! A local copy of a part of the tier. It is a segment without a log, so its slices are sent like any other.
+//! Its file is never synced, and its index is only in memory.
+
+use std::fmt;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use loggos_protocol::batch::{BatchHeader, HEADER_LEN};
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::disk::{DiskFile, OpenMode};
+
+use crate::open_files::{OpenFiles, SegmentFile};
+use crate::reader::LARGE_BATCH_BYTES;
+use crate::segment::{BatchPosition, EmptyPairs, Indexed, Segment};
+use crate::times::record_at;
+use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
+
+/// In the log directory. No replica has this name, since it has no partition number.
+const DIRECTORY: &str = "cache";
+/// The index of 4 GiB then takes 4 MiB, and a lookup one read.
+const INDEX_INTERVAL: u64 = 16 << 10;
+const VERIFY_BYTES: u64 = 256 << 10;
+
+/// The directory of the cached parts, which exists only once there is one.
+pub struct PartFiles {
+    files: Arc<OpenFiles>,
+    dir: PathBuf,
+    next_number: AtomicU64,
+}
+
+impl PartFiles {
+    /// Removes what an earlier process has left. Waits for the disk.
+    pub fn new(log_dir: &LogDir) -> Self {
+        let (files, dir) = (Arc::clone(log_dir.files()), log_dir.path().join(DIRECTORY));
+        if files.disk().exists(&dir).unwrap_or(false)
+            && let Err(error) = files.disk().remove_dir_all(&dir)
+        {
+            tracing::warn!(%error, dir = %dir.display(), "can't empty the cache of the tier");
+        }
+        Self { files, dir, next_number: AtomicU64::new(0) }
+    }
+
+    /// Begins a part with `len` bytes of batches. Waits for the disk, unless it is kept `in_memory`.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn create(&self, len: u64, in_memory: bool) -> io::Result<PartWriter> {
+        let path = self.dir.join(format!("{}.part", self.next_number.fetch_add(1, Ordering::Relaxed)));
+        let mut writer = PartWriter {
+            files: Arc::clone(&self.files),
+            indexed: Indexed::new(path.with_extension("index")),
+            path,
+            file: None,
+            memory: Vec::new(),
+            written: 0,
+            next_batch: 0,
+            header: Vec::new(),
+            offsets: None,
+            empty_pairs: EmptyPairs::default(),
+            has_times: true,
+        };
+        if in_memory {
+            writer.memory.try_reserve_exact(len as usize)?;
+        } else {
+            let disk = self.files.disk();
+            disk.create_dir_all(&self.dir)?;
+            let file =
+                disk.open(&writer.path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+            // A write that found the disk full later would fail the logs' sync of the file system.
+            writer.file.insert(file).reserve(0, len)?;
+        }
+        Ok(writer)
+    }
+}
+
+/// Writes and indexes batches as they arrive. An unfinished file is removed.
+pub struct PartWriter {
+    files: Arc<OpenFiles>,
+    path: PathBuf,
+    file: Option<Arc<dyn DiskFile>>,
+    memory: Vec<u8>,
+    written: u64,
+    next_batch: u64,
+    /// What has arrived of that batch's header.
+    header: Vec<u8>,
+    offsets: Option<Range<Offset>>,
+    indexed: Indexed,
+    empty_pairs: EmptyPairs,
+    /// Whether the headers have the batches' greatest timestamps.
+    has_times: bool,
+}
+
+impl PartWriter {
+    /// # Errors
+    /// The disk's.
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &self.file {
+            Some(file) => file.write_all_at(&[IoSlice::new(bytes)], self.written)?,
+            None => self.memory.extend_from_slice(bytes),
+        }
+        // An invalid header ends the indexing, which `finish` notices.
+        while self.header.len() < HEADER_LEN
+            && let at = self.next_batch + self.header.len() as u64 - self.written
+            && at < bytes.len() as u64
+        {
+            let rest = &bytes[at as usize..];
+            self.header.extend_from_slice(&rest[..rest.len().min(HEADER_LEN - self.header.len())]);
+            if self.header.len() == HEADER_LEN
+                && let Ok(header) = BatchHeader::decode(&self.header)
+            {
+                self.note(&BatchPosition { position: self.next_batch, header });
+            }
+        }
+        self.written += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn note(&mut self, located: &BatchPosition) {
+        let header = &located.header;
+        let offsets = self.offsets.get_or_insert(header.base_offset..header.base_offset);
+        if header.base_offset != offsets.end {
+            return;
+        }
+        offsets.end = header
+            .base_offset
+            .raw()
+            .checked_add(i64::from(header.last_offset_delta) + 1)
+            .map_or(offsets.end, Offset::new);
+        self.indexed.note(offsets.start, located, header.max_timestamp, INDEX_INTERVAL);
+        self.empty_pairs.note(located);
+        self.has_times &= header.has_max_timestamp() || header.record_count == 0;
+        self.next_batch = located.end();
+        self.header.clear();
+    }
+
+    /// `crc` is the CRC-32 of what was written. `None` unless that is whole batches that end at `end`.
+    pub fn finish(
+        mut self,
+        crc: u32,
+        end: Offset,
+        aborted: Vec<AbortedTransaction>,
+    ) -> Option<Arc<CachedPart>> {
+        let base = self
+            .offsets
+            .take()
+            .filter(|offsets| offsets.end == end && self.next_batch == self.written)?
+            .start;
+        let file = SegmentFile::new(Arc::clone(&self.files), self.path.clone(), self.written);
+        let is_on_disk = self.file.take().is_some();
+        if !is_on_disk {
+            file.hold(Arc::new(MemoryFile(std::mem::take(&mut self.memory))));
+        }
+        let segment = Segment::over(&self.files, base, file);
+        std::mem::swap(&mut *segment.index.lock(), &mut self.indexed);
+        std::mem::swap(&mut *segment.empty_pairs.lock(), &mut self.empty_pairs);
+        let is_bad = AtomicBool::new(!self.has_times && segment.rebuild_index(INDEX_INTERVAL).is_err());
+        Some(Arc::new(CachedPart { segment: Arc::new(segment), end, aborted, crc, is_on_disk, is_bad }))
+    }
+}
+
+impl Drop for PartWriter {
+    fn drop(&mut self) {
+        if self.file.is_some() {
+            let _ = self.files.disk().remove_file(&self.path);
+        }
+    }
+}
+
+/// Each error of a read makes it [bad](CachedPart::is_bad).
+#[derive(Debug)]
+pub struct CachedPart {
+    segment: Arc<Segment>,
+    end: Offset,
+    /// In the order of their first offsets.
+    aborted: Vec<AbortedTransaction>,
+    crc: u32,
+    is_on_disk: bool,
+    is_bad: AtomicBool,
+}
+
+impl CachedPart {
+    /// Whether its file is missing, unreadable or corrupt, so that it has to be downloaded again.
+    pub fn is_bad(&self) -> bool {
+        self.is_bad.load(Ordering::Relaxed)
+    }
+
+    /// Removes its file; slices stay readable. Waits for the disk.
+    pub fn remove(&self) {
+        if self.is_on_disk {
+            let _ = self.segment.disk().remove_file(self.segment.path());
+        }
+    }
+
+    /// The first offset from `from` on whose batch has a record from there on.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn next_with_records(&self, from: Offset) -> Result<Option<Offset>, LogError> {
+        let found = self.segment.find_records(from, INDEX_INTERVAL).map_err(|error| self.failed(error))?;
+        Ok(found.map(|found| found.header.base_offset.max(from)))
+    }
+
+    /// As [`crate::Log::read`], of `offsets`. With the slice comes whether it has all of them that are here.
+    /// Records are taken to follow the part.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn read(
+        self: &Arc<Self>,
+        offsets: Range<Offset>,
+        (max_bytes, at_least_one): (usize, bool),
+    ) -> Result<Option<(LogSlice, bool)>, LogError> {
+        let (segment, failed) = (&self.segment, |error| self.failed(error));
+        let find = |offset| {
+            let found = segment.find(offset, segment.len(), INDEX_INTERVAL).map_err(failed)?;
+            found.ok_or_else(|| failed(io::ErrorKind::UnexpectedEof.into()))
+        };
+        let first = find(offsets.start)?;
+        let (position, first_len) = (first.position, first.header.total_len() as u64);
+        if first_len > max_bytes as u64 && !at_least_one {
+            return Ok(None);
+        }
+        let readable = if offsets.end < self.end { find(offsets.end)?.position } else { segment.len() };
+        let mut end = readable.min(position.saturating_add(max_bytes as u64)).max(first.end());
+        if first_len >= LARGE_BATCH_BYTES && first.end() < end && end < readable {
+            let last = segment.find_ending_at(end, INDEX_INTERVAL).map_err(failed)?;
+            end = last.filter(|last| last.end() > end).map_or(end, |last| last.position.max(first.end()));
+        }
+        let slice = LogSlice {
+            file: segment.file().map_err(failed)?,
+            position,
+            len: (end - position) as usize,
+            segment: Arc::clone(segment),
+            log: Weak::new(),
+            base: first.header.base_offset,
+            upto: offsets.end,
+            has_more: true,
+            starts_sparse: first.header.is_sparse(),
+            avoids_empty_pairs: false,
+            first_len,
+            part: Some(Arc::clone(self)),
+        };
+        Ok(Some((slice, end >= readable)))
+    }
+
+    /// The aborted transactions that overlap one of its slices, which was read from `from`.
+    pub fn aborted_in(&self, slice: &LogSlice, from: Offset) -> Vec<AbortedTransaction> {
+        if self.aborted.is_empty() {
+            return Vec::new();
+        }
+        let offsets = from..slice.end_offset(INDEX_INTERVAL).unwrap_or(self.end);
+        self.aborted.iter().filter(|aborted| aborted.overlaps(&offsets)).copied().collect()
+    }
+
+    /// The first record from `start` on at or after `time`. Waits for the disk.
+    ///
+    /// # Errors
+    /// `Io`; and `Corrupt` for records that can't be decoded, which a download doesn't mend.
+    pub fn offset_at(&self, time: Timestamp, start: Offset) -> Result<Option<TimedOffset>, LogError> {
+        let (segment, mut from) = (&self.segment, 0);
+        while let Some(located) =
+            segment.find_time((time, start), from, INDEX_INTERVAL).map_err(|error| self.failed(error))?
+        {
+            match record_at(segment, &located, time, start) {
+                Ok(None) => from = located.end(),
+                Ok(found) => return Ok(found),
+                Err(error) => return self.verify().and(Err(error)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The greatest time of the records in `offsets`, or `NONE`. Waits for the disk.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn greatest_time(&self, offsets: Range<Offset>) -> Result<Timestamp, LogError> {
+        self.segment
+            .greatest_time(offsets.start, offsets.end, INDEX_INTERVAL)
+            .map_err(|error| self.failed(error))
+    }
+
+    /// Checks the whole file, which has left the page cache and so is read ahead too. Waits for the disk.
+    pub(super) fn verify(&self) -> Result<(), LogError> {
+        let (len, failed) = (self.segment.len(), |error| self.failed(error));
+        let (file, mut crc) = (self.segment.file().map_err(failed)?, crc32fast::Hasher::new());
+        let mut buffer = vec![0; VERIFY_BYTES.min(len) as usize];
+        for position in (0..len).step_by(VERIFY_BYTES as usize) {
+            let step = &mut buffer[..VERIFY_BYTES.min(len - position) as usize];
+            file.read_exact_at(step, position).map_err(failed)?;
+            crc.update(step);
+        }
+        if crc.finalize() != self.crc {
+            return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch")));
+        }
+        self.segment.unchecked.lock().note(0, len);
+        Ok(())
+    }
+
+    fn failed(&self, error: io::Error) -> LogError {
+        let path = self.segment.path();
+        if !self.is_bad.swap(true, Ordering::Relaxed) {
+            tracing::warn!(%error, path = %path.display(), "can't read a cached part; downloading it again");
+        }
+        LogError::io("read", path, error)
+    }
+}
+
+/// A part's batches while the disk takes none.
+struct MemoryFile(Vec<u8>);
+
+impl fmt::Debug for MemoryFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MemoryFile({} bytes)", self.0.len())
+    }
+}
+
+impl DiskFile for MemoryFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.len() as u64)
+    }
+
+    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        io::Read::read(&mut self.0.get(position as usize..).unwrap_or_default(), buffer)
+    }
+
+    fn write_all_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn reserve(&self, _: u64, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn is_cached(&self, _: u64, _: u64) -> Option<bool> {
+        Some(true)
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}

@@ -1,0 +1,70 @@
+//! Runs a request's lookups of offsets, and repeats those that wait for the tier.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use tokio::time::{Instant, timeout};
+
+use super::Context;
+use super::replicas::Absent;
+use crate::partition::Partition;
+use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::waiters::FetchWatch;
+
+/// The connection's later responses wait too, so a request gives up once no lookup has ended for so long.
+const STALL_MAX: Duration = Duration::from_secs(5);
+/// Less than the request timeout of clients.
+const WAIT_MAX: Duration = Duration::from_secs(25);
+const POLL: Duration = Duration::from_millis(250);
+
+/// The results in the order of `lookups`. One that the tier has not served in time gets a retriable error,
+/// and its downloads go on.
+pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
+    context: &Context,
+    lookups: Vec<(Result<Arc<Partition>, Absent>, R)>,
+    look_up: impl Fn(&ColdReads, &Arc<Partition>, &R) -> Result<T, Unready> + Copy + Send + 'static,
+) -> Vec<Result<T, ErrorCode>> {
+    let (mut results, mut pending) = (Vec::new(), Vec::new());
+    for (at, (partition, requested)) in lookups.into_iter().enumerate() {
+        results.push(Err(partition
+            .as_ref()
+            .map_or_else(|absent| absent.code, |_| ErrorCode::KAFKA_STORAGE_ERROR)));
+        pending.extend(partition.ok().map(|partition| (at, partition, requested)));
+    }
+    let (arrived, mut watch) = (Instant::now(), None::<Arc<FetchWatch>>);
+    let mut progressed = arrived;
+    loop {
+        let cold = Arc::clone(context.tier.cold());
+        // A lookup by time reads files, which must not block a network thread.
+        let round = tokio::task::spawn_blocking(move || {
+            let mut ended = Vec::new();
+            pending.retain(|(at, partition, requested)| {
+                let result = match look_up(&cold, partition, requested) {
+                    Ok(found) => Ok(found),
+                    Err(Unready::Failed(code)) => Err(code),
+                    Err(Unready::Pending) => return true,
+                };
+                ended.push((*at, result));
+                false
+            });
+            (pending, ended)
+        });
+        let Ok((left, ended)) = round.await else { return results };
+        pending = left;
+        for (at, result) in ended {
+            (results[at], progressed) = (result, Instant::now());
+        }
+        if pending.is_empty() || progressed.elapsed() >= STALL_MAX || arrived.elapsed() >= WAIT_MAX {
+            return results;
+        }
+        if let Some(watch) = &watch {
+            let _ = timeout(POLL, watch.moved()).await;
+            watch.take_moved();
+        } else {
+            // The next round finds what has arrived before this.
+            let watch = watch.insert(Arc::default());
+            pending.iter().for_each(|(_, partition, _)| partition.watch(watch, 0, false));
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! The cache's policy: what is downloaded next, and what makes room for it. Pure.
+//!
+//! Readers poll for what they want, and are served in the order of their first poll. A part stays until it is
+//! read, so with more readers than the cache holds they take turns and no part is downloaded twice.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeBounds;
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::lease::Moment;
+use loggos_tier::part::PART_BYTES;
+
+/// The most requests to the store at once. Failures halve that down to the minimum.
+pub const REQUESTS_MAX: usize = 32;
+const REQUESTS_MIN: usize = 2;
+/// What nobody has wanted for so long loses its turn, or its protection from eviction.
+const IDLE_MS: i64 = 10_000;
+/// A slow reader keeps a part from those that wait for at most so long.
+const HOLD_MS: i64 = 30_000;
+/// How long an unused part is kept, and the result of a lookup.
+const KEEP_MS: (i64, i64) = (300_000, 60_000);
+/// A reader gets an error once it has waited so long for a store that fails.
+const OUTAGE_MS: i64 = 30_000;
+const REQUEST_TIMEOUT_MS: i64 = 60_000;
+/// The pause after a failure doubles between these bounds.
+const BACKOFF_MS: (i64, i64) = (100, 5_000);
+/// After a failed write to the disk, parts go into this much memory for so long.
+const MEMORY: (u64, i64) = (2 * (PART_BYTES as u64 + (64 << 10)), 10_000);
+/// The most that is read ahead, if that is no more than half of the cache.
+const AHEAD_BYTES_MAX: u64 = 512 << 20;
+/// The most that is kept of parts that only one reader has read. The kernel then rarely writes a replay to
+/// the disk, where it would slow down producers.
+const READ_ONCE_BYTES_MAX: u64 = 256 << 20;
+/// A part counts as at least this share of the cache, which bounds the memory for small ones.
+const PARTS_MAX: u64 = 2048;
+const SLOTS_MAX: usize = 1 << 16;
+/// The interval of plans while something waits. The quota can be saved up for twice as long.
+const PLAN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why there is no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unready {
+    /// The partition's fetches are woken when the next step is done.
+    Pending,
+    Failed(ErrorCode),
+}
+
+impl From<ErrorCode> for Unready {
+    fn from(code: ErrorCode) -> Self {
+        Self::Failed(code)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct CacheLimits {
+    /// The size of the cache. It always holds one part.
+    pub bytes: u64,
+    pub bytes_per_second: f64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// The store is unavailable or throttles.
+    Store,
+    /// The object is missing or corrupt.
+    Lost,
+    Disk,
+    /// The manifest has changed.
+    Outdated,
+}
+
+/// A reader's interest in a part, or in a lookup in a manifest.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    /// 0 for a lookup.
+    pub bytes: u64,
+    /// How many parts the reader reads first.
+    pub distance: usize,
+}
+
+/// A download to begin.
+#[derive(Debug)]
+pub(super) struct Start<K, R> {
+    pub key: K,
+    pub reader: R,
+    pub attempt: u64,
+    pub in_memory: bool,
+}
+
+enum State<T> {
+    Queued,
+    Running { attempt: u64, since: Moment },
+    Ready(T),
+}
+
+struct Slot<R, T> {
+    reader: R,
+    state: State<T>,
+    demand: Demand,
+    /// Orders the queue.
+    ticket: u64,
+    wanted: Moment,
+    /// When the current wait or the current use began.
+    since: Moment,
+    /// Whether its last reader is done with it, and how many were.
+    is_read: bool,
+    readers: u32,
+    failures: u32,
+    retry_at: Moment,
+    is_lost: bool,
+    in_memory: bool,
+}
+
+/// How readily a part is evicted; the first go first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Evictable {
+    ReadOnce,
+    Unused,
+    /// Only for a reader that waits.
+    HeldTooLong,
+}
+
+impl<R, T> Slot<R, T> {
+    fn evictable(&self, now: Moment) -> Option<Evictable> {
+        if !matches!(self.state, State::Ready(_)) || self.demand.bytes == 0 {
+            None
+        } else if self.is_read && self.readers == 1 {
+            Some(Evictable::ReadOnce)
+        } else if self.is_read || now.since(self.wanted) >= IDLE_MS {
+            Some(Evictable::Unused)
+        } else {
+            (now.since(self.since) >= HOLD_MS).then_some(Evictable::HeldTooLong)
+        }
+    }
+
+    fn back_off(&mut self, attempt: u64, now: Moment) {
+        let pause =
+            if self.is_lost { BACKOFF_MS.1 } else { BACKOFF_MS.1.min(BACKOFF_MS.0 << self.failures.min(16)) };
+        // Hashing the attempt gives a jitter that a simulation can repeat.
+        let jitter = 0.5 + (attempt.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as f64 / 256.0;
+        self.retry_at = now.plus(Duration::from_millis(pause as u64).mul_f64(jitter));
+        (self.state, self.failures) = (State::Queued, self.failures.saturating_add(1));
+    }
+}
+
+/// Values `T` by their keys `K`, each with a reader `R` to wake.
+pub(super) struct Cache<K, R, T> {
+    slots: BTreeMap<K, Slot<R, T>>,
+    /// What the next plan has to remove.
+    evicted: Vec<T>,
+    /// Numbers tickets and attempts.
+    counter: u64,
+    requests_max: usize,
+    /// Whether the store has failed the last request.
+    is_failing: bool,
+    disk_failed: Option<Moment>,
+    /// The bytes that the quota allows, and when that was.
+    quota: (f64, Moment),
+    /// Whether a plan may now start something that the last one did not.
+    pub has_changed: bool,
+}
+
+impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
+    pub(super) const fn new(now: Moment) -> Self {
+        Self {
+            slots: BTreeMap::new(),
+            evicted: Vec::new(),
+            counter: 0,
+            requests_max: REQUESTS_MAX,
+            is_failing: false,
+            disk_failed: None,
+            quota: (0.0, now),
+            has_changed: false,
+        }
+    }
+
+    /// The keys that are cached or wanted.
+    pub(super) fn keys(&self, range: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = &K> {
+        self.slots.range(range).map(|(key, _)| key)
+    }
+
+    /// A value, without any effect.
+    pub(super) fn peek(&self, key: &K) -> Option<T> {
+        match &self.slots.get(key)?.state {
+            State::Ready(value) => Some(value.clone()),
+            _ => None,
+        }
+    }
+
+    /// Polls for a value.
+    pub(super) fn want(&mut self, key: K, demand: Demand, reader: R, now: Moment) -> Result<T, Unready> {
+        if self.slots.len() >= SLOTS_MAX && !self.slots.contains_key(&key) {
+            return Err(Unready::Pending);
+        }
+        self.counter += 1;
+        let slot = self.slots.entry(key).or_insert_with(|| Slot {
+            reader: reader.clone(),
+            state: State::Queued,
+            demand,
+            ticket: self.counter,
+            wanted: now,
+            since: now,
+            is_read: false,
+            readers: 0,
+            failures: 0,
+            retry_at: now,
+            is_lost: false,
+            in_memory: false,
+        });
+        let is_reached = demand.distance == 0 && slot.demand.distance > 0;
+        if is_reached || slot.is_read || now.since(slot.wanted) >= IDLE_MS {
+            (slot.ticket, slot.since) = (self.counter, now);
+        }
+        slot.demand.distance = slot.demand.distance.min(demand.distance);
+        (slot.reader, slot.wanted, slot.is_read) = (reader, now, false);
+        let hangs = match &slot.state {
+            State::Ready(value) => {
+                // There is room for another part ahead.
+                self.has_changed |= is_reached;
+                return Ok(value.clone());
+            }
+            State::Running { since, .. } => now.since(*since) >= OUTAGE_MS,
+            State::Queued => false,
+        };
+        self.has_changed |= slot.ticket == self.counter;
+        let is_outage = now.since(slot.since) >= OUTAGE_MS && (hangs || slot.failures > 0 || self.is_failing);
+        Err(if slot.is_lost || is_outage { ErrorCode::KAFKA_STORAGE_ERROR.into() } else { Unready::Pending })
+    }
+
+    /// Notes that a reader is done with a part.
+    pub(super) fn release(&mut self, key: &K) {
+        if let Some(slot) = self.slots.get_mut(key).filter(|slot| matches!(slot.state, State::Ready(_))) {
+            (slot.is_read, slot.readers, self.has_changed) = (true, slot.readers.saturating_add(1), true);
+        }
+    }
+
+    /// Has a value downloaded again if it `is_bad`. Returns whether it was.
+    pub(super) fn discard(&mut self, key: &K, is_bad: impl FnOnce(&T) -> bool, now: Moment) -> bool {
+        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let State::Ready(value) = &slot.state else { return false };
+        if !is_bad(value) {
+            return false;
+        }
+        self.evicted.push(value.clone());
+        if slot.failures > 0 {
+            self.disk_failed = Some(now);
+        }
+        slot.back_off(self.counter, now);
+        self.has_changed = true;
+        true
+    }
+
+    /// Notes the end of a download.
+    pub(super) fn finish(&mut self, key: &K, attempt: u64, result: Result<T, Failure>, now: Moment) {
+        self.has_changed = true;
+        let is_awaited = |slot: &&mut Slot<R, T>| matches!(slot.state, State::Running { attempt: running, .. } if running == attempt);
+        let Some(slot) = self.slots.get_mut(key).filter(is_awaited) else {
+            return self.evicted.extend(result.ok());
+        };
+        match result {
+            Ok(value) => {
+                (slot.state, slot.wanted, slot.since, slot.is_lost) = (State::Ready(value), now, now, false);
+                (self.requests_max, self.is_failing) = ((self.requests_max + 1).min(REQUESTS_MAX), false);
+            }
+            Err(Failure::Store) => {
+                slot.back_off(attempt, now);
+                (self.requests_max, self.is_failing) = ((self.requests_max / 2).max(REQUESTS_MIN), true);
+            }
+            Err(Failure::Lost) => {
+                slot.is_lost = true;
+                slot.back_off(attempt, now);
+            }
+            Err(Failure::Disk) if slot.in_memory => slot.back_off(attempt, now),
+            Err(Failure::Disk) => (slot.state, self.disk_failed) = (State::Queued, Some(now)),
+            Err(Failure::Outdated) => drop(self.slots.remove(key)),
+        }
+    }
+
+    /// How soon time alone can change the next plan.
+    pub(super) fn next_plan(&self) -> Option<Duration> {
+        let waits = self.slots.values().any(|slot| matches!(slot.state, State::Queued));
+        let pause = if waits { PLAN_INTERVAL } else { Duration::from_millis(IDLE_MS as u64) };
+        (!self.slots.is_empty() || !self.evicted.is_empty()).then_some(pause)
+    }
+
+    /// The bytes of the parts that are cached or being downloaded.
+    pub(super) fn bytes(&self) -> u64 {
+        self.slots
+            .values()
+            .filter(|slot| !matches!(slot.state, State::Queued))
+            .map(|slot| slot.demand.bytes)
+            .sum()
+    }
+
+    /// The values to remove, and the downloads to begin.
+    pub(super) fn plan(&mut self, limits: CacheLimits, now: Moment) -> (Vec<T>, Vec<Start<K, R>>) {
+        let in_memory = self.disk_failed.is_some_and(|failed| now.since(failed) < MEMORY.1);
+        let capacity = if in_memory { MEMORY.0 } else { limits.bytes };
+        self.expire(in_memory, now);
+        let earned = now.since(self.quota.1).max(0) as f64 / 1000.0 * limits.bytes_per_second;
+        let saved_max = 2.0 * PLAN_INTERVAL.as_secs_f64() * limits.bytes_per_second;
+        self.quota = ((self.quota.0 + earned).min(saved_max), now);
+
+        let size =
+            |demand: Demand| if demand.bytes == 0 { 0 } else { demand.bytes.max(capacity / PARTS_MAX) };
+        let (mut queue, mut victims) = (Vec::new(), Vec::new());
+        let (mut running, mut used, mut ahead) = (0, 0, 0);
+        for (key, slot) in &self.slots {
+            running += usize::from(matches!(slot.state, State::Running { .. }));
+            if matches!(slot.state, State::Queued) {
+                queue.extend((slot.retry_at <= now).then_some((slot.demand.distance, slot.ticket, *key)));
+            } else if slot.in_memory == in_memory {
+                let (size, evictable) = (size(slot.demand), slot.evictable(now));
+                used += size;
+                if slot.demand.distance > 0 && evictable != Some(Evictable::Unused) {
+                    ahead += size;
+                }
+                victims.extend(evictable.map(|evictable| (evictable, slot.wanted, *key, size)));
+            }
+        }
+        queue.sort_unstable();
+        victims.sort_unstable();
+        let mut victims = VecDeque::from(victims);
+        let sum = |victims: &VecDeque<(Evictable, Moment, K, u64)>, upto: Evictable| -> u64 {
+            victims.iter().take_while(|victim| victim.0 <= upto).map(|victim| victim.3).sum()
+        };
+        let mut read_once = sum(&victims, Evictable::ReadOnce);
+        while (read_once > READ_ONCE_BYTES_MAX || used > capacity)
+            && let Some((_, _, key, size)) = victims.pop_front_if(|victim| victim.0 <= Evictable::Unused)
+        {
+            (read_once, used) = (read_once.saturating_sub(size), used - size);
+            self.evict(&key);
+        }
+
+        let (mut starts, mut is_blocked) = (Vec::new(), false);
+        for (distance, _, key) in queue {
+            // Read-ahead leaves some requests to the readers that wait.
+            if running >= self.requests_max - if distance > 0 { self.requests_max / 8 } else { 0 } {
+                break;
+            }
+            let demand = self.slots[&key].demand;
+            let size = size(demand);
+            if size > 0 {
+                // No part overtakes one that waits for room, which might then never get it.
+                is_blocked = is_blocked || self.quota.0 < 0.0 || {
+                    let upto = if distance > 0 { Evictable::Unused } else { Evictable::HeldTooLong };
+                    let held = used - sum(&victims, upto);
+                    match distance {
+                        0 => held > 0 && held + size > capacity,
+                        _ => held + size > capacity || ahead + size > AHEAD_BYTES_MAX.min(capacity / 2),
+                    }
+                };
+                if is_blocked {
+                    continue;
+                }
+                while used + size > capacity
+                    && let Some((_, _, key, size)) = victims.pop_front()
+                {
+                    used -= size;
+                    self.evict(&key);
+                }
+                (used, ahead) = (used + size, ahead + if distance > 0 { size } else { 0 });
+                self.quota.0 -= demand.bytes as f64;
+            }
+            let Some(slot) = self.slots.get_mut(&key) else { continue };
+            (self.counter, running) = (self.counter + 1, running + 1);
+            (slot.state, slot.in_memory) = (State::Running { attempt: self.counter, since: now }, in_memory);
+            starts.push(Start { key, reader: slot.reader.clone(), attempt: self.counter, in_memory });
+        }
+        self.has_changed = false;
+        (std::mem::take(&mut self.evicted), starts)
+    }
+
+    /// Times downloads out, and drops what is no longer wanted. On a full disk, that is all that is not in use.
+    fn expire(&mut self, in_memory: bool, now: Moment) {
+        let (mut expired, mut timed_out) = (Vec::new(), Vec::new());
+        for (key, slot) in &self.slots {
+            let idle = now.since(slot.wanted);
+            let is_expired = match slot.state {
+                State::Queued => idle >= IDLE_MS,
+                State::Running { attempt, since } => {
+                    timed_out.extend((now.since(since) >= REQUEST_TIMEOUT_MS).then_some((*key, attempt)));
+                    false
+                }
+                State::Ready(_) if slot.demand.bytes == 0 => idle >= KEEP_MS.1,
+                State::Ready(_) => {
+                    idle >= KEEP_MS.0 || (slot.in_memory != in_memory && slot.evictable(now).is_some())
+                }
+            };
+            expired.extend(is_expired.then_some(*key));
+        }
+        expired.iter().for_each(|key| self.evict(key));
+        timed_out.iter().for_each(|(key, attempt)| self.finish(key, *attempt, Err(Failure::Store), now));
+    }
+
+    fn evict(&mut self, key: &K) {
+        if let Some(Slot { state: State::Ready(value), .. }) = self.slots.remove(key) {
+            self.evicted.push(value);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The work of cold reads that waits for the store or the disk.
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
+
+use loggos_registry::clock;
+use loggos_tier::{TierError, part};
+
+use super::cache::{Failure, Start};
+use super::{ColdReads, Item, Key, Part, Value};
+use crate::log::CachedPart;
+use crate::partition::Partition;
+
+loggos_metrics::declare! {
+    TIER_DOWNLOADED_BYTES_TOTAL: Counter(Bytes) = "loggos_tier_downloaded_bytes_total",
+        "Bytes of parts that this broker has downloaded into its cache";
+    TIER_CORRUPT_READS_TOTAL: Counter(Count) = "loggos_tier_corrupt_reads_total",
+        "Reads for consumers that found an object of the tier missing or corrupt";
+}
+
+/// Begins the obstacle of a partition that has lost an object.
+const UNREADABLE: &str = "can't read from the tier";
+
+/// Work that may run on any thread, and at any later time.
+pub struct Job(pub(super) Work);
+
+pub(super) enum Work {
+    Remove(Vec<Value>),
+    Download(Arc<ColdReads>, Start<Key, Weak<Partition>>),
+}
+
+enum DownloadError {
+    Tier(TierError),
+    Disk(std::io::Error),
+    Outdated,
+}
+
+impl Job {
+    /// Waits for the store and the disk, and wakes the partition's fetches.
+    pub fn run(self) {
+        match self.0 {
+            Work::Remove(values) => values.iter().filter_map(Value::part).for_each(|part| part.remove()),
+            Work::Download(cold, Start { key, reader, attempt, in_memory }) => {
+                let partition = reader.upgrade();
+                let result = partition
+                    .as_deref()
+                    .map_or(Err(Failure::Outdated), |partition| cold.download(partition, key, in_memory));
+                let has_news = !matches!(result, Err(Failure::Store | Failure::Disk));
+                cold.with_cache(|cache| cache.finish(&key, attempt, result, clock::moment()));
+                partition
+                    .iter()
+                    .filter(|_| has_news)
+                    .for_each(|partition| partition.progress.waiters.moved());
+            }
+        }
+    }
+}
+
+impl ColdReads {
+    fn download(&self, partition: &Partition, key: Key, in_memory: bool) -> Result<Value, Failure> {
+        let current = || partition.head().filter(|head| head.root.is_some() && head.written == key.manifest);
+        let head = current().ok_or(Failure::Outdated)?;
+        let result = match key.item {
+            Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
+            Item::Part(part) => self.download_part(part, in_memory).map(Value::Part),
+            Item::Query(query) => {
+                let found = query.run(&head, |location| self.history.page(location));
+                found.map(|found| Value::Found(Arc::new(found))).map_err(DownloadError::Tier)
+            }
+        };
+        let (topic, id) = (partition.topic(), partition.id());
+        match result {
+            Ok(value) => {
+                if let (Item::Part(part), Some(obstacle)) = (key.item, partition.tier_obstacle())
+                    && obstacle.starts_with(UNREADABLE)
+                    && obstacle.contains(&part.location.part.to_string())
+                {
+                    partition.set_tier_obstacle(None);
+                }
+                Ok(value)
+            }
+            Err(DownloadError::Tier(error)) if !error.is_data_loss() => {
+                if self.may_warn() {
+                    tracing::warn!(%topic, partition = %id, %error, "{UNREADABLE}; retrying");
+                }
+                Err(Failure::Store)
+            }
+            // Otherwise the object may have expired, or been replaced, and was collected.
+            Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
+                TIER_CORRUPT_READS_TOTAL.increment(1);
+                if partition.set_tier_obstacle(Some(format!("{UNREADABLE}: {error}"))) | self.may_warn() {
+                    tracing::error!(%topic, partition = %id, %error, "{UNREADABLE}; consumers wait until the object is restored or its records are deleted");
+                }
+                Err(Failure::Lost)
+            }
+            Err(DownloadError::Disk(error)) => {
+                if self.may_warn() {
+                    tracing::warn!(%error, "can't write to the cache of the tier; reading through memory");
+                }
+                Err(Failure::Disk)
+            }
+            Err(DownloadError::Tier(_) | DownloadError::Outdated) => Err(Failure::Outdated),
+        }
+    }
+
+    /// Streams a part's batches into the cache, and checks them on the way.
+    fn download_part(&self, part: Part, in_memory: bool) -> Result<Arc<CachedPart>, DownloadError> {
+        let name = part.location.part.to_string();
+        let mut writer = self.files.create(part.bytes, in_memory).map_err(DownloadError::Disk)?;
+        let (mut crc, mut left, mut trailer, mut written) =
+            (crc32fast::Hasher::new(), part.bytes, Vec::new(), Ok(()));
+        let read = self.history.store().read(&name, Some(part.location.range()), &mut |chunk| {
+            TIER_DOWNLOADED_BYTES_TOTAL.increment(chunk.len() as u64);
+            let (batches, rest) = chunk.split_at(left.min(chunk.len() as u64) as usize);
+            left -= batches.len() as u64;
+            crc.update(batches);
+            trailer.extend_from_slice(rest);
+            written = writer.write(batches);
+            if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        written.map_err(DownloadError::Disk)?;
+        read.map_err(|error| DownloadError::Tier(error.into()))?;
+        let of_batches = crc.clone().finalize();
+        crc.update(&trailer);
+        let aborted =
+            part::decode_aborted(&trailer).filter(|_| left == 0 && crc.finalize() == part.location.crc);
+        let cached = aborted.and_then(|aborted| writer.finish(of_batches, part.end, aborted));
+        cached.ok_or(DownloadError::Tier(TierError::Corrupt(name)))
+    }
+}

@@ -1,0 +1,150 @@
+//! Lookups by leader epoch and by time across both tiers. They need the store only if the local log and the
+//! head leave the result open.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+
+use super::query::Query;
+use super::{ColdReads, Evicted, Unready};
+use crate::log::{Epochs, LogError, TimedOffset};
+use crate::partition::{Partition, code_of};
+
+impl ColdReads {
+    /// The largest leader epoch not above `epoch`, and where it ends.
+    ///
+    /// An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for
+    /// a truncation, resets its position, and skips what it hasn't read.
+    pub fn epoch_end(
+        &self,
+        partition: &Arc<Partition>,
+        epoch: LeaderEpoch,
+    ) -> Result<(LeaderEpoch, Offset), Unready> {
+        let found = match (partition.log.epoch_end(epoch), Evicted::of(partition)) {
+            (None, Some(evicted)) if epoch >= evicted.head.last_epoch => {
+                Some((evicted.head.last_epoch, evicted.head.end))
+            }
+            (None, Some(evicted)) => self.epochs(&evicted)?.end_of(epoch, evicted.upto),
+            (local, _) => local,
+        };
+        let start = partition.log_start();
+        Ok(found.filter(|(_, end)| *end >= start).unwrap_or((epoch, start)))
+    }
+
+    /// The leader epoch of the record at `offset`.
+    pub fn epoch_of(
+        &self,
+        partition: &Arc<Partition>,
+        offset: Offset,
+    ) -> Result<Option<LeaderEpoch>, Unready> {
+        match (partition.log.epoch_of(offset), Evicted::of(partition)) {
+            (None, Some(evicted)) if offset < evicted.upto => match evicted.head.last_epoch {
+                first if first.raw() == 0 => Ok(Some(first)),
+                _ => Ok(self.epochs(&evicted)?.of(offset)),
+            },
+            (local, _) => Ok(local),
+        }
+    }
+
+    fn epochs(&self, evicted: &Evicted<'_>) -> Result<Epochs, Unready> {
+        let found = self.query(evicted, Query::Epochs { upto: evicted.upto }, 0)?;
+        Ok(Epochs::new(found.epochs.iter().copied()))
+    }
+
+    /// The first record at or after `time` that lies before `upto`. Waits for the disk.
+    pub fn offset_at(
+        &self,
+        partition: &Arc<Partition>,
+        time: Timestamp,
+        upto: Offset,
+    ) -> Result<Option<TimedOffset>, Unready> {
+        at_one_start(partition, || {
+            if let Some(evicted) = Evicted::of(partition).filter(|evicted| evicted.head.newest >= time) {
+                let mut from = evicted.head.start;
+                // A part's matching records may be deleted, or local.
+                while let Some(entry) =
+                    self.query(&evicted, Query::Time { time, from, upto: evicted.upto }, 0)?.entries.first()
+                {
+                    let found = self.search(&evicted, entry.into(), |part| part.offset_at(time, from))?;
+                    if let Some(found) = found.filter(|found| found.offset < evicted.upto) {
+                        return Ok(Some(found));
+                    }
+                    from = entry.end;
+                }
+            }
+            partition.log.offset_at(time, upto).map_err(failed)
+        })
+    }
+
+    /// The first of the records with the greatest time before `upto`. Waits for the disk.
+    pub fn latest_by_time(
+        &self,
+        partition: &Arc<Partition>,
+        upto: Offset,
+    ) -> Result<Option<TimedOffset>, Unready> {
+        at_one_start(partition, || {
+            let local = partition.log.latest_by_time(upto).map_err(failed)?;
+            let mut greatest = local.map_or(Timestamp::NONE, |local| local.timestamp);
+            let Some(evicted) = Evicted::of(partition).filter(|evicted| evicted.head.newest >= greatest)
+            else {
+                return Ok(local);
+            };
+            let (from, local_start) = (evicted.head.start, evicted.upto);
+            for entry in &self.query(&evicted, Query::GreatestTime { from, upto: local_start }, 0)?.entries {
+                if entry.start >= from && entry.end <= local_start {
+                    greatest = greatest.max(entry.max_timestamp);
+                } else if entry.max_timestamp > greatest {
+                    let within =
+                        self.search(&evicted, entry.into(), |part| part.greatest_time(from..local_start))?;
+                    greatest = greatest.max(within);
+                }
+            }
+            if greatest.raw() < 0 { Ok(None) } else { self.offset_at(partition, greatest, upto) }
+        })
+    }
+
+    /// The offset and the time of a record near `offset`, without a download of its part: the time is that of
+    /// the record's batch if the part is cached, and otherwise the part's greatest. `None` if it is local.
+    pub fn estimate_time(
+        &self,
+        partition: &Arc<Partition>,
+        offset: Offset,
+    ) -> Result<Option<(Offset, Timestamp)>, Unready> {
+        let Some(evicted) = Evicted::of(partition).filter(|evicted| offset < evicted.upto) else {
+            return Ok(None);
+        };
+        let offset = offset.max(evicted.head.start);
+        let cached =
+            self.cached(&evicted, offset).and_then(|part| part.offset_at(Timestamp::new(0), offset).ok()?);
+        if let Some(found) = cached {
+            return Ok(Some((found.offset, found.timestamp)));
+        }
+        let found = self.query(&evicted, Query::Parts(offset), 1)?;
+        Ok(Some((offset, found.entries.first().ok_or(Unready::Pending)?.max_timestamp)))
+    }
+}
+
+/// Runs a search of both tiers. It is repeated if eviction or retention moves records past it.
+fn at_one_start(
+    partition: &Partition,
+    search: impl Fn() -> Result<Option<TimedOffset>, Unready>,
+) -> Result<Option<TimedOffset>, Unready> {
+    if !partition.has_head() {
+        return search();
+    }
+    loop {
+        let starts = (partition.log.log_start(), partition.log_start());
+        if starts.1 > starts.0 {
+            // The log is about to follow the head's start.
+            return Err(Unready::Pending);
+        }
+        let found = search();
+        if starts == (partition.log.log_start(), partition.log_start()) {
+            return found;
+        }
+    }
+}
+
+fn failed(error: LogError) -> Unready {
+    code_of(&error).into()
+}

@@ -1,0 +1,378 @@
+//! Cold reads: a leader serves the offsets between the log start and its local start from a cache of parts.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | [`ColdReads`]: reads for consumers, and read-ahead |
+//! | `lookups` | lookups by leader epoch and by time |
+//! | `cache` | what is downloaded and evicted, and when (pure) |
+//! | `query` | lookups in a manifest (pure) |
+//! | `download` | the [`Job`]s, which wait for the store |
+//!
+//! No read waits for the store: it is *pending*, and its caller repeats it. A driver calls
+//! [`ColdReads::plan`] and runs the jobs.
+
+mod cache;
+mod download;
+mod lookups;
+mod query;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use loggos_registry::lease::Moment;
+use loggos_tier::{Entry, Head, History, Location, Page};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::log::{CachedPart, LogDir, LogError, PartFiles};
+use crate::partition::{Partition, Read, ReadRequest, code_of};
+use cache::{Cache, Demand};
+use download::Work;
+use query::{AHEAD_PARTS_MAX, Query};
+
+pub use cache::{CacheLimits, REQUESTS_MAX, Unready};
+pub use download::Job;
+
+loggos_metrics::declare! {
+    TIER_CACHE_HITS_TOTAL: Counter(Count) = "loggos_tier_cache_hits_total",
+        "Reads before the local start that found their part in the cache";
+    TIER_CACHE_MISSES_TOTAL: Counter(Count) = "loggos_tier_cache_misses_total",
+        "Reads before the local start that had to wait for the object store";
+    TIER_CACHE_BYTES: Gauge(Bytes) = "loggos_tier_cache_bytes",
+        "Bytes of the parts that are cached or being downloaded";
+}
+
+/// The most parts without a record that one read skips.
+const SKIPPED_PARTS_MAX: usize = 4;
+const WARNING_INTERVAL_MS: i64 = 30_000;
+
+/// A manifest's entry for a part, ordered by its offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Part {
+    start: Offset,
+    end: Offset,
+    bytes: u64,
+    location: Location,
+}
+
+impl From<&Entry> for Part {
+    fn from(entry: &Entry) -> Self {
+        Self { start: entry.start, end: entry.end, bytes: entry.bytes, location: entry.location }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    Part(Part),
+    Query(Query),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    partition: (TopicId, PartitionId),
+    /// When the manifest began, so that no part is served after a rewrite has replaced it.
+    manifest: Timestamp,
+    /// A part's first offset, by which it is found without the manifest.
+    position: Offset,
+    item: Item,
+}
+
+#[derive(Clone)]
+enum Value {
+    Part(Arc<CachedPart>),
+    Found(Arc<Page>),
+}
+
+impl Value {
+    const fn part(&self) -> Option<&Arc<CachedPart>> {
+        match self {
+            Self::Part(part) => Some(part),
+            Self::Found(_) => None,
+        }
+    }
+}
+
+/// The offsets `head.start..upto` of a partition, which only the tier has.
+struct Evicted<'a> {
+    partition: &'a Arc<Partition>,
+    head: Head,
+    upto: Offset,
+}
+
+impl<'a> Evicted<'a> {
+    fn of(partition: &'a Arc<Partition>) -> Option<Self> {
+        partition.evicted().map(|(head, upto)| Self { partition, head, upto })
+    }
+
+    fn key(&self, item: Item) -> Key {
+        let position = match item {
+            Item::Part(part) => part.start,
+            Item::Query(_) => Offset::new(-1),
+        };
+        Key {
+            partition: (self.partition.topic_id, self.partition.id),
+            manifest: self.head.written,
+            position,
+            item,
+        }
+    }
+
+    /// The cached or wanted parts that begin at `offset` or before it, the last one first.
+    fn known_parts<'c>(&self, cache: &'c PartCache, offset: Offset) -> impl Iterator<Item = Part> + use<'c> {
+        // A query sorts after every part.
+        let first = self.key(Item::Query(Query::Parts(offset)));
+        cache.keys(first..Key { position: offset.max(Offset::ZERO), ..first }).rev().map_while(
+            |key| match key.item {
+                Item::Part(part) => Some(part),
+                Item::Query(_) => None,
+            },
+        )
+    }
+
+    fn known_part(&self, cache: &PartCache, offset: Offset) -> Option<Part> {
+        self.known_parts(cache, offset).next().filter(|part| part.end > offset)
+    }
+}
+
+impl Partition {
+    /// The head and the local start, if there are offsets before that.
+    pub(in crate::partition) fn evicted(&self) -> Option<(Head, Offset)> {
+        // Read first, as in `log_start`.
+        let upto = self.log.log_start();
+        self.head().filter(|head| head.start < upto && upto <= head.end).map(|head| (head, upto))
+    }
+}
+
+type PartCache = Cache<Key, Weak<Partition>, Value>;
+
+/// A broker's cold reads.
+pub struct ColdReads {
+    history: Arc<History>,
+    files: PartFiles,
+    cache: Mutex<PartCache>,
+    changed: Notify,
+    warned: Mutex<Option<Moment>>,
+}
+
+impl ColdReads {
+    /// Empties the cache in `dir`. Waits for the disk.
+    pub fn new(history: Arc<History>, dir: &LogDir) -> Arc<Self> {
+        let (files, cache) = (PartFiles::new(dir), Mutex::new(Cache::new(clock::moment())));
+        Arc::new(Self { history, files, cache, changed: Notify::new(), warned: Mutex::default() })
+    }
+
+    /// As [`Partition::read`], from either tier. A read that [is pending](Read::is_pending) has to be
+    /// repeated within seconds to keep its turn.
+    ///
+    /// # Errors
+    /// Also `KAFKA_STORAGE_ERROR`, if the part is missing or corrupt, or after 30 s of an outage.
+    pub fn read(
+        &self,
+        partition: &Arc<Partition>,
+        request: ReadRequest,
+        current_epoch: LeaderEpoch,
+    ) -> Result<Read, ErrorCode> {
+        let mut read = partition.read(request, current_epoch)?;
+        if read.is_pending {
+            match self.complete(partition, request, current_epoch, &mut read) {
+                Ok(()) => TIER_CACHE_HITS_TOTAL.increment(1),
+                Err(Unready::Pending) => TIER_CACHE_MISSES_TOTAL.increment(1),
+                Err(Unready::Failed(code)) => return Err(code),
+            }
+        }
+        Ok(read)
+    }
+
+    fn complete(
+        &self,
+        partition: &Arc<Partition>,
+        request: ReadRequest,
+        current_epoch: LeaderEpoch,
+        read: &mut Read,
+    ) -> Result<(), Unready> {
+        if request.last_epoch != LeaderEpoch::NONE && request.offset > read.log_start {
+            let (epoch, end) = self.epoch_end(partition, request.last_epoch)?;
+            if end < request.offset || (epoch < request.last_epoch && end > request.offset) {
+                (read.diverging, read.is_pending) = (Some((epoch, end)), false);
+                return Ok(());
+            }
+        }
+        let evicted = Evicted::of(partition).filter(|evicted| request.offset >= evicted.head.start);
+        let (evicted, mut from) = (evicted.ok_or(Unready::Pending)?, request.offset);
+        // Some clients stall on a response without a record, as in `Log::read_records`.
+        for _ in 0..SKIPPED_PARTS_MAX {
+            if from >= evicted.upto {
+                let local = ReadRequest { offset: from, last_epoch: LeaderEpoch::NONE, ..request };
+                let local = partition.read(local, current_epoch)?;
+                if local.slice.is_none() && request.offset < evicted.upto {
+                    break;
+                }
+                *read = local;
+                return Ok(());
+            }
+            let part = self.part_with(&evicted, from)?;
+            let next = self.with_part(&evicted, part, |cached| cached.next_with_records(from))?;
+            if let Some(next) = next.filter(|next| *next < evicted.upto) {
+                return self.slice(&evicted, part, ReadRequest { offset: next, ..request }, read);
+            }
+            self.release(&evicted, part);
+            from = part.end.min(evicted.upto);
+        }
+        self.slice(&evicted, self.part_with(&evicted, request.offset)?, request, read)
+    }
+
+    fn slice(
+        &self,
+        evicted: &Evicted<'_>,
+        part: Part,
+        request: ReadRequest,
+        read: &mut Read,
+    ) -> Result<(), Unready> {
+        let (from, limit) = (request.offset, (request.max_bytes, request.at_least_one));
+        let found = self.with_part(evicted, part, |cached| {
+            let Some((slice, is_last)) = cached.read(from..evicted.upto, limit)? else { return Ok(None) };
+            let aborted = if request.read_committed { cached.aborted_in(&slice, from) } else { Vec::new() };
+            Ok(Some((slice, aborted, is_last)))
+        })?;
+        // Otherwise its first batch doesn't fit into this response, and the fetch has to repeat the read.
+        if let Some((slice, aborted, is_last)) = found {
+            let is_half_read = slice.position() + slice.len() as u64 >= part.bytes / 2;
+            (read.slice, read.aborted, read.is_pending) = (Some(slice), aborted, false);
+            self.read_ahead(evicted, part, is_half_read);
+            if is_last {
+                self.release(evicted, part);
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests the parts after `part`: twice as many for each one before it that is still cached. So a seek
+    /// downloads no more than it needs, and read-ahead shrinks when the cache is short.
+    fn read_ahead(&self, evicted: &Evicted<'_>, part: Part, is_half_read: bool) {
+        let behind = self.with_cache(|cache| {
+            let mut start = part.end;
+            let adjoins = |known: &Part| known.end == std::mem::replace(&mut start, known.start);
+            evicted.known_parts(cache, part.start).take_while(adjoins).skip(1).take(3).count()
+        });
+        let count = if behind == 0 { usize::from(is_half_read) } else { AHEAD_PARTS_MAX.min(1 << behind) };
+        let (mut next, mut listed) = (part.end, Arc::<Page>::default());
+        for distance in 1..=count {
+            let in_list =
+                |listed: &Page| listed.entries.iter().find(|entry| entry.start == next).map(Part::from);
+            let mut part =
+                self.with_cache(|cache| evicted.known_part(cache, next)).or_else(|| in_list(&listed));
+            if part.is_none() && next < evicted.upto {
+                listed = self.query(evicted, Query::Parts(next), distance).unwrap_or_default();
+                part = in_list(&listed);
+            }
+            let Some(part) = part.filter(|_| next < evicted.upto) else { return };
+            let _ = self.want(evicted, Item::Part(part), distance);
+            next = part.end;
+        }
+    }
+
+    fn part_with(&self, evicted: &Evicted<'_>, offset: Offset) -> Result<Part, Unready> {
+        if let Some(part) = self.with_cache(|cache| evicted.known_part(cache, offset)) {
+            return Ok(part);
+        }
+        let found = self.query(evicted, Query::Parts(offset), 0)?;
+        // There is none if retention has passed it.
+        found.entries.first().filter(|entry| entry.start <= offset).map(Part::from).ok_or(Unready::Pending)
+    }
+
+    /// The part with `offset`, if it needs no download.
+    fn cached(&self, evicted: &Evicted<'_>, offset: Offset) -> Option<Arc<CachedPart>> {
+        let cache = self.cache.lock();
+        cache.peek(&evicted.key(Item::Part(evicted.known_part(&cache, offset)?)))?.part().cloned()
+    }
+
+    fn query(&self, evicted: &Evicted<'_>, query: Query, distance: usize) -> Result<Arc<Page>, Unready> {
+        if let Ok(found) = query.run(&evicted.head, |location| self.history.cached(location).ok_or(())) {
+            return Ok(Arc::new(found));
+        }
+        match self.want(evicted, Item::Query(query), distance)? {
+            Value::Found(found) => Ok(found),
+            Value::Part(_) => unreachable!("a query gives no part"),
+        }
+    }
+
+    /// Reads from a part. One whose file turns out bad is downloaded again.
+    fn with_part<T>(
+        &self,
+        evicted: &Evicted<'_>,
+        part: Part,
+        read: impl FnOnce(&Arc<CachedPart>) -> Result<T, LogError>,
+    ) -> Result<T, Unready> {
+        let value = self.want(evicted, Item::Part(part), 0)?;
+        let cached = value.part().expect("a part's value is a part");
+        match (!cached.is_bad()).then(|| read(cached)) {
+            Some(Ok(found)) => Ok(found),
+            Some(Err(error)) if !cached.is_bad() => Err(code_of(&error).into()),
+            _ => {
+                let is_bad = |value: &Value| value.part().is_some_and(|cached| cached.is_bad());
+                self.with_cache(|cache| {
+                    cache.discard(&evicted.key(Item::Part(part)), is_bad, clock::moment())
+                });
+                Err(Unready::Pending)
+            }
+        }
+    }
+
+    /// The same for a reader that needs the part only once.
+    fn search<T>(
+        &self,
+        evicted: &Evicted<'_>,
+        part: Part,
+        read: impl FnOnce(&Arc<CachedPart>) -> Result<T, LogError>,
+    ) -> Result<T, Unready> {
+        self.with_part(evicted, part, read).inspect(|_| self.release(evicted, part))
+    }
+
+    fn release(&self, evicted: &Evicted<'_>, part: Part) {
+        self.with_cache(|cache| cache.release(&evicted.key(Item::Part(part))));
+    }
+
+    fn want(&self, evicted: &Evicted<'_>, item: Item, distance: usize) -> Result<Value, Unready> {
+        let bytes = if let Item::Part(part) = item { part.bytes.max(1) } else { 0 };
+        let (key, reader) = (evicted.key(item), Arc::downgrade(evicted.partition));
+        self.with_cache(|cache| cache.want(key, Demand { bytes, distance }, reader, clock::moment()))
+    }
+
+    fn with_cache<T>(&self, change: impl FnOnce(&mut PartCache) -> T) -> T {
+        let mut cache = self.cache.lock();
+        let result = change(&mut cache);
+        if std::mem::take(&mut cache.has_changed) {
+            self.changed.notify_one();
+        }
+        result
+    }
+
+    fn may_warn(&self) -> bool {
+        let (mut warned, now) = (self.warned.lock(), clock::moment());
+        warned.take_if(|last| now.since(*last) >= WARNING_INTERVAL_MS);
+        warned.is_none().then(|| *warned = Some(now)).is_some()
+    }
+
+    /// The jobs that are due. Each must be run.
+    pub fn plan(self: &Arc<Self>, limits: CacheLimits) -> Vec<Job> {
+        let mut cache = self.cache.lock();
+        let (evicted, starts) = cache.plan(limits, clock::moment());
+        TIER_CACHE_BYTES.set(cache.bytes() as f64);
+        let removal = (!evicted.is_empty()).then_some(Work::Remove(evicted));
+        let downloads = starts.into_iter().map(|start| Work::Download(Arc::clone(self), start));
+        removal.into_iter().chain(downloads).map(Job).collect()
+    }
+
+    /// Waits until a read or a job has made a new plan worthwhile.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// When a plan is due without such a change; `None` while the cache is empty.
+    pub fn next_plan(&self) -> Option<Duration> {
+        self.cache.lock().next_plan()
+    }
+}

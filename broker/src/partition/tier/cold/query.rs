@@ -1,0 +1,72 @@
+//! Lookups in a manifest. Each reads one path of pages, or two. Pure.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_tier::{Entry, Head, History, Location, Page};
+
+/// The most parts that are read ahead of a reader.
+pub(super) const AHEAD_PARTS_MAX: usize = 8;
+
+/// Its result holds for every later head of the manifest, since the tier has all offsets before `upto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Query {
+    /// The part with this offset, and the next ones that need no other page.
+    Parts(Offset),
+    /// The first part with offsets in `from..upto` and a record at or after `time`.
+    Time { time: Timestamp, from: Offset, upto: Offset },
+    /// Of the entries within `from..upto` the one with the greatest time, then the parts that cross a bound.
+    GreatestTime { from: Offset, upto: Offset },
+    /// The leader epochs.
+    Epochs { upto: Offset },
+}
+
+impl Query {
+    pub(super) fn run<E>(
+        self,
+        head: &Head,
+        page: impl Fn(&Location) -> Result<Arc<Page>, E>,
+    ) -> Result<Page, E> {
+        let (mut found, mut greatest) = (Page::default(), None::<Entry>);
+        let entries = &mut found.entries;
+        match self {
+            Self::Parts(offset) => History::walk_pages(head, page, |entry| {
+                if entries.len() > AHEAD_PARTS_MAX || (entry.level > 0 && !entries.is_empty()) {
+                    return ControlFlow::Break(());
+                }
+                entries.extend((entry.level == 0 && entry.end > offset).then_some(*entry));
+                ControlFlow::Continue(entry.end > offset)
+            })?,
+            Self::Time { time, from, upto } => History::walk_pages(head, page, |entry| {
+                let is_match = entry.start < upto && entry.end > from && entry.max_timestamp >= time;
+                if is_match && entry.level == 0 {
+                    entries.push(*entry);
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(is_match)
+            })?,
+            Self::GreatestTime { from, upto } => History::walk_pages(head, page, |entry| {
+                let is_within = entry.start >= from && entry.end <= upto;
+                if is_within && greatest.is_none_or(|known| known.max_timestamp < entry.max_timestamp) {
+                    greatest = Some(*entry);
+                }
+                let crosses = !is_within && entry.start < upto && entry.end > from;
+                entries.extend((crosses && entry.level == 0).then_some(*entry));
+                ControlFlow::<(), _>::Continue(crosses)
+            })?,
+            Self::Epochs { .. } => {
+                found.epochs = head
+                    .root
+                    .as_ref()
+                    .map(page)
+                    .transpose()?
+                    .map(|root| root.epochs.clone())
+                    .unwrap_or_default();
+                None
+            }
+        };
+        found.entries.splice(..0, greatest);
+        Ok(found)
+    }
+}

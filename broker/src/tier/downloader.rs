@@ -1,0 +1,41 @@
+//! Runs the downloads that cold reads have requested. It sleeps while the cache is empty.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use super::Tier;
+use crate::partition::tier::cold::{CacheLimits, REQUESTS_MAX};
+
+/// A download that has timed out keeps its thread for as long as a directory store hangs.
+const THREADS_MAX: usize = 2 * REQUESTS_MAX;
+
+pub(super) async fn run(tier: Arc<Tier>) {
+    let (cold, mut running) = (tier.cold(), JoinSet::new());
+    loop {
+        let pause = cold.next_plan();
+        tokio::select! {
+            () = cold.changed() => {}
+            Some(_) = running.join_next() => {}
+            () = async { tokio::time::sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
+        }
+        while running.try_join_next().is_some() {}
+        if running.len() < THREADS_MAX {
+            let configs = tier.table.configs();
+            let limits = CacheLimits {
+                bytes: configs.loggos_tier_cache_bytes.min(share_of_disk(tier.table.dir().path())),
+                bytes_per_second: configs.remote_log_manager_fetch_max_bytes_per_second as f64,
+            };
+            for job in cold.plan(limits) {
+                running.spawn_blocking(move || job.run());
+            }
+        }
+    }
+}
+
+/// A tenth of the disk, and less on one that is nearly full, since the logs come first.
+fn share_of_disk(directory: &Path) -> u64 {
+    let Ok(disk) = rustix::fs::statvfs(directory) else { return u64::MAX };
+    (disk.f_blocks / 10).min(disk.f_bavail / 2).saturating_mul(disk.f_frsize)
+}
