@@ -44,7 +44,7 @@ mod produce;
 mod reassign;
 mod recover;
 mod registry;
-mod registry_access;
+pub mod registry_access;
 mod registry_user;
 mod security;
 mod template;

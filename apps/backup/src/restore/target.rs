@@ -1,0 +1,166 @@
+//! The new cluster: the connections to it, and whether it can take a restore.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use loggos_client::Isolation;
+use loggos_client::admin::{Admin, ConfigOwner, LATEST};
+use loggos_control::features::TIER_STORE;
+use loggos_control::group::offsets_topic;
+use loggos_control::security::audit;
+use loggos_protocol::ids::{BrokerId, TopicPartition};
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{ClusterIdRecord, Record};
+use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
+use loggos_registry::Registry;
+use loggos_runtime::exit::Failure;
+use loggos_tier::store;
+use loggos_tools::registry_access;
+use loggos_trust::{ClusterSecret, Mode, Policy};
+
+use super::Options;
+use super::error::{RestoreError, some_of};
+use super::plan::{self, Brokers, Plan};
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Target {
+    admin: Admin,
+    pub registry: Registry,
+    pub cluster_id: String,
+    pub secret: Option<ClusterSecret>,
+    /// Whether it requires TLS and logins.
+    pub is_secured: bool,
+}
+
+impl Target {
+    pub async fn connect(options: &Options) -> Result<Self, Failure> {
+        let (cluster, access) = options.bootstrap.connect().await?;
+        let (admin, file) = (Admin::new(cluster), options.coordinator_config.as_deref());
+        let secret = access.server.as_ref().map(|server| server.secret().clone());
+        let is_user = secret.is_none() && access.file.security.settings().tls.is_some();
+        let described = admin.describe_cluster().await?;
+        let address = match options.coordinator.clone().or_else(|| access.local_address("coordinator")) {
+            Some(address) => address,
+            None if is_user => return Err(RestoreError::NotAdministrator.into()),
+            None => {
+                let broker = described.brokers.first().ok_or(RestoreError::NoBroker)?;
+                let configs = admin.describe_configs(&ConfigOwner::Broker(broker.id)).await?;
+                let address = configs.into_iter().find(|config| config.name == "zookeeper.connect");
+                address
+                    .and_then(|config| config.value)
+                    .ok_or_else(|| Failure::usage("name the --coordinator"))?
+            }
+        };
+        let registry = registry_access::connect(&address, SESSION_TIMEOUT, file, &access).await?;
+        let node = match registry.session().get_latest(path::CLUSTER_ID).await {
+            Err(error) if is_user && !error.retriable() => return Err(RestoreError::NotAdministrator.into()),
+            node => node.map_err(Failure::failed)?,
+        };
+        let record = node.and_then(|node| ClusterIdRecord::from_bytes(&node.data).ok());
+        if record.is_none_or(|record| record.id != described.cluster_id) {
+            return Err(RestoreError::OtherCoordinator(address).into());
+        }
+        let policy = registry.policy().await.map_err(Failure::failed)?;
+        let is_secured = policy.and_then(|policy| Policy::claimed_mode(&policy)) == Some(Mode::Required);
+        if is_secured && secret.is_none() {
+            return Err(RestoreError::NotAdministrator.into());
+        }
+        Ok(Self { admin, registry, cluster_id: described.cluster_id, secret, is_secured })
+    }
+
+    /// The live brokers, if all have the store at `url`.
+    pub async fn brokers(&self, url: &str) -> Result<Brokers, RestoreError> {
+        let mut brokers = Brokers::new();
+        for (broker, stored) in self.registry.brokers().await? {
+            let found = if stored.record.features().any(|feature| feature == TIER_STORE) {
+                let other = self.store_url(broker).await?.filter(|own| normalized(own) != normalized(url));
+                other.map(|other| format!("--tier {other}"))
+            } else {
+                Some("no --tier".to_owned())
+            };
+            if let Some(found) = found {
+                return Err(RestoreError::OtherStore { broker, found, url: store::redacted(url) });
+            }
+            brokers.insert(broker, stored.record.rack);
+        }
+        if brokers.is_empty() { Err(RestoreError::NoBroker) } else { Ok(brokers) }
+    }
+
+    async fn store_url(&self, broker: BrokerId) -> Result<Option<String>, RestoreError> {
+        let query = TierQuery::default().to_bytes();
+        let request = DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query);
+        let response = self.admin.broker(broker).call(&request).await?;
+        let facts =
+            response.unknown_tagged_fields.get(&tiering::TAG).and_then(|bytes| TierFacts::from_bytes(bytes));
+        Ok(facts.and_then(|facts| facts.store).map(|store| store.url))
+    }
+
+    /// Refuses topics and groups that neither the brokers nor an earlier attempt have made. Once that has
+    /// created a topic, clients may have begun to work.
+    pub async fn check_empty(&self, plan: &Plan, has_begun: bool) -> Result<(), RestoreError> {
+        self.registry.session().sync().await?;
+        let mut topics = self.registry.topic_names().await?;
+        topics.retain(|name| ![audit::TOPIC, offsets_topic::TOPIC].contains(&name.as_str()));
+        for name in topics.iter().filter(|_| has_begun) {
+            let id = self.registry.topic_partitions(name).await?.map(|(id, _)| id);
+            if plan
+                .topics
+                .values()
+                .any(|topic| topic.new.name == *name && id.is_none_or(|id| id == topic.new.id))
+            {
+                return Ok(());
+            }
+        }
+        if !topics.is_empty() {
+            return Err(RestoreError::NotEmpty(format!("topics ({})", some_of(topics))));
+        }
+        let groups = self.registry.group_ids().await?;
+        let nodes = self.registry.nodes(groups.iter().map(path::group).collect()).await?;
+        let used = groups.iter().zip(nodes).filter_map(|(group, (_, node))| {
+            node.filter(|node| !has_begun || node.data != plan::held_group()).map(|_| group)
+        });
+        match some_of(used) {
+            used if used.is_empty() => Ok(()),
+            used => Err(RestoreError::NotEmpty(format!("groups ({used})"))),
+        }
+    }
+
+    /// Waits until every partition has a leader that serves.
+    pub async fn await_leaders(&self, timeout: Duration) -> Result<(), RestoreError> {
+        let (began, mut waiting) = (Instant::now(), BTreeSet::new());
+        for name in self.registry.topic_names().await? {
+            let partitions =
+                self.registry.topic_partitions(&name).await?.into_iter().flat_map(|(_, ids)| ids);
+            waiting.extend(partitions.map(|id| TopicPartition::new(name.clone(), id)));
+        }
+        while !waiting.is_empty() {
+            if began.elapsed() >= timeout {
+                return Err(RestoreError::NotServed(some_of(waiting)));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Ok(metadata) = self.admin.cluster().refresh_all().await else { continue };
+            for broker in metadata.brokers.keys() {
+                let led =
+                    waiting.iter().filter(|one| metadata.leader(&one.topic, one.partition) == Some(*broker));
+                let led: Vec<_> = led.cloned().collect();
+                let ends =
+                    self.admin.broker(*broker).list_offsets(&led, LATEST, Isolation::ReadUncommitted).await;
+                for (partition, _) in ends.into_iter().flatten().filter(|(_, end)| end.is_ok()) {
+                    waiting.remove(&partition);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The form in which two URLs of one store are equal.
+fn normalized(url: &str) -> String {
+    let url = store::redacted(url);
+    let location = url.strip_prefix("file://").unwrap_or(&url).trim_end_matches('/');
+    Path::new(location).canonicalize().map_or_else(|_| location.to_owned(), |path| path.display().to_string())
+}
