@@ -40,7 +40,7 @@ impl Engine {
             return;
         }
         let far = upto.since(self.learner.chosen_upto()) > self.options.alpha;
-        let first = if far { self.another_source(source, true) } else { source };
+        let first = if far { self.another_source(source, false) } else { source };
         let next_source = (first != source).then_some(source);
         self.fetch = Some(Fetch { source: first, upto, next_source, sent: step.at(), tries: 0 });
         self.send_fetch(step, first);
@@ -51,15 +51,23 @@ impl Engine {
         self.addressing.send(step.actions, source, Message::FetchChosen { from });
     }
 
-    /// A member other than the leader, which is busy enough, or else `fallback`.
-    fn another_source(&mut self, fallback: ServerId, must_respond: bool) -> ServerId {
+    /// A member other than the leader, which is busy enough, or else `fallback`. A first attempt goes only
+    /// to one that responds, and a retry to any but `fallback`, which has just timed out.
+    fn another_source(&mut self, fallback: ServerId, is_retry: bool) -> ServerId {
         let mut everyone = self.sources();
-        everyone.retain(|id| !must_respond || self.responsive.contains(id));
+        everyone.retain(|id| if is_retry { *id != fallback } else { self.responsive.contains(id) });
         let holds = |id: ServerId| self.reported_peers.role(id).is_none_or(Role::holds_state);
         let fits = |id: &ServerId| *id != self.identity.server && *id != self.view.leader && holds(*id);
         let others: Vec<ServerId> = everyone.into_iter().filter(fits).collect();
         let drawn = self.rng.below(others.len() as u64) as usize;
         others.get(drawn).copied().unwrap_or(fallback)
+    }
+
+    /// Repeats a fetch from a server that has restarted, and so drops requests to its earlier incarnation.
+    pub(super) fn fetch_again(&self, step: &mut Step<'_>, restarted: ServerId) {
+        if self.fetch.as_ref().is_some_and(|fetch| fetch.source == restarted) {
+            self.send_fetch(step, restarted);
+        }
     }
 
     /// Sends a fetch to every member, which announces this incarnation and finds newly chosen values.
@@ -188,7 +196,7 @@ impl Engine {
         }
         let leader = self.view.leader;
         let leader_next = fetch.tries % 2 == 1 && !leader.is_none() && leader != self.identity.server;
-        fetch.source = if leader_next { leader } else { self.another_source(fetch.source, false) };
+        fetch.source = if leader_next { leader } else { self.another_source(fetch.source, true) };
         fetch.sent = step.at();
         self.send_fetch(step, fetch.source);
         self.fetch = Some(fetch);

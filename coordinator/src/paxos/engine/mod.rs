@@ -436,6 +436,7 @@ impl Engine {
     /// A peer has restarted. Its earlier grants and acknowledgements no longer count, and if it led, its
     /// lease has ended.
     fn on_peer_restart(&mut self, step: &mut Step<'_>, server: ServerId) {
+        self.fetch_again(step, server);
         if let State::Leader(leading) = &mut self.state {
             leading.reset(server);
         }
