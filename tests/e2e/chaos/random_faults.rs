@@ -91,6 +91,8 @@ impl World {
                     ["--set", "loggos.journal.bytes=33554432"],
                     ["--set", "log.segment.bytes=1048576"],
                     ["--set", "leader.imbalance.check.interval.seconds=2"],
+                    // Tests wait for every preferred leader, also the last tenth.
+                    ["--set", "leader.imbalance.per.broker.percentage=0"],
                     ["--set", "log.cleaner.backoff.ms=500"],
                     ["--set", "default.replication.factor=3"],
                     ["--set", "min.insync.replicas=2"],
