@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use loggos_client::admin::ConfigOwner;
 use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::tiering::TierQuery;
 
 use crate::groups::Scope;
 use crate::inspector::Inspector;
@@ -21,8 +22,13 @@ const LAGGING_MAX: usize = 8;
 impl Inspector {
     pub fn overview(&self) -> BoxFuture<'_, Overview> {
         Box::pin(async move {
-            let (brokers, groups, min_isr) =
-                tokio::join!(self.brokers(), self.groups(Scope::All), self.min_isr());
+            let problems = TierQuery::default();
+            let (brokers, groups, min_isr, tiering) = tokio::join!(
+                self.brokers(),
+                self.groups(Scope::All),
+                self.min_isr(),
+                self.tiering(&problems)
+            );
             let responding = self.responsive.keys().copied().collect();
             let mut findings =
                 Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
@@ -32,6 +38,7 @@ impl Inspector {
             ));
             findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
             findings.extend(health::replication_findings(&self.metadata, &min_isr));
+            findings.extend(tiering.findings(self.now));
 
             let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
             // A group that runs and is stuck matters more than one that was abandoned long ago.

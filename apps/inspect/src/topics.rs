@@ -8,10 +8,12 @@ use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{Query, Rates};
 use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::tiering::TierQuery;
 
 use crate::groups::Scope;
 use crate::inspector::Inspector;
 use crate::model::config::{self, Config};
+use crate::model::tier::TierBytes;
 use crate::model::topic::{self, Compaction, Partition, Topic, TopicSummary, Usage};
 
 impl Inspector {
@@ -82,6 +84,7 @@ impl Inspector {
         let is_compacted = retention.as_ref().is_some_and(|words| words.contains("compacted"));
         let compaction = if is_compacted { self.compaction(name).await } else { Vec::new() };
         let metadata = &self.metadata.topics[name];
+        let tiered = usage.tiered.get(name);
         let partitions = ids.iter().zip(metadata.partitions.values()).map(|(id, known)| Partition {
             partition: id.partition,
             leader: known.leader,
@@ -92,6 +95,7 @@ impl Inspector {
             next: nexts.get(id).copied(),
             bytes: usage.bytes.get(id).copied(),
             rates: usage.rates_of(id, known.leader),
+            tier: tiered.and_then(|tiered| tiered.get(&id.partition)).cloned(),
         });
         let TopicSummary { bytes, rates, marks, .. } = TopicSummary::new(name, metadata, &usage);
         Ok(Topic {
@@ -102,6 +106,7 @@ impl Inspector {
             configs: config::changed(&configs),
             retention,
             compaction,
+            tier: tiered.map(|tiered| TierBytes::of(tiered.values())),
             oldest_record: oldest.iter().map(|(_, _, time)| *time).filter(|time| time.raw() >= 0).min(),
             groups: groups.into_iter().map(|group| group.summary).collect(),
             bytes,
@@ -129,12 +134,21 @@ impl Inspector {
 
     pub(super) fn usage(&self) -> BoxFuture<'_, Usage> {
         Box::pin(async move {
-            let (dirs, facts) =
-                tokio::join!(self.log_dirs(), self.all_facts(Query { traffic: true, ..Query::default() }));
+            let (traffic, tiered) =
+                (Query { traffic: true, ..Query::default() }, TierQuery::partitions_of(None));
+            let (dirs, facts, tiering) =
+                tokio::join!(self.log_dirs(), self.all_facts(traffic), self.tiering(&tiered));
             let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
             for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
                 let largest = bytes.entry(id).or_default();
                 *largest = size.max(*largest);
+            }
+            for (topic, partitions) in &tiering.topics {
+                // A log that is whole has the exact size, also after compaction.
+                for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {
+                    let size = i64::try_from(one.tiered_bytes.saturating_add(one.untiered_bytes));
+                    bytes.insert(TopicPartition::new(topic.clone(), *id), size.unwrap_or(i64::MAX));
+                }
             }
             let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
             for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
@@ -144,6 +158,7 @@ impl Inspector {
             }
             Usage {
                 bytes,
+                tiered: tiering.topics,
                 rates,
                 metered: self.responsive.keys().copied().filter(|id| self.has_rates(*id)).collect(),
             }

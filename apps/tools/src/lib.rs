@@ -2,7 +2,7 @@
 //!
 //! | file | command |
 //! |---|---|
-//! | `topic`, `reassign`, `topic_records` | `loggos topic create, list, describe, alter, delete, reassign, delete-records` |
+//! | `topic`, `reassign`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, delete-records` |
 //! | `broker` | `loggos broker list, describe, drain` |
 //! | `produce` | `loggos produce`: lines to records |
 //! | `group`, `group_reset` | `loggos group list, describe, reset-offsets, delete` |
@@ -50,6 +50,7 @@ mod security;
 mod template;
 mod topic;
 mod topic_records;
+mod topic_tier;
 mod transaction;
 mod user;
 
@@ -63,7 +64,7 @@ use loggos_runtime::telemetry;
 /// A command about topics, brokers, records, groups, users or transactions.
 #[derive(Subcommand)]
 pub enum ClientTool {
-    /// Create, list, describe, alter and delete topics
+    /// Create, list, describe, alter, fork and delete topics
     #[command(subcommand)]
     Topic(topic::Command),
     /// List, describe and drain brokers

@@ -1,4 +1,5 @@
-//! `loggos topic`: create, list, describe, alter, delete; the rest is in `reassign` and `topic_records`.
+//! `loggos topic`: create, list, describe, alter, delete, fork; the rest is in `reassign`, `topic_records` and
+//! `topic_tier`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,19 +11,20 @@ use loggos_client::{ClientError, OffsetSpec};
 use loggos_inspect::model::humanize;
 use loggos_inspect::model::topic::{RETENTION_KEYS, TopicSummary};
 use loggos_inspect::{Inspector, wire_text};
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::IncrementalAlterConfigsRequest;
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use loggos_runtime::options::{Bootstrap, pair, topic_name};
+use loggos_protocol::tiering::TierQuery;
+use loggos_runtime::options::{Bootstrap, pair, time, topic_name};
 use loggos_runtime::{instant, terminal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::json::{self, Shown};
-use crate::{Failure, compaction, ends, preview, reassign, table, topic_records};
+use crate::{Failure, compaction, ends, preview, reassign, table, topic_records, topic_tier};
 
 /// How long a command waits for its change to show in the metadata; the timeout is not an error.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +43,9 @@ pub enum Command {
     Alter(Alter),
     /// Delete a topic and its records
     Delete(Named),
+    /// Create a topic that begins with a tiered topic's records, without copying them; or undelete one
+    #[command(after_help = FORK_EXAMPLES)]
+    Fork(Fork),
     /// Show which records lie before an offset or a time, and delete them with --execute
     #[command(alias = "trim-prefix")]
     DeleteRecords(topic_records::Options),
@@ -69,6 +74,40 @@ pub struct Create {
     /// Succeed if the topic exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
+}
+
+const FORK_EXAMPLES: &str = "Examples:
+  loggos topic fork orders orders-test             all that orders has now
+  loggos topic fork orders orders-before --at 2h   what was tiered two hours ago
+  loggos topic fork orders orders --at now         undelete orders";
+
+/// Options of `fork`.
+#[derive(Args)]
+pub struct Fork {
+    /// The tiered topic
+    #[arg(value_name = "SOURCE", value_parser = topic_name)]
+    source: TopicName,
+
+    /// The new topic
+    #[arg(value_name = "NAME", value_parser = topic_name)]
+    name: TopicName,
+
+    /// Take the last snapshot up to this time that has the source: now, 2h, '2024-01-31 12:00' (UTC), RFC
+    /// 3339, @MILLISECONDS
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    at: Option<Timestamp>,
+
+    /// The number of replicas; by default the source's
+    #[arg(long, short = 'r', alias = "replicas", value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
+    replication_factor: Option<i16>,
+
+    /// A configuration that differs from the source's, for instance retention.ms=1d; may be given several
+    /// times
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = config)]
+    config: Vec<(String, String)>,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
 }
 
 /// Which topics to list.
@@ -134,6 +173,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Describe(named) => describe(named).await,
         Command::Alter(options) => alter(options).await,
         Command::Delete(named) => delete(named).await,
+        Command::Fork(options) => fork(options).await,
         Command::DeleteRecords(options) => topic_records::run(options).await,
         Command::Reassign(options) => reassign::run(options).await,
     }
@@ -154,9 +194,6 @@ async fn create(options: Create) -> Result<(), Failure> {
         }
         Err(error) => Err(error.into()),
         Ok(()) => {
-            let is_led = |topic: Result<TopicMetadata, ClientError>| {
-                topic.is_ok_and(|topic| topic.partitions.values().all(|partition| partition.leader.is_some()))
-            };
             await_metadata(&admin, &name, is_led).await;
             confirm(&match admin.describe_topic(&name).await {
                 Ok(made) => format!("created topic {name}: {}", describe_size(&made)),
@@ -164,6 +201,19 @@ async fn create(options: Create) -> Result<(), Failure> {
             })
         }
     }
+}
+
+async fn fork(options: Fork) -> Result<(), Failure> {
+    let Fork { source, name, at, replication_factor, config: configs, bootstrap } = options;
+    let admin = Admin::new(bootstrap.cluster().await?);
+    let fork = topic_tier::Fork { source, name, at, replication_factor, configs };
+    let report = fork.request(admin.cluster()).await?;
+    await_metadata(&admin, &fork.name, is_led).await;
+    Ok(fork.print(&mut terminal::stdout(), &report)?)
+}
+
+fn is_led(topic: Result<TopicMetadata, ClientError>) -> bool {
+    topic.is_ok_and(|topic| topic.partitions.values().all(|partition| partition.leader.is_some()))
 }
 
 fn confirm(message: &str) -> Result<(), Failure> {
@@ -256,6 +306,11 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     let is_compacted = policy.is_some_and(|policy| policy.contains("compact"));
     let statuses =
         if is_compacted { admin.describe_compaction(&name).await? } else { compaction::Statuses::new() };
+    let is_tiered =
+        configs.iter().any(|one| one.name == "remote.storage.enable" && one.value.as_deref() == Some("true"));
+    let query = TierQuery::partitions_of(Some(name.clone()));
+    let collect = async |inspector: &Inspector| Ok(inspector.tiering(&query).await.topics.remove(&name));
+    let tiered = if is_tiered { Inspector::collect(admin.cluster(), collect).await? } else { None };
     let configs = configs.into_iter().filter(|config| !config.is_default);
     let mut rows =
         vec![["partition", "leader", "epoch", "replicas", "isr", "first", "next"].map(str::to_owned)];
@@ -279,6 +334,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         writeln!(out, "{}={}{origin}", config.name, config.value.unwrap_or_default())?;
     }
     compaction::print(&mut out, &statuses)?;
+    tiered.iter().try_for_each(|partitions| topic_tier::print(&mut out, partitions))?;
     Ok(out.flush()?)
 }
 

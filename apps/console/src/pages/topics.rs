@@ -7,7 +7,7 @@ use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::joined;
 use loggos_inspect::model::topic::{Partition, Topic, TopicSummary};
 use loggos_protocol::facts::Series;
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{Offset, TopicName};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -132,15 +132,23 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
     }
     let readers = Paging::new(request, "groups_page", topic.groups.len())?;
     let paging = Paging::new(request, "page", topic.partitions.len())?;
+    let shown = &topic.partitions[paging.rows];
     let body = html! {
         (heading(request, &name))
         @if let Some(why) = topic.compaction.iter().find_map(|replica| replica.status.failure.as_ref()) {
             p.notice { "Compaction has failed: " (why) }
         }
+        @if let Some(why) = topic.partitions.iter().find_map(|one| one.tier.as_ref()?.obstacle.as_ref()) {
+            p.notice { "Tiered storage is stuck: " (why) }
+        }
         (actions(request, &topic))
         dl.stats {
             (stat("Partitions", topic.partitions.len()))
             (stat("Size", size(topic.bytes)))
+            @if let Some(tier) = topic.tier {
+                (stat("Tiered", tier_size(tier.tiered_bytes)))
+                (stat("Local", tier_size(tier.local_bytes)))
+            }
             div { dt { "Records" } dd { (estimate(topic.records)) } }
             (stat("Records/s", widgets::number(topic.rates.map(|rates| rates.records_in.ceil() as i64))))
             (stat("Retention", known(topic.retention.as_ref())))
@@ -153,7 +161,11 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
         (widgets::list(inspector.knows_all_groups() || !topic.groups.is_empty(), groups::table(request, &topic.groups[readers.rows])))
         (readers.links)
         h2 { "Partitions " (marks(&topic.marks)) }
-        (partitions(request, &topic, &topic.partitions[paging.rows]))
+        (partitions(request, &topic, shown))
+        @if topic.tier.is_some() {
+            h2 { "Tiered storage" }
+            (tiers(request, shown))
+        }
         (paging.links)
     };
     Ok(layout::live(request, name.as_str(), &inspector.missing(), body))
@@ -203,6 +215,44 @@ fn partitions(request: &Request, topic: &Topic, partitions: &[Partition]) -> Mar
                         None => "–",
                     }
                 }
+            }
+        }
+    };
+    widgets::table(request, &columns, rows)
+}
+
+fn tier_size(bytes: u64) -> String {
+    size(i64::try_from(bytes).ok())
+}
+
+/// What the object store and the leader's disk have of each partition.
+fn tiers(request: &Request, partitions: &[Partition]) -> Markup {
+    let columns = [
+        Text("Partition"),
+        Number("Tiered offsets"),
+        Number("Tiered size"),
+        Number("Local offsets"),
+        Number("Local size"),
+        Number("Due for upload"),
+    ];
+    let range = |start: Offset, end: Offset| {
+        html! {
+            @if start < end { (start) "–" (end.plus(-1)) } @else { "none" }
+        }
+    };
+    let rows = html! {
+        @for (id, one) in partitions.iter().filter_map(|one| Some((one.partition, one.tier.as_ref()?))) {
+            tr {
+                td {
+                    (id) " "
+                    @if one.obstacle.is_some() { (badge(Severity::Warning, "stuck")) }
+                    @else if !one.is_serving { (badge(Severity::Info, "loading")) }
+                }
+                td.n { (range(one.log_start, one.tiered_end)) }
+                td.n { (tier_size(one.tiered_bytes)) }
+                td.n { (range(one.local_start, one.high_watermark)) }
+                td.n { (tier_size(one.local_bytes)) }
+                td.n { (tier_size(one.backlog_bytes)) }
             }
         }
     };

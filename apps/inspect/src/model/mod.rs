@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `topic`, `group`, `broker`, `config`, `moves` | the models, whose field names are those of `/api` and `--json` |
+//! | `topic`, `group`, `broker`, `config`, `moves`, `tier` | the models, whose field names are those of `/api` and `--json` |
 //! | `finding` | a problem with its remedy |
 //! | `progress`, `stuck` | whether a group makes progress; why it does not |
 //! | `impact` | what a change deletes, skips or replays |
@@ -19,6 +19,7 @@ pub mod impact;
 pub mod moves;
 pub mod progress;
 pub mod stuck;
+pub mod tier;
 pub mod topic;
 
 #[cfg(test)]

@@ -8,10 +8,12 @@ use loggos_protocol::ids::{
     BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicName, TopicPartition,
 };
 use loggos_protocol::kafka::compaction::CompactionStatus;
+use loggos_protocol::tiering::PartitionTier;
 use serde::Serialize;
 
 use super::config::Config;
 use super::group::GroupSummary;
+use super::tier::TierBytes;
 use super::{health, humanize};
 
 /// The configs that [`retention`] reads.
@@ -27,7 +29,7 @@ pub struct TopicSummary {
     pub partitions: usize,
     pub replicas: usize,
     pub internal: bool,
-    /// The size of one copy.
+    /// The size of one copy, in both tiers.
     pub bytes: Option<i64>,
     /// An estimate: the offsets, which include transaction markers and records that compaction has removed.
     pub records: Option<i64>,
@@ -57,6 +59,8 @@ pub struct Topic {
     /// Its readers, with their lag in this topic.
     pub groups: Vec<GroupSummary>,
     pub compaction: Vec<Compaction>,
+    /// `None` unless it is tiered.
+    pub tier: Option<TierBytes>,
 }
 
 /// How far one replica of a compacted [`Topic`] is cleaned.
@@ -79,6 +83,7 @@ pub struct Partition {
     pub next: Option<Offset>,
     pub bytes: Option<i64>,
     pub rates: Option<Rates>,
+    pub tier: Option<PartitionTier>,
 }
 
 impl Partition {
@@ -95,8 +100,9 @@ pub fn records(first: Option<Offset>, next: Option<Offset>) -> Option<i64> {
 
 /// The sizes and the traffic of all partitions.
 pub struct Usage {
-    /// The size of the largest replica.
+    /// The size of the largest replica, or of a tiered partition's records in both tiers.
     pub bytes: BTreeMap<TopicPartition, i64>,
+    pub tiered: BTreeMap<TopicName, BTreeMap<PartitionId, PartitionTier>>,
     /// The traffic on each broker that had any.
     pub rates: BTreeMap<TopicPartition, Vec<Rates>>,
     /// The brokers whose traffic is known.

@@ -15,6 +15,7 @@ use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, T
 use loggos_protocol::kafka::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
 };
+use loggos_protocol::tiering::{StoreFacts, TierQuery};
 use loggos_registry::clock;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
@@ -41,6 +42,7 @@ pub struct Survey {
     missing: Vec<(BrokerId, MissingOffsets)>,
     /// The brokers that run with `--secure` in an open cluster.
     unsecured: Vec<BrokerId>,
+    tier: Option<StoreFacts>,
 }
 
 #[derive(Serialize)]
@@ -78,6 +80,7 @@ impl Survey {
                 voters,
                 missing,
                 unsecured,
+                tier: inspector.tiering(&TierQuery::default()).await.store().cloned(),
             })
         };
         Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
@@ -100,6 +103,7 @@ impl Survey {
             .chain(self.server_checks())
             .chain(self.topic_checks())
             .chain(self.corruption_checks())
+            .chain(self.tier.as_ref().map(tier_check))
             .collect()
     }
 
@@ -194,6 +198,18 @@ impl Survey {
         ];
         warnings.into_iter().flatten()
     }
+}
+
+fn tier_check(store: &StoreFacts) -> Check {
+    if store.is_in_data_dir {
+        let finding = format!("the tier {} lies in the data directory, so it is no backup", store.url);
+        return Check::warning(
+            "tier",
+            finding,
+            "stop the server, move it to another disk or a bucket, and name that with --tier",
+        );
+    }
+    Check::ok("tier", format!("the tier {} has {}", store.url, count(store.snapshots.len(), "snapshot")))
 }
 
 /// How far a broker's time lies outside the interval between request and response.

@@ -1,0 +1,174 @@
+//! The model of tiered storage, and its problems.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicName};
+use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts};
+use serde::Serialize;
+
+use super::finding::{Finding, Severity};
+use super::humanize::{self, count, some_of};
+
+/// An exact snapshot is stale after so many intervals, and after [`STALE_MS_MIN`].
+const STALE_INTERVALS: i64 = 3;
+const STALE_MS_MIN: i64 = 600_000;
+/// A broker that keeps up has a few parts per partition waiting at most.
+const BACKLOG_BYTES_MAX: u64 = 1 << 30;
+
+/// The responses of all brokers.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Tiering {
+    /// Those that use a store.
+    pub brokers: BTreeMap<BrokerId, StoreFacts>,
+    /// The requested partitions whose leaders respond.
+    pub topics: BTreeMap<TopicName, BTreeMap<PartitionId, PartitionTier>>,
+}
+
+/// The sums over some tiered partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct TierBytes {
+    pub tiered_bytes: u64,
+    pub local_bytes: u64,
+    /// Local bytes behind the tiered end.
+    pub untiered_bytes: u64,
+    /// Those of them that are due for upload.
+    pub backlog_bytes: u64,
+}
+
+impl TierBytes {
+    pub fn of<'a>(partitions: impl IntoIterator<Item = &'a PartitionTier>) -> Self {
+        partitions.into_iter().fold(Self::default(), |sum, one| Self {
+            tiered_bytes: sum.tiered_bytes.saturating_add(one.tiered_bytes),
+            local_bytes: sum.local_bytes.saturating_add(one.local_bytes),
+            untiered_bytes: sum.untiered_bytes.saturating_add(one.untiered_bytes),
+            backlog_bytes: sum.backlog_bytes.saturating_add(one.backlog_bytes),
+        })
+    }
+}
+
+impl Tiering {
+    /// The facts of the broker that knows the latest snapshots.
+    pub fn store(&self) -> Option<&StoreFacts> {
+        let recency =
+            |store: &&StoreFacts| (store.snapshots.last().map(|last| last.number), store.exact_until);
+        self.brokers.values().max_by_key(recency)
+    }
+
+    pub fn last_exact_snapshot(&self) -> Option<SnapshotFacts> {
+        self.store()?.snapshots.iter().rfind(|snapshot| snapshot.is_exact).copied()
+    }
+
+    pub fn findings(&self, now: Timestamp) -> Vec<Finding> {
+        let of_brokers = self.brokers.iter().flat_map(|(id, store)| broker_findings(*id, store));
+        of_brokers.chain(self.snapshot_finding(now)).chain(self.obstacle_findings()).collect()
+    }
+
+    fn snapshot_finding(&self, now: Timestamp) -> Option<Finding> {
+        let store = self.store()?;
+        let stale_ms = store.interval_ms.saturating_mul(STALE_INTERVALS).max(STALE_MS_MIN);
+        let mut message = match store.exact_until {
+            Some(until) if humanize::elapsed_ms(until, now) <= stale_ms => return None,
+            Some(until) => format!("A restore would lose the last {}.", humanize::elapsed(until, now)),
+            // The first one is on its way.
+            None if store.snapshot_problems.is_empty() => return None,
+            None => "The object store has no exact snapshot to restore.".to_owned(),
+        };
+        if !store.snapshot_problems.is_empty() {
+            message += &format!(" Why: {}.", some_of(&store.snapshot_problems));
+        }
+        let remedy = "Check the object store and the partitions' leaders, then run loggos tier snapshot.";
+        Some(Finding::new(Severity::Warning, "tier_stale_snapshot", message, remedy))
+    }
+
+    /// One for each topic, since the cause is usually the same in all of its partitions.
+    fn obstacle_findings(&self) -> impl Iterator<Item = Finding> {
+        self.topics.iter().filter_map(|(topic, partitions)| {
+            let mut stuck = partitions.iter().filter_map(|(id, one)| Some((id, one.obstacle.as_ref()?)));
+            let (first, obstacle) = stuck.next()?;
+            let others = match stuck.count() {
+                0 => String::new(),
+                others => format!(" and {}", count(others, "other partition")),
+            };
+            let message = format!("Tiered storage is stuck in {topic}-{first}{others}: {obstacle}.");
+            let remedy =
+                "Check the object store. The leader retries, and keeps the records on its disk meanwhile.";
+            Some(Finding::new(Severity::Warning, "tier_obstacle", message, remedy))
+        })
+    }
+}
+
+fn broker_findings(id: BrokerId, store: &StoreFacts) -> impl Iterator<Item = Finding> {
+    let lost = (!store.lost_objects.is_empty()).then(|| {
+        let message = format!("Broker {id} can't serve some tiered records: {}.", some_of(&store.lost_objects));
+        let remedy = "Run loggos tier verify. Put the objects back, or delete their records with loggos topic \
+                      delete-records.";
+        Finding::new(Severity::Critical, "tier_lost_object", message, remedy)
+    });
+    let refused = store.refusal.as_ref().map(|why| {
+        let message = format!("Broker {id} uploads and evicts nothing: {why}.");
+        let remedy = "Give all brokers the same --tier, which no other cluster uses.";
+        Finding::new(Severity::Warning, "tier_refused", message, remedy)
+    });
+    let backlog = (store.backlog_bytes > BACKLOG_BYTES_MAX).then(|| {
+        let message =
+            format!("Broker {id} has {} waiting for upload.", humanize::bytes(store.backlog_bytes as f64));
+        let remedy =
+            "If that grows, check the object store and remote.log.manager.copy.max.bytes.per.second.";
+        Finding::new(Severity::Warning, "tier_backlog", message, remedy)
+    });
+    [lost, refused, backlog].into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::new(3_600_000);
+
+    fn found(change: impl FnOnce(&mut StoreFacts)) -> Vec<(&'static str, String)> {
+        let mut store = StoreFacts::default();
+        (store.exact_until, store.interval_ms) = (Some(NOW), 60_000);
+        change(&mut store);
+        let tiering = Tiering { brokers: [(BrokerId::new(2), store)].into(), ..Tiering::default() };
+        tiering.findings(NOW).into_iter().map(|finding| (finding.reason, finding.message)).collect()
+    }
+
+    #[test]
+    fn a_snapshot_is_stale_after_ten_minutes_and_three_intervals() {
+        let old = Some(Timestamp::new(0));
+        assert_eq!(found(|store| store.exact_until = Some(Timestamp::new(3_000_000))), []);
+        assert_eq!(found(|store| (store.exact_until, store.interval_ms) = (old, 1_200_000)), []);
+        assert_eq!(found(|store| store.exact_until = None), []);
+        let why = || vec!["a-0 has no leader".to_owned()];
+        let stale = found(|store| (store.exact_until, store.snapshot_problems) = (old, why()));
+        let message = "A restore would lose the last 60 min. Why: a-0 has no leader.";
+        assert_eq!(stale, [("tier_stale_snapshot", message.to_owned())]);
+        let none = found(|store| (store.exact_until, store.snapshot_problems) = (None, why()));
+        assert!(none[0].1.starts_with("The object store has no exact snapshot"), "{none:?}");
+    }
+
+    #[test]
+    fn each_problem_of_a_broker_is_a_finding() {
+        assert_eq!(found(|store| store.backlog_bytes = BACKLOG_BYTES_MAX), []);
+        let all = found(|store| {
+            store.backlog_bytes = 2_000_000_000;
+            (store.refusal, store.lost_objects) = (Some("why".to_owned()), vec!["parts/x".to_owned()]);
+        });
+        let reasons = Vec::from_iter(all.iter().map(|(reason, _)| *reason));
+        assert_eq!(reasons, ["tier_lost_object", "tier_refused", "tier_backlog"]);
+        assert_eq!(all[2].1, "Broker 2 has 2.0 GB waiting for upload.");
+    }
+
+    #[test]
+    fn the_obstacles_of_a_topic_are_one_finding() {
+        let partition = |id: i32| {
+            let mut one = PartitionTier::default();
+            one.obstacle = (id > 0).then(|| "can't upload".to_owned());
+            (PartitionId::new(id), one)
+        };
+        let topics = [(TopicName::new("a"), (0..4).map(partition).collect())].into();
+        let findings = Tiering { topics, ..Tiering::default() }.findings(NOW);
+        let messages = Vec::from_iter(findings.iter().map(|finding| finding.message.as_str()));
+        assert_eq!(messages, ["Tiered storage is stuck in a-1 and 2 other partitions: can't upload."]);
+    }
+}
