@@ -141,6 +141,26 @@ groups:
         annotations:
           summary: '{{ $value }} replicas cannot be compacted. The log and loggos topic describe have the reason.'
           console: 'http://127.0.0.1:9644/ui/topics'
+      - alert: LoggosTierSnapshotStale
+        expr: min by (job) (loggos_tier_exact_snapshot_age_seconds) > 600
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: 'A restore would lose the last {{ $value | humanizeDuration }}. loggos tier status has the reason.'
+          console: 'http://127.0.0.1:9644/ui/'
+      - alert: LoggosTierBacklogGrows
+        expr: loggos_tier_backlog_bytes > 2^30 and min_over_time(loggos_tier_backlog_bytes[10m]) > max_over_time(loggos_tier_backlog_bytes[10m] offset 20m)
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: '{{ $labels.instance }} uploads less than it receives, and keeps the rest on its disk. Check the object store.'
+          console: 'http://127.0.0.1:9644/ui/'
+      - alert: LoggosTierObjectLost
+        expr: increase(loggos_tier_corrupt_reads_total[10m]) > 0 or (loggos_tier_corrupt_reads_total unless loggos_tier_corrupt_reads_total offset 10m) > 0
+        labels: {severity: page}
+        annotations:
+          summary: 'Consumers of {{ $labels.instance }} need a missing or corrupt object. loggos tier verify names it.'
+          console: 'http://127.0.0.1:9644/ui/'
       - alert: LoggosCertificateExpires
         expr: loggos_certificate_expires_seconds < 7 * 86400
         labels: {severity: ticket}

@@ -196,3 +196,35 @@ tests:
             exp_annotations:
               summary: 'No server of loggos is a target any more, so no other alert can fire.'
               console: http://127.0.0.1:9644/ui/
+  # Tiered storage. Broker b is cut off and so knows no newer snapshot, and works off years of records.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_tier_exact_snapshot_age_seconds{job="loggos",instance="a"}', values: 30x19 60+60x60}
+      - {series: 'loggos_tier_exact_snapshot_age_seconds{job="loggos",instance="b"}', values: 0+60x80}
+      - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="a"}', values: 0x19 0+100000000x60}
+      - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="b"}', values: 0x4 900000000000-1000000000x75}
+      - {series: 'loggos_tier_corrupt_reads_total{job="loggos",instance="a"}', values: 0x19 1+1x60}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 19m, exp_samples: []}
+    alert_rule_test:
+      - alertname: LoggosTierSnapshotStale
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: A restore would lose the last 41m 0s. loggos tier status has the reason.
+              console: http://127.0.0.1:9644/ui/
+      - alertname: LoggosTierBacklogGrows
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: a uploads less than it receives, and keeps the rest on its disk. Check the object store.
+              console: http://127.0.0.1:9644/ui/
+      - alertname: LoggosTierObjectLost
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: a}
+            exp_annotations:
+              summary: Consumers of a need a missing or corrupt object. loggos tier verify names it.
+              console: http://127.0.0.1:9644/ui/
