@@ -355,6 +355,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         cluster_id: (!options.cluster_id.is_empty()).then(|| options.cluster_id.clone()),
         rack: (!options.rack.is_empty()).then(|| options.rack.clone()),
         tier: tier.transpose().map_err(BrokerError::Tier)?,
+        tier_url: options.tier.clone(),
         configs,
         config_files: crate::settings::files(&options.set)?,
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),

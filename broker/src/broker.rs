@@ -43,7 +43,7 @@ use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
-use crate::tier::{Backup, Tier};
+use crate::tier::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
 
 loggos_metrics::declare! {
@@ -210,8 +210,13 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Arc::clone(&groups),
         Peers::new(dialer.clone(), metadata.clone()),
     );
-    let facts =
-        Arc::new(Collector::new(registry.clone(), metadata.clone(), Arc::clone(&table), Arc::clone(&groups)));
+    let facts = Arc::new(Collector::new(
+        registry.clone(),
+        metadata.clone(),
+        Arc::clone(&table),
+        Arc::clone(tier.cold()),
+        Arc::clone(&groups),
+    ));
     transactions.try_enable().await;
     let offsets_topic =
         Arc::new(OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), Arc::clone(&table)));
@@ -226,6 +231,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         admin: admin.clone(),
         security: Arc::clone(&security),
         table: Arc::clone(&table),
+        tier_reporter: Reporter::new(Arc::clone(&tier), options.store_url(), options.tier.is_none()),
         tier,
         facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),

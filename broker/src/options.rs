@@ -39,6 +39,8 @@ pub struct BrokerOptions {
     pub rack: Option<String>,
     /// The store of tiered topics; `None` for the directory `tier` beside `data_dir`.
     pub tier: Option<Arc<dyn Store>>,
+    /// Its URL, which tools show.
+    pub tier_url: String,
     pub configs: BTreeMap<String, String>,
     /// The files that some of their values were read from. Those of TLS stores are read again when they
     /// change.
@@ -61,6 +63,7 @@ impl Default for BrokerOptions {
             cluster_id: None,
             rack: None,
             tier: None,
+            tier_url: String::new(),
             configs: BTreeMap::new(),
             config_files: BTreeMap::new(),
             session_timeout: Duration::from_millis(600),
@@ -71,6 +74,16 @@ impl Default for BrokerOptions {
 impl BrokerOptions {
     pub(crate) fn store(&self) -> Result<Arc<dyn Store>, StoreError> {
         self.tier.clone().map_or_else(|| store::open_directory(&self.data_dir.with_file_name("tier")), Ok)
+    }
+
+    /// The store's URL without credentials, or its absolute path.
+    pub(crate) fn store_url(&self) -> String {
+        let path = match &self.tier {
+            Some(_) if self.tier_url.contains("://") => return store::redacted(&self.tier_url),
+            Some(_) => PathBuf::from(&self.tier_url),
+            None => self.data_dir.with_file_name("tier"),
+        };
+        std::path::absolute(&path).unwrap_or(path).display().to_string()
     }
 
     /// The configs, with the defaults that the options imply.

@@ -22,7 +22,7 @@ use crate::offsets_topic::{self, OffsetsTopic};
 use crate::partition::{Partition, Table};
 use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
-use crate::tier::Tier;
+use crate::tier::{Reporter, Tier};
 use crate::transaction::Transactions;
 
 /// How long a config change waits for this broker to apply it.
@@ -39,6 +39,7 @@ pub struct Context {
     pub security: Arc<Security>,
     pub table: Arc<Table>,
     pub tier: Arc<Tier>,
+    pub tier_reporter: Reporter,
     pub facts: Arc<Collector>,
     /// Delays producers while the disk lags.
     pub backpressure: Backpressure,

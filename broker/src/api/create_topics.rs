@@ -1,31 +1,49 @@
-//! CreateTopics: writes topics to the registry, and responds once this broker has applied them.
+//! CreateTopics: writes topics to the registry, and responds once this broker has applied them. A topic
+//! with the config `loggos.fork.of` is a fork.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use loggos_protocol::acl::Operation::{Create, DescribeConfigs};
+use loggos_protocol::acl::Operation::{Create, DescribeConfigs, Read};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_topics_request::CreatableTopic;
 use loggos_protocol::kafka::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use loggos_protocol::kafka::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use loggos_protocol::tiering::{self, FORK_OF, ForkReport, Tagged};
 use loggos_registry::NewTopic;
+use tokio::time::Instant;
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, take_denied};
 use super::{Context, RequestContext, admin_timeout, names};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
+use crate::tier::Forker;
 
 /// The first version that returns the new topic's configs.
 const CONFIGS: i16 = 5;
+/// A fork may take so long even if the request doesn't wait for the topic.
+const FORK_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
+/// The topics that it is to be a fork of. The last one counts.
+fn sources(topic: &CreatableTopic) -> impl Iterator<Item = &str> {
+    topic
+        .configs
+        .iter()
+        .filter(|config| config.name.as_str() == FORK_OF)
+        .filter_map(|config| config.value.as_deref())
+}
 
 pub(super) fn guard(
     request: &mut CreateTopicsRequest,
     check: &mut Check<'_>,
 ) -> Verdict<CreateTopicsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
-        let Denial { code, message } = check.deny_topic_and_cluster(Create, &topic.name)?;
+        let denial = check.deny_topic_and_cluster(Create, &topic.name);
+        let Denial { code, message } =
+            denial.or_else(|| sources(topic).find_map(|source| check.deny_topic(Read, source)))?;
         Some(
             CreatableTopicResult::default()
                 .with_name(topic.name.clone())
@@ -48,7 +66,11 @@ pub(super) fn guard(
 impl Audited for CreateTopicsRequest {
     fn actions(&self) -> Vec<String> {
         let topics = self.topics.iter().filter(|_| !self.validate_only);
-        topics.map(|topic| format!("create topic {}", topic.name.0)).collect()
+        let action = |topic: &CreatableTopic| match sources(topic).last() {
+            Some(source) => format!("fork topic {source} as {}", topic.name.0),
+            None => format!("create topic {}", topic.name.0),
+        };
+        topics.map(action).collect()
     }
 
     fn errors(response: &CreateTopicsResponse) -> Vec<String> {
@@ -61,12 +83,13 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
     let mut created = Vec::new();
     let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
     request.topics.iter().for_each(|topic| *mentions.entry(topic.name.as_str()).or_default() += 1);
+    let deadline = Instant::now() + admin_timeout(request.timeout_ms).max(FORK_TIMEOUT_MIN);
     for topic in &request.topics {
         let Some(mentioned) = mentions.remove(topic.name.as_str()) else { continue };
         let result = if mentioned > 1 {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
         } else {
-            create(context, topic, request.validate_only).await
+            create(context, topic, request.validate_only, deadline).await
         };
         if result.is_ok() && !request.validate_only {
             created.push(names::topic(&topic.name));
@@ -89,7 +112,8 @@ async fn create(
     context: &RequestContext,
     topic: &CreatableTopic,
     validate_only: bool,
-) -> Result<NewTopic, AdminError> {
+    deadline: Instant,
+) -> Result<(NewTopic, Option<ForkReport>), AdminError> {
     let invalid = |message: &str| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
     let placement = if topic.assignments.is_empty() {
         Placement::Automatic { partitions: topic.num_partitions, factor: topic.replication_factor }
@@ -118,25 +142,31 @@ async fn create(
         let message = format!("Null value not supported for topic configs: {}", missing.join(","));
         return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
     }
-    let spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
-    let checked = context.admin.check_topic(&spec).await?;
+    let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
+    let Context { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
+    let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline };
+    let source = forker.source_of(&mut spec).await?;
+    let (checked, mut report) = (admin.check_topic(&spec).await?, None);
     if !validate_only {
         context.check_mutation_quota()?;
-        context.admin.create_topic(&checked).await?;
+        match &source {
+            Some(source) => report = Some(forker.create(&checked, source).await?),
+            None => admin.create_topic(&checked).await?,
+        }
         context.charge_mutations(checked.replicas.len());
         tracing::info!(topic = %checked.name, partitions = checked.replicas.len(), "topic created");
     }
-    Ok(checked)
+    Ok((checked, report))
 }
 
 fn described(
     context: &Context,
     requested: &CreatableTopic,
-    result: Result<NewTopic, AdminError>,
+    result: Result<(NewTopic, Option<ForkReport>), AdminError>,
 ) -> CreatableTopicResult {
-    let entry = CreatableTopicResult::default().with_name(requested.name.clone());
-    let topic = match result {
-        Ok(topic) => topic,
+    let mut entry = CreatableTopicResult::default().with_name(requested.name.clone());
+    let (topic, report) = match result {
+        Ok(created) => created,
         Err(error) => {
             return entry
                 .with_error_code(error.code.raw())
@@ -145,6 +175,7 @@ fn described(
                 .with_replication_factor(-1);
         }
     };
+    entry.unknown_tagged_fields.extend(report.map(|report| (tiering::TAG, report.to_bytes())));
     let brokers = context.table.configs();
     let configs = TOPIC_KEYS.iter().filter_map(|key| {
         let first = brokers.sources().topic_synonyms(&topic.configs, key).into_iter().next()?;

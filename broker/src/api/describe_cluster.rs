@@ -1,4 +1,5 @@
-//! DescribeCluster: the brokers and the controller (KIP-700). A tagged field carries the console's facts.
+//! DescribeCluster: the brokers and the controller (KIP-700). Tagged fields carry the console's facts, and
+//! those of tiered storage.
 
 use std::sync::Arc;
 
@@ -8,18 +9,39 @@ use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use loggos_protocol::tiering::{self, Tagged, TierQuery};
 
-use super::guard::{Check, Verdict, restrict};
-use super::{RequestContext, names, operations};
+use super::guard::{Check, Denial, Verdict, restrict};
+use super::{RequestContext, admin_timeout, names, operations};
 use crate::facts::query::MayDescribe;
+use crate::tier::SnapshotRequestError;
 
 /// The endpoint type of brokers. That of controllers (2) is not supported.
 const BROKERS: i8 = 1;
 
-pub(super) fn guard(_: &DescribeClusterRequest, _: &mut Check<'_>) -> Verdict<DescribeClusterResponse> {
+pub(super) fn guard(
+    request: &DescribeClusterRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeClusterResponse> {
+    let query = tier_query(request).unwrap_or_default();
+    let needed = [
+        query.upload.then_some(Operation::ClusterAction),
+        query.snapshot_timeout_ms.map(|_| Operation::Alter),
+    ];
+    if let Some(Denial { code, message }) =
+        needed.into_iter().flatten().find_map(|needed| check.deny(needed, Resource::CLUSTER))
+    {
+        return Verdict::Deny(
+            DescribeClusterResponse::default().with_error_code(code).with_error_message(message),
+        );
+    }
     Verdict::amend(|response: &mut DescribeClusterResponse, access| {
         restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
     })
+}
+
+fn tier_query(request: &DescribeClusterRequest) -> Option<TierQuery> {
+    TierQuery::from_bytes(request.unknown_tagged_fields.get(&tiering::TAG)?)
 }
 
 pub(super) async fn handle(
@@ -30,11 +52,28 @@ pub(super) async fn handle(
         .map(|tag| request.unknown_tagged_fields.get(&tag).and_then(|bytes| Query::from_bytes(bytes)));
     let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
         && context.trust.is_open_despite_flag();
+    let tier_query = tier_query(&request);
     let mut response = describe(context, request);
     response.unknown_tagged_fields.extend(is_unsecured.then(|| (facts::UNSECURED_TAG, bytes::Bytes::new())));
     let access = context.access.clone();
     let may_describe: MayDescribe =
         Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
+    if let Some(query) = tier_query {
+        if let Some(timeout_ms) = query.snapshot_timeout_ms
+            && let Err(error) = context.tier_reporter.take_snapshot(admin_timeout(timeout_ms)).await
+        {
+            let code = match error {
+                SnapshotRequestError::Unused => ErrorCode::INVALID_REQUEST,
+                SnapshotRequestError::Timeout => ErrorCode::REQUEST_TIMED_OUT,
+                SnapshotRequestError::Failed(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+            };
+            return response
+                .with_error_code(code.raw())
+                .with_error_message(Some(names::text(&error.to_string())));
+        }
+        let facts = context.tier_reporter.query(&query, &may_describe).await;
+        response.unknown_tagged_fields.insert(tiering::TAG, facts.to_bytes());
+    }
     if let Some(query) = extra_query {
         let extra = context.facts.query_extra_facts(&query, &may_describe).await;
         response.unknown_tagged_fields.insert(facts::EXTRA_TAG, extra.to_bytes());

@@ -35,6 +35,7 @@ use crate::client_metrics::ClientMetrics;
 use crate::group::ownership::table::Groups;
 use crate::metadata::Metadata;
 use crate::partition::Table;
+use crate::partition::tier::cold::ColdReads;
 
 pub use self::meter::{TopicTotals, Totals};
 
@@ -59,6 +60,7 @@ pub struct Collector {
     registry: Registry,
     metadata: Metadata,
     table: Arc<Table>,
+    cold: Arc<ColdReads>,
     groups: Arc<Groups>,
     started: Timestamp,
     meter: Mutex<Meter>,
@@ -74,6 +76,7 @@ impl Collector {
         registry: Registry,
         metadata: Metadata,
         table: Arc<Table>,
+        cold: Arc<ColdReads>,
         groups: Arc<Groups>,
     ) -> Self {
         Self {
@@ -82,6 +85,7 @@ impl Collector {
             registry,
             metadata,
             table,
+            cold,
             groups,
             started: clock::now(),
             meter: Mutex::new(Meter::new()),

@@ -86,7 +86,9 @@ impl Collector {
                 .flatten()
                 .filter_map(|one| one.fetcher(partition.topic_id(), partition.id()));
             let fetchers = fetchers.take(FETCHERS_MAX).collect();
-            Some(ProbeResult { next: self.next_records.find(&partition, probe.offset), fetchers })
+            let evicted = self.cold.estimate_next_record(&partition, probe.offset);
+            let next = evicted.unwrap_or_else(|| self.next_records.find(&partition, probe.offset));
+            Some(ProbeResult { next, fetchers })
         };
         probes.iter().take(ITEMS_MAX).map(|probe| result(probe).unwrap_or_default()).collect()
     }

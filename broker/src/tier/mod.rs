@@ -8,9 +8,13 @@
 //! | `downloader` | runs the downloads of cold reads |
 //! | `retention` | evicts and expires |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
+//! | `fork` | creates a topic with another's heads |
+//! | `facts` | what tools and the console show |
 
 mod backup;
 mod downloader;
+mod facts;
+mod fork;
 mod retention;
 mod settling;
 mod uploader;
@@ -33,6 +37,8 @@ use crate::partition::tier::cold::ColdReads;
 use crate::partition::{Partition, Table};
 
 pub use backup::Backup;
+pub use facts::{Reporter, SnapshotRequestError};
+pub use fork::{Forker, Source};
 
 /// A commit is repeated so often, while this broker learns of a new partition state.
 const COMMIT_ATTEMPTS: usize = 5;

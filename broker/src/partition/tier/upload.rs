@@ -129,7 +129,8 @@ impl Partition {
         Ok(head.bytes >= local.saturating_mul(2).max(1) || (is_overdue && head.bytes > local))
     }
 
-    fn uploadable_end(&self) -> Offset {
+    /// The offset before which records can be uploaded.
+    pub fn uploadable_end(&self) -> Offset {
         self.last_stable_offset().min(self.log.flushed_end())
     }
 

@@ -21,6 +21,13 @@ loggos_metrics::declare! {
 /// Begins the obstacle of a partition that has lost an object.
 const UNREADABLE: &str = "can't read from the tier";
 
+impl Partition {
+    /// Its obstacle, if that is a missing or corrupt object which a consumer needs.
+    pub fn lost_object(&self) -> Option<String> {
+        self.tier_obstacle().filter(|obstacle| obstacle.starts_with(UNREADABLE))
+    }
+}
+
 /// Work that may run on any thread, and at any later time.
 pub struct Job(pub(super) Work);
 

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
+use loggos_protocol::facts::NextRecord;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_tier::Entry;
 
 use super::query::Query;
 use super::{ColdReads, Evicted, Unready};
@@ -11,6 +13,16 @@ use crate::log::{Epochs, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
 impl ColdReads {
+    /// The next record at an evicted offset, dated by the last one of its part, so that no part is downloaded
+    /// for it. `None` if the log has that offset.
+    pub fn estimate_next_record(&self, partition: &Arc<Partition>, from: Offset) -> Option<NextRecord> {
+        let evicted = Evicted::of(partition).filter(|evicted| from < evicted.upto)?;
+        let offset = from.max(evicted.head.start);
+        let parts = self.query(&evicted, Query::Parts(offset), 0).unwrap_or_default();
+        let found = |part: &Entry| NextRecord::Found { offset, timestamp: part.max_timestamp };
+        Some(parts.entries.first().map_or(NextRecord::Unknown, found))
+    }
+
     /// The largest leader epoch not above `epoch`, and where it ends.
     ///
     /// An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for

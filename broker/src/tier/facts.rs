@@ -1,0 +1,137 @@
+//! Serves a query for the facts of tiered storage (decision 0025).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::acl::Resource;
+use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts, TierFacts, TierQuery};
+use loggos_registry::{RegistryError, clock};
+use loggos_tier::catalog::{self, CATALOG, Catalog, STATUS, Status};
+use loggos_tier::snapshot::Summary;
+use parking_lot::Mutex;
+
+use super::{Ownership, Tier};
+use crate::partition::Partition;
+
+/// A query waits so long for the registry, and then gets what was read last.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotRequestError {
+    #[error("This cluster has no --tier and no tiered topic.")]
+    Unused,
+    #[error("No snapshot was taken in time; `loggos tier status` may say why.")]
+    Timeout,
+    #[error("The snapshot failed: {0}.")]
+    Failed(String),
+}
+
+pub struct Reporter {
+    pub(super) tier: Arc<Tier>,
+    /// The store's URL, without credentials.
+    url: String,
+    is_in_data_dir: bool,
+    last_read: Mutex<(Catalog, Status)>,
+}
+
+impl Reporter {
+    pub fn new(tier: Arc<Tier>, url: String, is_in_data_dir: bool) -> Self {
+        Self { tier, url, is_in_data_dir, last_read: Mutex::default() }
+    }
+
+    fn is_used(&self) -> bool {
+        !self.is_in_data_dir
+            || *self.tier.is_used.borrow()
+            || *self.tier.ownership.borrow() != Ownership::Unknown
+    }
+
+    /// Waits for a round that begins after the call.
+    pub async fn take_snapshot(&self, timeout: Duration) -> Result<(), SnapshotRequestError> {
+        if !self.is_used() {
+            return Err(SnapshotRequestError::Unused);
+        }
+        let obstacle = match catalog::request_snapshot(&self.tier.registry, timeout).await {
+            Ok(status) => status.obstacle,
+            Err(RegistryError::Timeout) => return Err(SnapshotRequestError::Timeout),
+            Err(error) => Some(error.to_string()),
+        };
+        obstacle.map_or(Ok(()), |why| Err(SnapshotRequestError::Failed(why)))
+    }
+
+    pub async fn query(&self, query: &TierQuery, may_describe: impl Fn(Resource<'_>) -> bool) -> TierFacts {
+        let mut facts = TierFacts::default();
+        if !self.is_used() {
+            return facts;
+        }
+        let mut led = self.tier.partitions();
+        led.retain(|partition| partition.leads() && partition.config().remote_storage_enable);
+        led.retain(|partition| query.topic.as_ref().is_none_or(|topic| topic == partition.topic()));
+        let upload = query.upload;
+        let measure = move || Vec::from_iter(led.into_iter().map(|one| (measure(&one, upload), one)));
+        let (mut backlog_bytes, mut lost) = (0, Vec::new());
+        for (measured, partition) in tokio::task::spawn_blocking(measure).await.unwrap_or_default() {
+            backlog_bytes += measured.backlog_bytes;
+            let topic = partition.topic();
+            if (query.partitions || measured.obstacle.is_some())
+                && may_describe(Resource::topic(topic.as_str()))
+            {
+                lost.extend(partition.lost_object().map(|why| format!("{topic}-{}: {why}", partition.id())));
+                facts.topics.entry(topic.clone()).or_default().insert(partition.id(), measured);
+            }
+        }
+        if may_describe(Resource::CLUSTER) {
+            facts.store = Some(self.store(backlog_bytes, lost).await);
+        }
+        facts
+    }
+
+    async fn store(&self, backlog_bytes: u64, lost_objects: Vec<String>) -> StoreFacts {
+        if let Ok(Ok(read)) = tokio::time::timeout(READ_TIMEOUT, self.read()).await {
+            *self.last_read.lock() = read;
+        }
+        let (catalog, status) = self.last_read.lock().clone();
+        let mut store = StoreFacts::default();
+        (store.url, store.is_in_data_dir, store.backlog_bytes) =
+            (self.url.clone(), self.is_in_data_dir, backlog_bytes);
+        match &*self.tier.ownership.borrow() {
+            Ownership::Owner { .. } => store.is_owner = true,
+            Ownership::Refused(why) => store.refusal = Some(why.clone()),
+            Ownership::Unknown => {}
+        }
+        store.lost_objects = lost_objects;
+        store.snapshots = catalog.newest.kept.iter().map(snapshot_facts).collect();
+        store.exact_until = status.exact_current.max(catalog.newest_exact_snapshot().map(|last| last.time));
+        store.interval_ms = self.tier.table.configs().loggos_tier_snapshot_interval.as_millis() as i64;
+        let garbage = status.collection.obstacle.map(|why| format!("garbage is left: {why}"));
+        store.snapshot_problems = status.obstacle.into_iter().chain(status.inexact).chain(garbage).collect();
+        store
+    }
+
+    async fn read(&self) -> Result<(Catalog, Status), RegistryError> {
+        let nodes = self.tier.registry.session().get_many(&[CATALOG.to_owned(), STATUS.to_owned()]).await?;
+        let node = |index: usize| nodes.get(index).and_then(Option::as_ref);
+        Ok((catalog::decode(node(0))?.0, catalog::decode(node(1))?.0))
+    }
+}
+
+pub(super) fn snapshot_facts(summary: &Summary) -> SnapshotFacts {
+    let mut facts = SnapshotFacts::default();
+    (facts.number, facts.time, facts.is_exact) = (summary.number, summary.time, summary.is_exact);
+    facts
+}
+
+/// May wait for the disk.
+fn measure(partition: &Partition, upload: bool) -> PartitionTier {
+    let (mut facts, log) = (PartitionTier::default(), partition.log());
+    facts.is_serving = partition.led_head().is_some();
+    let head = partition.head().unwrap_or_default();
+    (facts.log_start, facts.local_start) = (partition.log_start(), log.log_start());
+    (facts.tiered_end, facts.high_watermark) = (head.end, partition.high_watermark());
+    facts.stable_end = if upload { partition.request_upload() } else { partition.uploadable_end() };
+    (facts.tiered_bytes, facts.local_bytes) = (head.bytes, log.size());
+    facts.untiered_bytes = log.bytes_from(head.end.max(facts.local_start)).unwrap_or_default();
+    let backlog = partition.backlog(clock::now()).unwrap_or_default();
+    facts.backlog_bytes = backlog.due.map_or(0, |_| backlog.bytes);
+    facts.obstacle = partition.tier_obstacle();
+    facts
+}

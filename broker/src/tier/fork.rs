@@ -1,0 +1,461 @@
+//! Forks: a new topic whose heads are copies of another's, so that both share the parts so far. Its leaders
+//! begin like any new leader on an empty log.
+//!
+//! Garbage collection spares what any head reaches, also one whose topic is yet to be created. So each copy is
+//! written only while its original is unchanged, or its snapshot is kept.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_client::Connection;
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{ConfigRecord, Record, TopicRecord};
+use loggos_protocol::tiering::{
+    self, FORK_AT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, Tagged, TierFacts, TierQuery,
+};
+use loggos_registry::{NewTopic, Op, Registry, RegistryError};
+use loggos_tier::catalog::{self, CATALOG};
+use loggos_tier::snapshot::{self, SnapshotError, Summary};
+use loggos_tier::{Head, Stamp, heads};
+use loggos_trust::Trust;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::facts::{Reporter, snapshot_facts};
+use crate::config::Configs;
+use crate::config::keys::topic as keys;
+use crate::controller::{Admin, AdminError, Placement, TopicSpec};
+use crate::dialer::Dialer;
+use crate::metadata::Metadata;
+
+/// The configs that describe the source's replicas or a pause, and not its records.
+const NOT_INHERITED: [&str; 4] = [
+    keys::loggos_replicas_grow.name,
+    keys::leader_replication_throttled_replicas.name,
+    keys::follower_replication_throttled_replicas.name,
+    keys::remote_log_copy_disable.name,
+];
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a fork waits for the transactions that were open at its request.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
+/// How long it waits for an obstacle to pass, and for one leader's response.
+const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
+/// The heads in one write, and the writes in a row that may fail their checks.
+const BATCH_MAX: usize = 256;
+const CONFLICTS_MAX: usize = 100;
+
+#[derive(Debug, thiserror::Error)]
+enum ForkError {
+    #[error("{FORK_AT} needs {FORK_OF}, and a time in milliseconds since 1970.")]
+    InvalidTime,
+    #[error("There is no topic '{0}'. A deleted one can be forked from a snapshot, with --at ({FORK_AT}).")]
+    NoTopic(TopicName),
+    #[error(
+        "No kept snapshot up to that time has a tiered topic '{0}'; `loggos tier status` says how far they go back."
+    )]
+    NoSnapshot(TopicName),
+    #[error("Topic '{0}' is not tiered; set remote.storage.enable=true on it first.")]
+    Untiered(TopicName),
+    #[error("A fork is tiered, and has the {0} partition(s) of its source.")]
+    Unlike(usize),
+    #[error(
+        "The uploads of '{0}' are paused by remote.log.copy.disable; resume them, or fork a snapshot with --at."
+    )]
+    Paused(TopicName),
+    #[error("The last records of {0}-{1} are not tiered: {2}.")]
+    Upload(TopicName, PartitionId, String),
+    #[error("Can't read the snapshots: {0}.")]
+    Store(String),
+    #[error("The source or the snapshots changed meanwhile; try again.")]
+    Overtaken,
+}
+
+impl From<ForkError> for AdminError {
+    fn from(error: ForkError) -> Self {
+        let code = match error {
+            ForkError::NoTopic(_) | ForkError::NoSnapshot(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            ForkError::Upload(..) | ForkError::Store(_) | ForkError::Overtaken => {
+                ErrorCode::KAFKA_STORAGE_ERROR
+            }
+            _ => ErrorCode::INVALID_CONFIG,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+/// What a fork needs of its broker.
+pub struct Forker<'a> {
+    pub me: BrokerId,
+    pub reporter: &'a Reporter,
+    pub admin: &'a Admin,
+    pub metadata: &'a Metadata,
+    pub dialer: &'a Dialer,
+    pub trust: &'a Trust,
+    pub deadline: Instant,
+}
+
+/// A tiered topic, as it is now or was at a snapshot.
+pub struct Source {
+    name: TopicName,
+    id: TopicId,
+    configs: Configs,
+    replication_factor: usize,
+    /// The highest of its partitions.
+    leader_epoch: LeaderEpoch,
+    partitions: Vec<PartitionId>,
+    snapshot: Option<(Summary, Vec<Share>)>,
+}
+
+/// What a fork gets of a partition.
+#[derive(Clone, Copy, Debug)]
+struct Share {
+    head: Head,
+    source_end: Offset,
+}
+
+/// What a partition of a live source has to upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Goal {
+    /// The high watermark at the request.
+    high_watermark: Offset,
+    /// As much of that as has become stable.
+    end: Offset,
+    log_start: Offset,
+}
+
+impl Goal {
+    fn updated(known: Option<Self>, leader: &PartitionTier, waits_for_transactions: bool) -> Self {
+        let high_watermark = known.map_or(leader.high_watermark, |known| known.high_watermark);
+        let end = known.filter(|_| !waits_for_transactions).map_or(leader.stable_end, |known| known.end);
+        Self { high_watermark, end: end.min(high_watermark), log_start: leader.log_start }
+    }
+
+    fn is_reached_by(&self, tiered_end: Offset) -> bool {
+        tiered_end.max(self.log_start) >= self.end
+    }
+}
+
+impl Forker<'_> {
+    fn registry(&self) -> &Registry {
+        &self.reporter.tier.registry
+    }
+
+    /// If `spec` requests a fork, finds its source and completes `spec` by it.
+    pub async fn source_of(&self, spec: &mut TopicSpec) -> Result<Option<Source>, AdminError> {
+        let at = spec.configs.remove(FORK_AT).map(|at| at.trim().parse().map(Timestamp::new));
+        let source = match (spec.configs.remove(FORK_OF).map(TopicName::new), at) {
+            (None, None) => return Ok(None),
+            (Some(name), None) => self.live(name).await?,
+            (Some(name), Some(Ok(at))) => self.in_snapshot(name, at).await?,
+            _ => return Err(ForkError::InvalidTime.into()),
+        };
+        for (key, value) in source.configs.iter().filter(|(key, _)| !NOT_INHERITED.contains(&key.as_str())) {
+            spec.configs.entry(key.clone()).or_insert_with(|| value.clone());
+        }
+        let count = source.partitions.len();
+        let requested = match &mut spec.placement {
+            Placement::Explicit(assigned) => assigned.len(),
+            Placement::Automatic { partitions, factor } => {
+                if *factor == -1 && source.replication_factor <= self.metadata.view().brokers.len() {
+                    *factor = source.replication_factor as i16;
+                }
+                if *partitions == -1 {
+                    *partitions = count as i32;
+                }
+                *partitions as usize
+            }
+        };
+        if requested != count || !is_set(&spec.configs, keys::remote_storage_enable.name) {
+            return Err(ForkError::Unlike(count).into());
+        }
+        Ok(Some(source))
+    }
+
+    async fn live(&self, name: TopicName) -> Result<Source, AdminError> {
+        self.registry().session().sync().await?;
+        // The name becomes a part of a path.
+        let topic =
+            if TopicName::is_valid(name.as_str()) { self.registry().topic(&name).await? } else { None };
+        let topic = topic.ok_or_else(|| ForkError::NoTopic(name.clone()))?;
+        if !is_set(&topic.configs, keys::remote_storage_enable.name) {
+            return Err(ForkError::Untiered(name).into());
+        }
+        let states = topic.partitions.values().filter_map(|one| one.state.as_ref());
+        let factors =
+            topic.partitions.values().map(|one| one.replicas.len().saturating_sub(one.removing.len()));
+        Ok(Source {
+            name,
+            id: topic.id,
+            replication_factor: factors.max().unwrap_or(1),
+            leader_epoch: states.map(|stored| stored.state.leader_epoch).max().unwrap_or_default(),
+            partitions: topic.partitions.keys().copied().collect(),
+            configs: topic.configs,
+            snapshot: None,
+        })
+    }
+
+    /// The topic in the last snapshot up to `at` that has it.
+    async fn in_snapshot(&self, name: TopicName, at: Timestamp) -> Result<Source, AdminError> {
+        let kept = catalog::read(self.registry()).await?.0.newest.kept;
+        let (store, credentials) = (Arc::clone(self.reporter.tier.history.store()), self.trust.credentials());
+        let wanted = name.clone();
+        let search = move || -> Result<Option<Source>, SnapshotError> {
+            for summary in kept.into_iter().rev().filter(|summary| summary.time <= at) {
+                let topic = snapshot::load(store.as_ref(), summary.number)?.topics.remove(&wanted);
+                let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
+                let secret = credentials.as_ref().map(|credentials| credentials.secret());
+                let nodes = snapshot::load_nodes(store.as_ref(), summary.number, secret)?;
+                let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
+                let (Ok(record), Ok(configs)) = (
+                    TopicRecord::from_bytes(node(path::topic(&wanted))),
+                    ConfigRecord::from_bytes(node(path::topic_config(&wanted))),
+                ) else {
+                    continue;
+                };
+                let shares = topic
+                    .partitions
+                    .values()
+                    .map(|one| Share { head: one.tail.parts.unwrap_or(one.head), source_end: one.tail.end });
+                return Ok(Some(Source {
+                    name: wanted,
+                    id: topic.id,
+                    configs: configs.config,
+                    replication_factor: record.partitions.values().map(Vec::len).min().unwrap_or(1),
+                    leader_epoch: topic
+                        .partitions
+                        .values()
+                        .map(|one| one.leader_epoch)
+                        .max()
+                        .unwrap_or_default(),
+                    partitions: topic.partitions.keys().copied().collect(),
+                    snapshot: Some((summary, shares.collect())),
+                }));
+            }
+            Ok(None)
+        };
+        let found = match timeout_at(self.deadline, tokio::task::spawn_blocking(search)).await {
+            Ok(Ok(found)) => found.map_err(|error| ForkError::Store(error.to_string()))?,
+            _ => return Err(ForkError::Store("the object store didn't respond in time".to_owned()).into()),
+        };
+        Ok(found.ok_or(ForkError::NoSnapshot(name))?)
+    }
+
+    /// Creates `topic` as a fork. After an error there is no topic, unless the registry's response was lost.
+    pub async fn create(&self, topic: &NewTopic, source: &Source) -> Result<ForkReport, AdminError> {
+        let goals = if source.snapshot.is_none() { self.upload_tails(source).await? } else { Vec::new() };
+        let (session, parent) = (self.registry().session(), heads::topic_path(topic.id));
+        let created = match self.copy_heads(topic.id, source, &goals).await {
+            Ok(shares) => {
+                let last =
+                    shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
+                // Garbage collection removes the heads of a fork that it takes for abandoned.
+                let checks = [Op::Check { path: parent, version: -1 }];
+                match self.admin.create_topic_in(topic, last.next(), &checks).await {
+                    // Only the name of another topic proves that no attempt has succeeded.
+                    Err(error) if error.code != ErrorCode::TOPIC_ALREADY_EXISTS => return Err(error),
+                    created => created.map(|()| report(source, &shares)),
+                }
+            }
+            Err(error) => Err(error),
+        };
+        if created.is_err() {
+            for partition in &source.partitions {
+                let _ = session.delete(&heads::path(topic.id, *partition)).await;
+            }
+            let _ = session.delete(&heads::topic_path(topic.id)).await;
+        }
+        created
+    }
+
+    /// Has the source's leaders upload what they have now, and waits for that.
+    async fn upload_tails(&self, source: &Source) -> Result<Vec<Goal>, ForkError> {
+        let mut query = TierQuery::partitions_of(Some(source.name.clone()));
+        query.upload = true;
+        let (began, mut goals, mut connections) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
+        let mut pending: BTreeSet<PartitionId> = source.partitions.iter().copied().collect();
+        loop {
+            let topic = self.metadata.view().topic_by_id(source.id).cloned();
+            let leader_of = |id: &PartitionId| Some(topic.as_ref()?.partitions.get(id)?.leader);
+            let leaders: BTreeSet<BrokerId> = pending.iter().filter_map(leader_of).collect();
+            let queries = leaders.into_iter().map(|id| self.query(id, connections.remove(&id), &query));
+            let responses = join_all(Vec::from_iter(queries)).await;
+            let (waits_for_transactions, mut obstacle) = (began.elapsed() < TRANSACTION_WAIT, None);
+            for (broker, connection, mut facts) in responses.into_iter().flatten() {
+                connections.extend(connection.map(|connection| (broker, connection)));
+                let store = facts.store.unwrap_or_default();
+                for (id, leader) in facts.topics.remove(&source.name).unwrap_or_default() {
+                    if !pending.contains(&id) {
+                        continue;
+                    }
+                    obstacle =
+                        obstacle.or(store.refusal.clone().or(leader.obstacle.clone()).map(|why| (id, why)));
+                    if !leader.is_serving || !store.is_owner {
+                        continue;
+                    }
+                    let goal = Goal::updated(goals.get(&id).copied(), &leader, waits_for_transactions);
+                    goals.insert(id, goal);
+                    if goal.is_reached_by(leader.tiered_end) {
+                        if goal.end == goal.high_watermark || !waits_for_transactions {
+                            pending.remove(&id);
+                        }
+                    } else if is_set(&source.configs, keys::remote_log_copy_disable.name) {
+                        return Err(ForkError::Paused(source.name.clone()));
+                    }
+                }
+            }
+            let Some(&first) = pending.first() else { return Ok(goals.into_values().collect()) };
+            let obstacle =
+                obstacle.filter(|(id, _)| pending.contains(id) && began.elapsed() >= OBSTACLE_WAIT);
+            if obstacle.is_some() || Instant::now() >= self.deadline {
+                let why = if goals.contains_key(&first) {
+                    "the upload goes on; try again"
+                } else {
+                    "no leader serves"
+                };
+                let (id, why) = obstacle.unwrap_or((first, why.to_owned()));
+                return Err(ForkError::Upload(source.name.clone(), id, why));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// `None` if the broker doesn't respond.
+    async fn query(
+        &self,
+        broker: BrokerId,
+        connection: Option<Connection>,
+        query: &TierQuery,
+    ) -> Option<(BrokerId, Option<Connection>, TierFacts)> {
+        let deadline = Instant::now() + OBSTACLE_WAIT;
+        if broker == self.me {
+            return Some((
+                broker,
+                None,
+                timeout_at(deadline, self.reporter.query(query, |_| true)).await.ok()?,
+            ));
+        }
+        let connection = match connection {
+            Some(connection) => connection,
+            None => self.dialer.connect(broker, deadline).await.ok()?,
+        };
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query.to_bytes());
+        let response = connection.call(&request, OBSTACLE_WAIT).await.ok()?;
+        let facts = TierFacts::from_bytes(response.unknown_tagged_fields.get(&tiering::TAG)?)?;
+        Some((broker, Some(connection), facts))
+    }
+
+    /// Writes the fork's heads, and returns them in the order of their partitions.
+    async fn copy_heads(
+        &self,
+        id: TopicId,
+        source: &Source,
+        goals: &[Goal],
+    ) -> Result<Vec<Share>, AdminError> {
+        let session = self.registry().session();
+        session.create_path(&heads::topic_path(id)).await?;
+        let (mut copied, mut batch_len, mut conflicts) = (Vec::new(), BATCH_MAX, 0);
+        while copied.len() < source.partitions.len() {
+            let batch = copied.len()..source.partitions.len().min(copied.len() + batch_len);
+            let (shares, mut ops) = self.shares(source, goals, batch.clone()).await?;
+            ops.extend(source.partitions[batch].iter().zip(&shares).map(|(partition, share)| {
+                Op::create(
+                    heads::path(id, *partition),
+                    Head { stamp: Stamp::default(), ..share.head }.to_bytes(),
+                )
+            }));
+            match session.multi(&ops).await {
+                Ok(_) => {
+                    copied.extend(shares);
+                    (batch_len, conflicts) = ((batch_len * 2).min(BATCH_MAX), 0);
+                }
+                // Some head of a busy source moves all the time, but a single one rarely does.
+                Err(RegistryError::Refused { .. }) if conflicts < CONFLICTS_MAX => {
+                    (batch_len, conflicts) = (batch_len.div_ceil(4), conflicts + 1);
+                }
+                Err(RegistryError::Refused { .. }) => return Err(ForkError::Overtaken.into()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(copied)
+    }
+
+    /// What the fork gets of some partitions, and the checks that their parts aren't garbage yet.
+    async fn shares(
+        &self,
+        source: &Source,
+        goals: &[Goal],
+        batch: Range<usize>,
+    ) -> Result<(Vec<Share>, Vec<Op>), AdminError> {
+        if let Some((summary, shares)) = &source.snapshot {
+            let (catalog, version) = catalog::read(self.registry()).await?;
+            let version =
+                version.filter(|_| catalog.newest.kept.contains(summary)).ok_or(ForkError::Overtaken)?;
+            return Ok((shares[batch].to_vec(), vec![Op::Check { path: CATALOG.to_owned(), version }]));
+        }
+        let keys: Vec<_> = source.partitions[batch.clone()].iter().map(|id| (source.id, *id)).collect();
+        let stored = heads::read(self.registry(), &keys).await?;
+        let (mut shares, mut checks) = (Vec::new(), Vec::new());
+        for ((&(id, partition), stored), goal) in keys.iter().zip(stored).zip(&goals[batch]) {
+            // As after the source's deletion.
+            if !goal.is_reached_by(stored.head.end) {
+                return Err(ForkError::Overtaken.into());
+            }
+            shares.push(Share {
+                head: stored.head.starting_at(goal.log_start),
+                source_end: goal.high_watermark,
+            });
+            checks.extend(
+                stored.version.map(|version| Op::Check { path: heads::path(id, partition), version }),
+            );
+        }
+        Ok((shares, checks))
+    }
+}
+
+fn is_set(configs: &Configs, key: &str) -> bool {
+    configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+fn report(source: &Source, shares: &[Share]) -> ForkReport {
+    let mut report = ForkReport::default();
+    report.snapshot = source.snapshot.as_ref().map(|(summary, _)| snapshot_facts(summary));
+    report.partitions.extend(shares.iter().map(|Share { head, source_end }| {
+        let mut one = ForkedPartition::default();
+        (one.start, one.end, one.bytes, one.source_end) =
+            (head.start, head.end, head.bytes, Some(*source_end));
+        one
+    }));
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leader(log_start: i64, stable_end: i64, high_watermark: i64) -> PartitionTier {
+        let mut leader = PartitionTier::default();
+        [leader.log_start, leader.stable_end, leader.high_watermark] =
+            [log_start, stable_end, high_watermark].map(Offset::new);
+        leader
+    }
+
+    #[test]
+    fn a_goal_follows_open_transactions_for_a_while_and_later_records_never() {
+        let first = Goal::updated(None, &leader(0, 5, 10), true);
+        assert_eq!((first.end.raw(), first.high_watermark.raw()), (5, 10));
+        assert_eq!(Goal::updated(Some(first), &leader(0, 50, 60), true).end.raw(), 10);
+        assert_eq!(Goal::updated(Some(first), &leader(0, 50, 60), false), first);
+        assert!(first.is_reached_by(Offset::new(5)) && !first.is_reached_by(Offset::new(4)));
+    }
+
+    #[test]
+    fn records_that_expired_before_their_upload_are_not_awaited() {
+        assert!(Goal::updated(None, &leader(10, 10, 10), true).is_reached_by(Offset::ZERO));
+    }
+}
