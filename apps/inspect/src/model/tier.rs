@@ -82,8 +82,10 @@ impl Tiering {
 
     /// One for each topic, since the cause is usually the same in all of its partitions.
     fn obstacle_findings(&self) -> impl Iterator<Item = Finding> {
-        self.topics.iter().filter_map(|(topic, partitions)| {
-            let mut stuck = partitions.iter().filter_map(|(id, one)| Some((id, one.obstacle.as_ref()?)));
+        let lost = Vec::from_iter(self.brokers.values().flat_map(|store| &store.lost_objects));
+        self.topics.iter().filter_map(move |(topic, partitions)| {
+            let stuck = partitions.iter().filter_map(|(id, one)| Some((id, one.obstacle.as_ref()?)));
+            let mut stuck = stuck.filter(|(_, why)| !lost.iter().any(|lost| lost.ends_with(why.as_str())));
             let (first, obstacle) = stuck.next()?;
             let others = match stuck.count() {
                 0 => String::new(),
@@ -99,7 +101,7 @@ impl Tiering {
 
 fn broker_findings(id: BrokerId, store: &StoreFacts) -> impl Iterator<Item = Finding> {
     let lost = (!store.lost_objects.is_empty()).then(|| {
-        let message = format!("Broker {id} can't serve some tiered records: {}.", some_of(&store.lost_objects));
+        let message = format!("Broker {id} lacks tiered records of {}.", some_of(&store.lost_objects));
         let remedy = "Run loggos tier verify. Put the objects back, or delete their records with loggos topic \
                       delete-records.";
         Finding::new(Severity::Critical, "tier_lost_object", message, remedy)

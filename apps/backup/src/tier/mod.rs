@@ -1,0 +1,102 @@
+//! `loggos tier`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | the subcommands; `snapshot` |
+//! | `status` | what the brokers report |
+//! | `verify` | checks the objects that a snapshot reaches |
+
+mod status;
+mod verify;
+
+use std::io::Write;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use loggos_client::{ClientError, Cluster};
+use loggos_inspect::model::humanize;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
+use loggos_protocol::tiering::{self, SnapshotFacts, StoreFacts, Tagged, TierFacts, TierQuery};
+use loggos_runtime::exit::Failure;
+use loggos_runtime::options::Bootstrap;
+use loggos_runtime::terminal;
+use loggos_tools::json::Shown;
+
+/// How long a broker waits for a requested snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Show the store, the age of the last exact snapshot, each topic's bytes and all problems
+    Status(Shown<Target>),
+    /// Check that the objects of the last snapshot exist and are intact; exits with 1 otherwise
+    Verify(verify::Options),
+    /// Take a snapshot now and wait for it; exits with 1 unless it is exact
+    Snapshot(Target),
+}
+
+/// A cluster.
+#[derive(Args)]
+pub struct Target {
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+pub async fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Status(Shown { options, json }) => status::run(&options.bootstrap, json).await,
+        Command::Verify(options) => {
+            let url = match &options.url {
+                Some(url) => url.clone(),
+                None => directory_of(&options.bootstrap.cluster().await?).await?,
+            };
+            let verified = tokio::task::spawn_blocking(move || verify::run(&url, &options)).await;
+            verified.map_err(Failure::failed)?
+        }
+        Command::Snapshot(target) => snapshot(&target.bootstrap.cluster().await?).await,
+    }
+}
+
+/// Brokers report a bucket's URL without its options, so that could lead to another endpoint.
+async fn directory_of(cluster: &Cluster) -> Result<String, Failure> {
+    let url = store_facts(cluster, &TierQuery::default()).await?.url;
+    if url.contains("://") && !url.starts_with("file://") {
+        return Err(Failure::Usage(format!(
+            "name the store as the brokers' --tier does: {url}, with any options"
+        )));
+    }
+    Ok(url)
+}
+
+async fn snapshot(cluster: &Cluster) -> Result<(), Failure> {
+    let mut query = TierQuery::default();
+    query.snapshot_timeout_ms = Some(SNAPSHOT_TIMEOUT.as_millis() as i32);
+    let store = store_facts(cluster, &query).await?;
+    let last = store.snapshots.last().ok_or_else(|| Failure::failed("the cluster has no snapshot"))?;
+    if !last.is_exact {
+        return Err(Failure::Listed(format!("{} is inexact", named(last)), store.snapshot_problems));
+    }
+    Ok(writeln!(terminal::stdout(), "{} is exact and current", named(last))?)
+}
+
+/// The store as any broker sees it.
+async fn store_facts(cluster: &Cluster, query: &TierQuery) -> Result<StoreFacts, Failure> {
+    let request = DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query.to_bytes());
+    let timeout = SNAPSHOT_TIMEOUT + cluster.config().request_timeout;
+    let response = cluster.any().await?.call(&request, timeout).await?;
+    if response.error_code != 0 {
+        let (code, message) =
+            (ErrorCode::new(response.error_code), response.error_message.map(|text| text.to_string()));
+        return Err(ClientError::Refused { what: "taking a snapshot".to_owned(), code, message }.into());
+    }
+    let facts =
+        response.unknown_tagged_fields.get(&tiering::TAG).and_then(|bytes| TierFacts::from_bytes(bytes));
+    let facts = facts
+        .ok_or_else(|| Failure::failed("this broker has no tier: it is Apache Kafka, or an older Loggos"))?;
+    facts.store.ok_or_else(|| Failure::failed(status::UNUSED))
+}
+
+fn named(snapshot: &SnapshotFacts) -> String {
+    format!("snapshot {} of {}", snapshot.number, humanize::time(snapshot.time, "%F %T UTC"))
+}
