@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use loggos_protocol::ids::Timestamp;
+use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry, RegistryError, Znode};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ pub const CATALOG: &str = "/tier/catalog";
 pub const STATUS: &str = "/tier/status";
 /// Its version counts the requests for a snapshot.
 pub const REQUEST: &str = "/tier/request";
+/// The node of the [`Round`].
+pub const ROUND: &str = "/tier/round";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The default is that of a cluster that owns no bucket.
@@ -48,6 +50,28 @@ impl Catalog {
     pub fn newest_exact_snapshot(&self) -> Option<&Summary> {
         self.newest.kept.iter().rfind(|summary| summary.is_exact)
     }
+}
+
+/// What the controller requests from the brokers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Round {
+    /// Whether the controller has read the registry, and waits for reports.
+    pub is_packing: bool,
+    /// Random. Each report begins with it.
+    pub id: u64,
+    /// The snapshot to be written.
+    pub number: u64,
+    /// The snapshot whose tails are continued.
+    pub previous: Option<u64>,
+}
+
+impl Record for Round {
+    const WHAT: &'static str = "a round of snapshots";
+}
+
+/// The node of a broker's last report.
+pub fn report_path(broker: BrokerId) -> String {
+    format!("{TIER}/reports/{broker}")
 }
 
 /// How the last round and the last garbage collection went.

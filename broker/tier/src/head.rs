@@ -22,7 +22,8 @@ pub struct Head {
     pub oldest: Timestamp,
     /// No part has a later such time.
     pub newest: Timestamp,
-    /// When the manifest's first part was uploaded.
+    /// When the manifest's first part was uploaded. Every copy of a head keeps it, because garbage collection
+    /// compares only those of one partition number that agree in it.
     pub written: Timestamp,
     /// The stamp of the partition's last committed part. It never falls.
     pub stamp: Stamp,

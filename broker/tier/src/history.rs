@@ -160,7 +160,7 @@ pub(crate) mod tests {
     use crate::store::MemoryStore;
 
     /// A batch of one record, whose timestamp is ten times its offset.
-    fn batch(offset: Offset) -> Vec<u8> {
+    pub(crate) fn batch(offset: Offset) -> Vec<u8> {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let timestamp = Timestamp::new(offset.raw() * 10);
         builder.push(&RecordView { timestamp, key: None, value: Some(b"value"), headers: &[] });

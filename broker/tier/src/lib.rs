@@ -16,10 +16,14 @@
 //! | `catalog` | what the registry knows of snapshots |
 //! | `ownership` | whose a bucket is |
 //! | `decisions` | how the tails of a snapshot end, for a restore (pure) |
+//! | `walk` | reads the registry for snapshots and garbage collection |
+//! | `round` | makes a snapshot of that and the brokers' reports; which snapshots are kept (pure) |
+//! | `collect` | garbage collection |
 //!
 //! Calls to a store block; only those to the registry are `async`.
 
 pub mod catalog;
+pub mod collect;
 pub mod decisions;
 mod error;
 mod head;
@@ -31,8 +35,10 @@ pub mod ownership;
 pub mod pack;
 pub mod part;
 pub mod retention;
+pub mod round;
 pub mod snapshot;
 pub mod store;
+pub mod walk;
 
 pub use error::TierError;
 pub use head::Head;

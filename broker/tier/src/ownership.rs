@@ -132,3 +132,122 @@ pub fn claim_for_restore(
     }
     Err(StoreError::Exists(snapshot::name(next)).into())
 }
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::store::MemoryStore;
+
+    /// A cluster that may be paused between any two of its steps.
+    #[derive(Clone, Default)]
+    struct Cluster {
+        id: String,
+        catalog: Catalog,
+        /// What its last check allows.
+        may_write: bool,
+    }
+
+    impl Cluster {
+        fn named(id: &str) -> Self {
+            Self { id: id.to_owned(), ..Self::default() }
+        }
+
+        fn check(&mut self, store: &MemoryStore) -> Verdict {
+            let verdict = check(store, &self.id, &self.catalog).unwrap();
+            self.may_write = !matches!(verdict, Verdict::Refused(_));
+            if let Verdict::Created(header) = &verdict {
+                self.catalog = Catalog::of(header.clone());
+            }
+            verdict
+        }
+
+        fn write(&mut self, store: &MemoryStore, token: u64) {
+            let (token, newest) = (*self.catalog.pending.get_or_insert(token), &self.catalog.newest);
+            if newest.number == 0 {
+                return claim(store, newest, &self.id, (token, Timestamp::NONE)).unwrap();
+            }
+            let header = Header { number: newest.number + 1, token, ..newest.clone() };
+            let name = snapshot::name(header.number);
+            let _ =
+                store.create(&name, Snapshot { header, ..Snapshot::default() }.encode(&Nodes::new(), None));
+        }
+
+        fn collect(&self, store: &MemoryStore) {
+            let Header { number, claims, .. } = &self.catalog.newest;
+            let dropped: Vec<_> =
+                (1..*number).filter(|old| !claims.contains(old)).map(snapshot::name).collect();
+            store.delete(&dropped).unwrap();
+        }
+    }
+
+    #[test]
+    fn of_racing_cloned_restored_and_paused_clusters_one_writes_each_number() {
+        for seed in 0..200 {
+            let (mut random, store) = (StdRng::seed_from_u64(seed), MemoryStore::default());
+            let mut clusters = vec![Cluster::named("a"), Cluster::named("b")];
+            let mut highest = 0;
+            for step in 0..100 {
+                let count = clusters.len();
+                let cluster = &mut clusters[random.random_range(0..count)];
+                match random.random_range(0..40) {
+                    0 if cluster.catalog.pending.is_none() => {
+                        let clone = cluster.clone();
+                        clusters.push(clone);
+                    }
+                    1 if highest > 0 => {
+                        let id = format!("restored {step}");
+                        let claim =
+                            claim_for_restore(&store, &id, (random.random(), Timestamp::NONE)).unwrap();
+                        assert_eq!(claim_for_restore(&store, &id, (0, Timestamp::NONE)).unwrap(), claim);
+                        highest = claim.number;
+                        clusters.push(Cluster { id, catalog: Catalog::of(claim), may_write: false });
+                    }
+                    2..8 => cluster.collect(&store),
+                    8..20 if cluster.may_write => cluster.write(&store, random.random()),
+                    _ => {
+                        if let Verdict::Created(header) = cluster.check(&store) {
+                            assert!(header.number > highest, "seed {seed}: a number counts twice");
+                            highest = header.number;
+                        }
+                    }
+                }
+            }
+            let mut owners = 0;
+            for _ in 0..2 {
+                clusters.iter_mut().for_each(|cluster| drop(cluster.check(&store)));
+                for cluster in clusters.iter_mut().filter(|cluster| cluster.may_write) {
+                    cluster.write(&store, random.random());
+                }
+                let verdicts = clusters.iter_mut().map(|cluster| cluster.check(&store));
+                owners = verdicts.filter(|verdict| !matches!(verdict, Verdict::Refused(_))).count();
+            }
+            assert_eq!(owners, 1, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn each_refusal_names_its_cause() {
+        let (store, mut owner) = (MemoryStore::default(), Cluster::named("a"));
+        assert_eq!(owner.check(&store), Verdict::Unclaimed);
+        let mut old_registry = Cluster::default();
+        for token in 0..2 {
+            old_registry = owner.clone();
+            owner.write(&store, token);
+            owner.check(&store);
+        }
+        let refused = |cluster: &Cluster, store, cause| {
+            assert_eq!(cluster.clone().check(store), Verdict::Refused(cause))
+        };
+        let empty = MemoryStore::default();
+        refused(&Cluster::named("b"), &store, Refusal::OtherCluster("a".into()));
+        refused(&old_registry, &store, Refusal::UnknownSnapshot(2));
+        refused(&owner, &empty, Refusal::MissingSnapshot(2));
+        store.put(&snapshot::name(2), "corrupt".into()).unwrap();
+        assert_eq!(owner.check(&store), Verdict::Owner);
+        assert_eq!(claim_for_restore(&store, "c", (9, Timestamp::NONE)).unwrap().number, 3);
+        refused(&owner, &store, Refusal::Replaced("c".into()));
+    }
+}

@@ -2,7 +2,7 @@
 //! tails that one broker leads, so that quiet partitions share a request. Only a restore reads packs.
 
 use std::fmt;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use loggos_protocol::batch;
@@ -14,6 +14,10 @@ use crate::{Head, History, TierError};
 
 /// The directory of all packs.
 pub const PACKS: &str = "packs";
+/// The most bytes in a pack. A larger batch goes alone.
+pub const PACK_BYTES: usize = 8 << 20;
+/// From so many ranges on, the last ones of a tail are packed again as one.
+const RANGES_MAX: usize = 10;
 
 /// `packs/<snapshot number>-<broker>-<random>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +81,40 @@ impl PackRange {
     }
 }
 
+/// Fills and uploads one broker's packs of a round, with one in memory.
+pub struct Packer<'a> {
+    store: &'a dyn Store,
+    name: PackName,
+    content: Vec<u8>,
+}
+
+impl<'a> Packer<'a> {
+    /// `name` is that of the first pack.
+    pub fn new(store: &'a dyn Store, name: PackName) -> Self {
+        Self { store, name, content: Vec::new() }
+    }
+
+    /// The range exists once a later [`Packer::flush`] has succeeded.
+    pub fn push(&mut self, batches: &[u8], offsets: Range<Offset>) -> Result<PackRange, TierError> {
+        if self.content.len() + batches.len() > PACK_BYTES {
+            self.flush()?;
+        }
+        let (position, len, crc) =
+            (self.content.len() as u64, batches.len() as u64, crc32fast::hash(batches));
+        self.content.extend_from_slice(batches);
+        Ok(PackRange { pack: self.name, position, len, crc, start: offsets.start, end: offsets.end })
+    }
+
+    pub fn flush(&mut self) -> Result<(), TierError> {
+        if !self.content.is_empty() {
+            let name = self.name.to_string();
+            self.name.random = self.name.random.wrapping_add(1);
+            self.store.put(&name, std::mem::take(&mut self.content).into())?;
+        }
+        Ok(())
+    }
+}
+
 /// The offsets from a head's end up to `end`: first in parts, then in packs. Its sources may overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tail {
@@ -98,6 +136,23 @@ impl Tail {
     /// No records after `head`.
     pub fn empty(head: &Head) -> Self {
         Self { end: head.end, previous_end: head.end, last_epoch: head.last_epoch, ..Self::default() }
+    }
+
+    /// The offset from which the next round packs, if it has `new_bytes` after this tail. A quiet partition
+    /// would gain a range each round, so its small last ones are packed again.
+    pub fn reusable_end(&self, tiered_end: Offset, new_bytes: u64) -> Offset {
+        let mut ranges = &self.packs[self.packs.partition_point(|range| range.end <= tiered_end)..];
+        if ranges.first().is_none_or(|first| first.start > tiered_end) {
+            return tiered_end;
+        }
+        let mut bytes = if ranges.len() >= RANGES_MAX { new_bytes } else { 0 };
+        while let [earlier @ .., last] = ranges
+            && last.len <= 2 * bytes
+            && bytes + last.len <= PACK_BYTES as u64
+        {
+            (ranges, bytes) = (earlier, bytes + last.len);
+        }
+        ranges.last().map_or(tiered_end, |last| last.end)
     }
 
     /// Visits the batches after `head` in order, a part or a range at a time, until `visit` breaks. They have

@@ -129,6 +129,11 @@ impl Snapshot {
         content.into()
     }
 
+    /// Its partitions, for lookups by topic id.
+    pub fn by_key(&self) -> BTreeMap<(TopicId, PartitionId), &PartitionSnapshot> {
+        self.partitions().map(|(topic_id, id, partition)| ((topic_id, id), partition)).collect()
+    }
+
     /// Each partition with its topic's id.
     pub fn partitions(&self) -> impl Iterator<Item = (TopicId, PartitionId, &PartitionSnapshot)> {
         let topics = self.topics.values();
@@ -264,5 +269,66 @@ pub(crate) mod topic_id_text {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TopicId, D::Error> {
         TopicId::parse(&String::deserialize(deserializer)?).ok_or_else(|| de::Error::custom("not a topic id"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::store::MemoryStore;
+
+    fn example(random: &mut StdRng, secret: Option<&ClusterSecret>) -> (Snapshot, Nodes) {
+        let secret_id = secret.map(|secret| secret.ids()[0].clone());
+        let header = Header { number: 7, token: random.random(), secret_id, ..Header::default() };
+        let partitions = (0..random.random_range(0..4)).map(|id| (PartitionId::new(id), Default::default()));
+        let topic = TopicSnapshot {
+            id: TopicId::from_bytes(random.random()),
+            is_tiered: true,
+            partitions: partitions.collect(),
+        };
+        let inexact =
+            vec![Inexact { partition: Some(("a".into(), PartitionId::new(1))), reason: "why".into() }];
+        let node = |at| (format!("/ü/{at}"), (0..at * 9).map(|_| random.random::<u8>()).collect());
+        (Snapshot { header, topics: [("a".into(), topic)].into(), inexact }, (0..5).map(node).collect())
+    }
+
+    #[test]
+    fn it_is_read_back_and_every_flipped_bit_and_truncation_is_noticed() {
+        for seed in 0..4 {
+            let (store, secret) = (MemoryStore::default(), (seed % 2 == 0).then(ClusterSecret::generate));
+            let (snapshot, nodes) = example(&mut StdRng::seed_from_u64(seed), secret.as_ref());
+            let intact = snapshot.encode(&nodes, secret.as_ref());
+            for at in 0..intact.len() {
+                let mut flipped = intact.to_vec();
+                flipped[at] ^= 1 << (at % 8);
+                for content in [flipped.into(), intact.slice(..at)] {
+                    store.put(&name(7), content).unwrap();
+                    let read = load_nodes(&store, 7, secret.as_ref());
+                    assert!(matches!(read, Err(SnapshotError::Tier(TierError::Corrupt(_)))), "byte {at}");
+                    assert!(load(&store, 7).ok().is_none_or(|read| read == snapshot), "byte {at}");
+                }
+            }
+            [7, 8].iter().for_each(|number| store.put(&name(*number), intact.clone()).unwrap());
+            assert_eq!(load(&store, 7).unwrap(), snapshot);
+            assert_eq!(load_nodes(&store, 7, secret.as_ref()).unwrap(), nodes);
+            assert!(load(&store, 8).is_err(), "it was copied to another number");
+        }
+    }
+
+    #[test]
+    fn sealed_nodes_need_the_secret_or_one_that_has_replaced_it() {
+        let (store, first) = (MemoryStore::default(), ClusterSecret::generate());
+        let second = first.replacing(Default::default()).supersede_previous();
+        let third = second.rotated().without_previous();
+        let (snapshot, nodes) = example(&mut StdRng::seed_from_u64(1), Some(&second));
+        store.put(&name(7), snapshot.encode(&nodes, Some(&second))).unwrap();
+        for secret in [None, Some(&first)] {
+            let error = load_nodes(&store, 7, secret).unwrap_err().to_string();
+            assert!(error.contains(&second.ids()[0]), "{error}");
+        }
+        assert_eq!(load_nodes(&store, 7, Some(&third)).unwrap(), nodes);
     }
 }

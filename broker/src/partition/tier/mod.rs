@@ -9,6 +9,7 @@
 //! | `producers` | the producer state of evicted batches |
 //! | `upload` | when the log goes into parts, and making them |
 //! | `cold` | reads and lookups before the local start |
+//! | `tail` | packs the records after the head, for a snapshot |
 //! | `retention` | eviction, and retention across both tiers |
 //!
 //! All of it is synchronous. The broker's `tier` module drives it, and so does the simulation.
@@ -17,6 +18,7 @@ pub mod cold;
 mod producers;
 mod retention;
 mod settling;
+mod tail;
 mod upload;
 
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};

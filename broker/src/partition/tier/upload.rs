@@ -9,7 +9,7 @@ use loggos_tier::part::{Builder, Built, PART_BYTES};
 use loggos_tier::{Head, History, Page};
 
 use super::{Partition, TieringError};
-use crate::log::{LocalRetention, LogError, LogSlice};
+use crate::log::{LocalRetention, Log, LogError, LogSlice};
 
 /// The longest that a record waits for a part. Snapshots hold it meanwhile.
 const WAIT_MAX_MS: i64 = 6 * 3_600_000;
@@ -208,7 +208,7 @@ impl Upload {
             && let limit = (self.part_bytes.saturating_sub(batches.len()), batches.is_empty())
             && let Some(slice) = log.read(next, self.upto, limit)?
         {
-            next = self.read(slice, next, &mut batches)?;
+            next = Self::read(log, slice, next, &mut batches)?;
         }
         let aborted = log.aborted_transactions(first..next)?;
         // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
@@ -221,13 +221,13 @@ impl Upload {
     }
 
     /// Appends a slice's whole batches to `batches`, and returns the offset after them.
-    fn read(
-        &self,
+    pub(super) fn read(
+        log: &Log,
         mut slice: LogSlice,
         first: Offset,
         batches: &mut Vec<u8>,
     ) -> Result<Offset, TieringError> {
-        let (log, at) = (&self.partition.log, batches.len());
+        let at = batches.len();
         batches.resize(at + slice.len(), 0);
         let is_read = slice.file().read_exact_at(&mut batches[at..], slice.position()).is_ok();
         let (mut next, mut len, mut is_usual) = (first, 0, true);

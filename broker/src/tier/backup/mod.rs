@@ -4,24 +4,39 @@
 //! |---|---|
 //! | `mod` | [`Backup`]: what the tasks share, and the nodes that they follow |
 //! | `ownership` | checks that the bucket is this cluster's, and claims an empty one |
+//! | `rounds` | the controller writes snapshots |
+//! | `packs` | each broker packs the tails that it leads |
+//! | `collection` | the controller collects garbage |
 
+mod collection;
 mod ownership;
+mod packs;
+mod rounds;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::BrokerId;
-use loggos_registry::RegistryError;
+use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_registry::{RegistryError, clock};
 use loggos_tier::TierError;
-use loggos_tier::catalog::{self, CATALOG, Catalog};
+use loggos_tier::catalog::{self, CATALOG, Catalog, REQUEST, ROUND, Round, STATUS, Status};
 use loggos_tier::ownership::Refusal;
+use loggos_tier::snapshot::{self, Snapshot};
 use loggos_tier::store::Store;
 use loggos_trust::Trust;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{TaskError, Tier, blocking};
+use super::{Ownership, TaskError, Tier, blocking};
 use crate::config::keys::topic::remote_storage_enable;
 use crate::metadata::{Metadata, TopicView};
+
+loggos_metrics::declare! {
+    TIER_SNAPSHOT_AGE_SECONDS: Gauge(Seconds) = "loggos_tier_snapshot_age_seconds",
+        "Time since the newest snapshot in the tier was last known to be current";
+    TIER_EXACT_SNAPSHOT_AGE_SECONDS: Gauge(Seconds) = "loggos_tier_exact_snapshot_age_seconds",
+        "Time since the newest exact snapshot in the tier was last known to be current";
+}
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -35,12 +50,20 @@ enum BackupError {
     Refused(#[from] Refusal),
     #[error("the controller claims the store once all brokers support tiered storage")]
     Unclaimed,
+    #[error("a restore is running")]
+    Restoring,
+    #[error("the controller lacks the secret that seals the snapshots of a secured cluster")]
+    NoSecret,
 }
 
 /// The registry's nodes as they were last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Seen {
     catalog: Catalog,
+    status: Status,
+    round: Round,
+    /// The version of the last request for a snapshot.
+    request: i32,
 }
 
 pub struct Backup {
@@ -51,11 +74,21 @@ pub struct Backup {
     seen: watch::Sender<Seen>,
     /// Held during a check of the ownership, so that an earlier verdict never replaces a later one.
     checked: tokio::sync::Mutex<ownership::Checked>,
+    /// The snapshot that the last round continued.
+    previous: Mutex<Arc<Snapshot>>,
 }
 
 impl Backup {
     pub fn new(tier: Arc<Tier>, me: BrokerId, metadata: Metadata, trust: Trust) -> Self {
-        Self { tier, me, metadata, trust, seen: watch::Sender::default(), checked: Default::default() }
+        Self {
+            tier,
+            me,
+            metadata,
+            trust,
+            seen: watch::Sender::default(),
+            checked: Default::default(),
+            previous: Mutex::default(),
+        }
     }
 
     /// Runs until it is aborted. Without `--tier` it sleeps until a topic is tiered, unless one once was.
@@ -66,23 +99,48 @@ impl Backup {
                 return;
             }
         }
-        let _ = &self.trust;
-        tokio::join!(self.follow(), self.guard_ownership());
+        tokio::join!(self.follow(), self.guard_ownership(), self.pack_for_rounds(), self.lead_rounds());
     }
 
     async fn follow(&self) {
+        let began = clock::now();
         loop {
             match self.read().await {
                 Ok(seen) => drop(self.seen.send_replace(seen)),
                 Err(error) => tracing::debug!(%error, "can't read the catalog of snapshots"),
             }
+            set_gauges(&self.seen.borrow(), began);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn read(&self) -> Result<Seen, RegistryError> {
-        let node = self.tier.registry.session().get(CATALOG).await?;
-        Ok(Seen { catalog: catalog::decode(node.as_ref())?.0 })
+        let paths = [CATALOG, STATUS, ROUND, REQUEST].map(str::to_owned);
+        let nodes = self.tier.registry.session().get_many(&paths).await?;
+        let node = |index: usize| nodes.get(index).and_then(Option::as_ref);
+        Ok(Seen {
+            catalog: catalog::decode(node(0))?.0,
+            status: catalog::decode(node(1))?.0,
+            round: catalog::decode(node(2))?.0,
+            request: node(3).map_or(0, |node| node.version),
+        })
+    }
+
+    /// The snapshot that a round continues, which is empty for `None`.
+    async fn previous(&self, number: Option<u64>) -> Result<Arc<Snapshot>, BackupError> {
+        let Some(number) = number else { return Ok(Arc::default()) };
+        let mut previous = Arc::clone(&self.previous.lock());
+        if previous.header.number != number {
+            previous = Arc::new(self.on_store(move |store| snapshot::load(store, number)).await?);
+            *self.previous.lock() = Arc::clone(&previous);
+        }
+        Ok(previous)
+    }
+
+    /// Tells blocking work whether it may go on, without keeping a stopped broker's session.
+    fn is_owner(&self) -> impl Fn() -> bool + Send + use<> {
+        let ownership = self.tier.ownership.subscribe();
+        move || ownership.has_changed().is_ok() && matches!(*ownership.borrow(), Ownership::Owner { .. })
     }
 
     fn is_controller(&self) -> bool {
@@ -101,6 +159,16 @@ impl Backup {
         let store = Arc::clone(self.tier.history.store());
         Ok(blocking(move || work(store.as_ref())).await?)
     }
+}
+
+/// Without any such snapshot, the age counts from the oldest sign of tiering.
+fn set_gauges(seen: &Seen, began: Timestamp) {
+    let first = seen.catalog.newest.kept.first().map_or(began, |oldest| oldest.time.min(began));
+    let age = |time: Option<Timestamp>| {
+        clock::now().raw().saturating_sub(time.unwrap_or(first).raw()).max(0) as f64 / 1000.0
+    };
+    TIER_SNAPSHOT_AGE_SECONDS.set(age(seen.status.current));
+    TIER_EXACT_SNAPSHOT_AGE_SECONDS.set(age(seen.status.exact_current));
 }
 
 fn is_tiered(topic: &TopicView) -> bool {

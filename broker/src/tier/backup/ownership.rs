@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use loggos_registry::{RegistryError, clock};
 use loggos_tier::catalog::{self, Catalog};
-use loggos_tier::heads::HEADS;
 use loggos_tier::ownership::{self, Refusal, Verdict};
 use loggos_tier::snapshot::Header;
+use loggos_tier::walk;
 use tokio::time::Instant;
 
 use super::{Backup, BackupError, POLL_INTERVAL};
@@ -119,13 +119,15 @@ impl Backup {
         if !self.is_controller() || view.brokers.keys().any(|id| view.lacks(*id, features::TIER)) {
             return Err(BackupError::Unclaimed);
         }
-        if registry.session().children(HEADS).await?.is_empty() && self.on_store(ownership::has_parts).await?
-        {
+        let heads = walk::all_heads(registry.session()).await?;
+        if heads.is_empty() && self.on_store(ownership::has_parts).await? {
             return Err(Refusal::NotEmpty.into());
         }
         let token = *catalog.pending.get_or_insert_with(rand::random);
         catalog::write(registry, &catalog, version).await?;
-        let before = Header::default();
+        // Stamps never fall, also if an operator has deleted the catalog to begin anew.
+        let generation = heads.values().map(|head| head.stamp.generation).max().unwrap_or_default();
+        let before = Header { generation, ..Header::default() };
         self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, (token, clock::now())))
             .await
     }

@@ -1,0 +1,121 @@
+//! A leader's part in a snapshot: it packs the committed records that no part or earlier pack has.
+
+use loggos_protocol::ids::{LeaderEpoch, Offset};
+use loggos_tier::pack::{PACK_BYTES, Packer};
+use loggos_tier::round::LedTail;
+use loggos_tier::snapshot::PartitionSnapshot;
+use loggos_tier::{Head, TierError};
+
+use super::{Partition, TieringError, Upload};
+use crate::log::LogError;
+
+/// A longer tail waits for its parts, since packing it would only double the upload.
+const TAIL_BYTES_MAX: u64 = 64 << 20;
+/// Packing begins anew so often if eviction or the cleaner overtakes it.
+const ATTEMPTS: usize = 3;
+
+impl Partition {
+    /// Whether it leads, and knows a high watermark that no earlier leader's exceeds.
+    pub fn can_pack(&self) -> bool {
+        self.led_head().is_some() && self.knows_high_watermark()
+    }
+
+    /// Packs up to the high watermark; `None` unless it [`Partition::can_pack`]. If it `is_late`, it only
+    /// confirms the `previous` tail. Waits for the disk and the store.
+    ///
+    /// # Errors
+    /// The store's, after which the packer's ranges are void.
+    pub fn pack_tail(
+        &self,
+        previous: Option<&PartitionSnapshot>,
+        packer: &mut Packer<'_>,
+        is_late: bool,
+    ) -> Result<Option<LedTail>, TierError> {
+        let mut outcome = None;
+        for _ in 0..ATTEMPTS {
+            let Some((epoch, known)) = self.led_head().filter(|_| self.knows_high_watermark()) else { break };
+            let (head, upto) = (known.starting_at(self.log_start()), self.high_watermark());
+            let led = outcome.insert(self.confirm(previous, (epoch, head), upto));
+            match self.pack(led.clone(), (previous, &head, upto), packer, is_late) {
+                Ok(packed) => *led = packed,
+                Err(TieringError::Tier(error)) => return Err(error),
+                Err(error) => led.shortfall = Some(error.to_string()),
+            }
+            // A deposed leader may have truncated its log meanwhile.
+            let Some((_, latest)) = self.leadership(epoch) else { return Ok(None) };
+            if led.shortfall.is_none() || latest.head == known {
+                break;
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// What is left of the previous tail. An unclean election may have replaced its records.
+    fn confirm(
+        &self,
+        previous: Option<&PartitionSnapshot>,
+        (leader_epoch, head): (LeaderEpoch, Head),
+        upto: Offset,
+    ) -> LedTail {
+        let tail = previous.map(|previous| &previous.tail).filter(|tail| {
+            tail.end <= head.end
+                || (tail.end <= upto && self.log.epoch_of(tail.end.plus(-1)) == Some(tail.last_epoch))
+        });
+        LedTail {
+            topic_id: self.topic_id,
+            partition: self.id,
+            leader_epoch,
+            head: Some(head).filter(|head| previous.is_none_or(|previous| previous.head != *head)),
+            reused_end: tail.map(|tail| tail.end),
+            last_epoch: tail.map_or(head.last_epoch, |tail| tail.last_epoch),
+            ..LedTail::default()
+        }
+    }
+
+    fn pack(
+        &self,
+        mut led: LedTail,
+        (previous, head, upto): (Option<&PartitionSnapshot>, &Head, Offset),
+        packer: &mut Packer<'_>,
+        is_late: bool,
+    ) -> Result<LedTail, TieringError> {
+        let tail = previous.map(|previous| &previous.tail).filter(|_| led.reused_end.is_some());
+        let reusable_end = |new_bytes| tail.map_or(head.end, |tail| tail.reusable_end(head.end, new_bytes));
+        if reusable_end(0) >= upto {
+            return Ok(led);
+        }
+        let before_end =
+            |from| Ok::<_, LogError>(self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?));
+        let shortfall = if self.config().remote_log_copy_disable {
+            Some("remote.log.copy.disable pauses its uploads")
+        } else if before_end(head.end)? > TAIL_BYTES_MAX {
+            Some("more than 64 MiB wait for their upload")
+        } else {
+            is_late.then_some("its leader ran out of time")
+        };
+        if let Some(reason) = shortfall {
+            return Ok(LedTail { shortfall: Some(reason.to_owned()), ..led });
+        }
+        let first = reusable_end(before_end(reusable_end(0))?);
+        let mut next = first;
+        while next < upto {
+            let (start, mut batches) = (next, Vec::new());
+            while next < upto
+                && let limit = (PACK_BYTES.saturating_sub(batches.len()), batches.is_empty())
+                && let Some(slice) = self.log.read(next, upto, limit)?
+            {
+                next = Upload::read(&self.log, slice, next, &mut batches)?;
+            }
+            if next <= start {
+                return Err(TieringError::Unreadable(start));
+            }
+            led.added.push(packer.push(&batches, start..next)?);
+        }
+        // The cleaner follows the tiered end, and may keep only a record that a restore truncates.
+        if self.head().is_some_and(|latest| latest.end > first) && self.log.has_cleaned_from(first) {
+            return Err(LogError::Closed.into());
+        }
+        let last_epoch = self.log.epoch_of(next.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+        Ok(LedTail { reused_end: led.reused_end.map(|_| first), last_epoch, ..led })
+    }
+}

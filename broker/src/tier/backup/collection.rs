@@ -1,0 +1,145 @@
+//! After a round the controller reads the roots of garbage collection, which then runs beside later rounds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{PartitionId, TopicId};
+use loggos_registry::{RegistryError, Session, clock};
+use loggos_tier::catalog::{self, Catalog, Collection, ROUND};
+use loggos_tier::collect::{Collector, Outcome, Roots};
+use loggos_tier::round::PartitionKey;
+use loggos_tier::snapshot::Snapshot;
+use loggos_tier::{Head, heads, walk};
+use tokio::task::JoinHandle;
+
+use super::Backup;
+
+loggos_metrics::declare! {
+    TIER_COLLECTED_OBJECTS_TOTAL: Counter(Count) = "loggos_tier_collected_objects_total",
+        "Objects that garbage collection has deleted from the tier while this broker was the controller";
+}
+
+/// A fork that hasn't created its topic so long after its heads is abandoned.
+const FORK_MAX_MS: i64 = 3_600_000;
+
+/// A round that has ended, with no snapshot pending.
+pub(super) struct Finished {
+    pub snapshot: Snapshot,
+    /// Those of the snapshot before.
+    pub earlier_topics: Vec<TopicId>,
+    pub catalog: Catalog,
+    /// The version of the round's node.
+    pub fence: i32,
+    pub is_written: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Collecting {
+    collector: Collector,
+    running: Option<JoinHandle<(Collector, Outcome)>>,
+    /// Whether no garbage is known that the last collection has left.
+    is_clean: bool,
+    /// Topics that have existed, whose heads therefore aren't those of an unfinished fork.
+    existed: BTreeSet<TopicId>,
+    /// Heads that are removed from the registry, for the next collection.
+    removed: Vec<(PartitionKey, Head)>,
+}
+
+impl Collecting {
+    /// The outcome of a collection that has just ended.
+    pub(super) async fn take_outcome(&mut self) -> Option<Outcome> {
+        let (collector, outcome) = self.running.take_if(|running| running.is_finished())?.await.ok()?;
+        TIER_COLLECTED_OBJECTS_TOTAL.increment(outcome.deleted);
+        (self.collector, self.is_clean) = (collector, self.is_clean && !outcome.has_more);
+        Some(outcome)
+    }
+
+    /// Frees the memory of a former controller.
+    pub(super) fn forget(&mut self) {
+        *self = Self { running: self.running.take(), ..Self::default() };
+    }
+}
+
+/// Enters a collection in the status, and logs what is new.
+pub(super) fn record(collection: &mut Collection, outcome: Outcome) {
+    if let Some(error) = outcome.obstacle.as_ref().filter(|_| collection.obstacle.is_none()) {
+        tracing::warn!(%error, "garbage collection leaves objects in the tier");
+    }
+    let time = Some(clock::now());
+    *collection = Collection {
+        time,
+        deleted: outcome.deleted,
+        scanned: if outcome.has_scanned { time } else { collection.scanned },
+        obstacle: outcome.obstacle.map(|error| error.to_string()),
+    };
+}
+
+impl Backup {
+    pub(super) async fn begin_collection(&self, collecting: &mut Collecting, round: Finished) {
+        collecting.existed.extend(round.snapshot.topics.values().map(|topic| topic.id));
+        collecting.existed.extend(&round.earlier_topics);
+        collecting.is_clean &= !round.is_written;
+        let Ok(status) = catalog::status(&self.tier.registry).await else { return };
+        let interval = self.tier.table.configs().loggos_tier_orphan_scan_interval;
+        let since = status.collection.scanned.map(|time| clock::now().raw().abs_diff(time.raw()));
+        let scans = since.is_none_or(|ms| u128::from(ms) >= interval.as_millis());
+        if collecting.running.is_some() || (collecting.is_clean && !scans) {
+            return;
+        }
+        let roots = match self.roots(collecting, round).await {
+            Ok(roots) => roots,
+            Err(error) => return tracing::info!(%error, "garbage collection waits for the next round"),
+        };
+        let (history, is_owner) = (Arc::clone(&self.tier.history), self.is_owner());
+        let mut collector = std::mem::take(&mut collecting.collector);
+        collecting.is_clean = true;
+        collecting.running = Some(tokio::task::spawn_blocking(move || {
+            let outcome = collector.collect(&history, &roots, scans, &is_owner);
+            (collector, outcome)
+        }));
+    }
+
+    /// Removes the heads of deleted topics, and reads the others.
+    async fn roots(&self, collecting: &mut Collecting, round: Finished) -> Result<Roots, RegistryError> {
+        let session = self.tier.registry.session();
+        let connection = session.connection();
+        let (mut heads, mut topics) = heads_and_topics(session).await?;
+        let mut has_removed = false;
+        for name in session.children(heads::HEADS).await? {
+            let Some(id) = TopicId::parse(&name).filter(|id| !topics.contains(id)) else { continue };
+            let all = (id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX));
+            let last: Vec<_> = heads.range(all).map(|(key, head)| (*key, *head)).collect();
+            let has_uploaded =
+                last.iter().any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id));
+            let created = session.created_at(&heads::topic_path(id)).await?;
+            let is_abandoned = created.is_some_and(|time| clock::now().raw() - time.raw() > FORK_MAX_MS);
+            if session.connection() == connection
+                && (has_uploaded || is_abandoned || collecting.existed.contains(&id))
+            {
+                walk::remove_heads(session, id).await?;
+                collecting.removed.extend(last);
+                has_removed = true;
+            }
+        }
+        if has_removed {
+            (heads, topics) = heads_and_topics(session).await?;
+        }
+        collecting.existed.clone_from(&topics);
+        // Another controller's round could have read a head that has moved since.
+        let fence = session.get_latest(ROUND).await?.map(|node| node.version);
+        if fence != Some(round.fence) || session.connection() != connection {
+            return Err(RegistryError::Conflict);
+        }
+        let epochs =
+            round.snapshot.partitions().map(|(topic_id, id, state)| ((topic_id, id), state.leader_epoch));
+        let (epochs, removed) = (epochs.collect(), std::mem::take(&mut collecting.removed));
+        Ok(Roots { newest: round.catalog.newest, epochs, removed, heads, topics })
+    }
+}
+
+async fn heads_and_topics(
+    session: &Session,
+) -> Result<(BTreeMap<PartitionKey, Head>, BTreeSet<TopicId>), RegistryError> {
+    let heads = walk::all_heads(session).await?;
+    Ok((heads, walk::topics(session).await?.into_values().collect()))
+}

@@ -1,0 +1,85 @@
+//! A broker's part in a round: it packs the tails that it leads, and reports them in a node.
+
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::Offset;
+use loggos_tier::catalog::{self, Round};
+use loggos_tier::pack::{PackName, Packer};
+use loggos_tier::round::{PartitionKey, Report};
+
+use super::{Backup, BackupError, is_tiered};
+use crate::metadata::View;
+
+/// How long a round waits for a partition that has just got this leader.
+const READY_DEADLINE: Duration = Duration::from_secs(2);
+const READY_POLL: Duration = Duration::from_millis(50);
+/// After that long the other tails are reported as they were, so that each round keeps its progress.
+const PACKING_MAX: Duration = Duration::from_secs(20);
+/// A larger report goes into a pack of its own.
+const NODE_BYTES_MAX: usize = 128 << 10;
+
+impl Backup {
+    pub(super) async fn pack_for_rounds(&self) {
+        let (mut seen, mut last) = (self.seen.subscribe(), None);
+        while seen.changed().await.is_ok() {
+            let round = seen.borrow_and_update().round;
+            if !round.is_packing || last == Some(round.id) || self.led(&self.metadata.view()).is_empty() {
+                continue;
+            }
+            last = Some(round.id);
+            let failed =
+                |error: BackupError| Report { obstacle: Some(error.to_string()), ..Report::default() };
+            let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
+            let (path, data) =
+                (catalog::report_path(self.me), [&round.id.to_be_bytes()[..], &report[..]].concat());
+            if let Err(error) = catalog::overwrite(&self.tier.registry, &path, &data).await {
+                tracing::debug!(%error, "can't report the tails for a snapshot");
+            }
+        }
+    }
+
+    /// The tiered partitions that this broker is to lead.
+    fn led(&self, view: &View) -> Vec<PartitionKey> {
+        let topics = view.topics.values().filter(|topic| is_tiered(topic));
+        let all =
+            topics.flat_map(|topic| topic.partitions.iter().map(|(id, state)| (topic.id, *id, state.leader)));
+        all.filter(|(.., leader)| *leader == self.me).map(|(topic_id, id, _)| (topic_id, id)).collect()
+    }
+
+    /// Returns the encoded report.
+    async fn pack(&self, round: Round) -> Result<Vec<u8>, BackupError> {
+        if self.tier.generation().is_none() {
+            self.check_ownership().await?;
+        }
+        let began = Instant::now();
+        let partitions = loop {
+            let led = self.led(&self.metadata.view());
+            let ready = led.iter().filter_map(|(topic_id, id)| self.tier.table.get_by_id(*topic_id, *id));
+            let ready: Vec<_> = ready.filter(|partition| partition.can_pack()).collect();
+            if ready.len() == led.len() || began.elapsed() >= READY_DEADLINE {
+                break ready;
+            }
+            tokio::time::sleep(READY_POLL).await;
+        };
+        let (previous, is_owner) = (self.previous(round.previous).await?, self.is_owner());
+        let name = PackName { number: round.number, broker: self.me, random: rand::random() };
+        self.on_store(move |store| {
+            let (previous, mut packer) = (previous.by_key(), Packer::new(store, name));
+            let mut report = Report::default();
+            for partition in partitions {
+                let before = previous.get(&(partition.topic_id(), partition.id())).copied();
+                let is_late = began.elapsed() >= PACKING_MAX || !is_owner();
+                report.tails.extend(partition.pack_tail(before, &mut packer, is_late)?);
+            }
+            packer.flush()?;
+            let encoded = report.encode();
+            if encoded.len() <= NODE_BYTES_MAX {
+                return Ok(encoded);
+            }
+            let stored = Some(packer.push(&encoded, Offset::ZERO..Offset::ZERO)?);
+            packer.flush()?;
+            Ok(Report { stored, ..Report::default() }.encode())
+        })
+        .await
+    }
+}

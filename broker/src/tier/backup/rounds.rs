@@ -1,0 +1,217 @@
+//! The controller leads the rounds. The version of the round's node fences a former controller, which could
+//! otherwise write a snapshot of heads whose parts are collected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Op, RegistryError};
+use loggos_tier::catalog::{self, CATALOG, Catalog, ROUND, Round, STATUS, Status};
+use loggos_tier::round::{Draft, Keeping, Report};
+use loggos_tier::snapshot::{self, Snapshot};
+use loggos_tier::{TierError, walk};
+use loggos_trust::{ClusterSecret, Mode};
+use tokio::time::Instant;
+
+use super::collection::{self, Collecting, Finished};
+use super::{Backup, BackupError, POLL_INTERVAL};
+use crate::config::keys::topic::remote_storage_enable;
+use crate::features;
+use crate::partition::tier::TieringError;
+use crate::tier::TaskError;
+
+/// How long a round waits for a live broker.
+const REPORT_DEADLINE: Duration = Duration::from_secs(30);
+const REPORT_POLL: Duration = Duration::from_millis(50);
+/// The longest pause after a failed round, and before a new controller's first, which lets elections end.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The reasons for an inexact snapshot in the status.
+const REASONS_MAX: usize = 10;
+
+impl Backup {
+    pub(super) async fn lead_rounds(&self) {
+        let (mut collecting, mut last, mut served) = (Collecting::default(), (Instant::now(), false), 0);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Some(outcome) = collecting.take_outcome().await {
+                self.change_status(|status| collection::record(&mut status.collection, outcome)).await;
+            }
+            if !self.is_controller() {
+                (last, served) = ((Instant::now(), false), 0);
+                collecting.forget();
+                continue;
+            }
+            let (request, answered) = {
+                let seen = self.seen.borrow();
+                (seen.request, seen.status.request.max(served))
+            };
+            let pause = if last.1 { self.interval() } else { self.interval().min(RETRY_PAUSE) };
+            if request <= answered && last.0.elapsed() < pause {
+                continue;
+            }
+            let began = Instant::now();
+            let finished = self.round(request > answered).await;
+            last = (began, finished.is_ok());
+            let is_recorded = self.change_status(|status| record(status, request, &finished)).await;
+            served = if is_recorded { request } else { served };
+            if let Ok(finished) = finished {
+                self.begin_collection(&mut collecting, finished).await;
+            }
+        }
+    }
+
+    /// Returns whether it was written.
+    async fn change_status(&self, change: impl FnOnce(&mut Status)) -> bool {
+        let registry = &self.tier.registry;
+        let Ok(mut status) = catalog::status(registry).await else { return false };
+        change(&mut status);
+        catalog::overwrite(registry, STATUS, &status.to_bytes()).await.is_ok()
+    }
+
+    async fn round(&self, is_requested: bool) -> Result<Finished, BackupError> {
+        let (registry, session) = (&self.tier.registry, self.tier.registry.session());
+        let mut fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
+        let (catalog, version) = self.check_ownership().await?;
+        if catalog.is_restoring {
+            return Err(BackupError::Restoring);
+        }
+        let mut draft = walk::draft(session, remote_storage_enable.name).await?;
+        // The tails of an earlier owner's snapshot may have records that the restore has truncated.
+        let newest = &catalog.newest;
+        let mut number = Some(newest.number).filter(|number| !newest.claims.contains(number));
+        let previous = match self.previous(number).await {
+            Err(BackupError::Task(TaskError::Tiering(TieringError::Tier(error)))) if error.is_data_loss() => {
+                tracing::warn!(%error, "packing all tails anew");
+                number = None;
+                self.previous(None).await?
+            }
+            previous => previous?,
+        };
+        let round =
+            Round { id: rand::random(), number: newest.number + 1, previous: number, is_packing: true };
+        fence = session.set(ROUND, &round.to_bytes(), Some(fence)).await?;
+        let reports = self.reports(round.id, draft.leaders.values().copied().collect()).await;
+        fence = session.set(ROUND, &Round::default().to_bytes(), Some(fence)).await?;
+        let (reports, secret, configs) = (reports?, self.secret()?, self.tier.table.configs());
+        let keeping = Keeping {
+            newest: configs.loggos_tier_snapshots_newest,
+            hours: configs.loggos_tier_snapshots_hours,
+        };
+        let (before, secret_id) =
+            (newest.clone(), secret.as_ref().and_then(|secret| secret.ids().into_iter().next()));
+        let earlier_topics = previous.topics.values().map(|topic| topic.id).collect();
+        let composed = self.on_store(move |_| {
+            draft.add_tails(&previous, &reports);
+            Ok((draft.number_after(&before, secret_id, keeping), draft))
+        });
+        let (is_due, draft) = composed.await?;
+        // A pending upload may still arrive, and reach parts that a collection would delete.
+        let is_written = is_due || is_requested || catalog.pending.is_some();
+        let (snapshot, catalog) = match is_written {
+            true => self.write(draft, secret, (catalog, version), fence).await?,
+            false => (draft.snapshot, catalog),
+        };
+        Ok(Finished { snapshot, earlier_topics, catalog, fence, is_written })
+    }
+
+    /// The secret that seals snapshots. The operator of an open cluster may never have saved it.
+    fn secret(&self) -> Result<Option<ClusterSecret>, BackupError> {
+        let is_secured = self.trust.mode() == Mode::Required;
+        let secret = || self.trust.credentials().map(|own| own.secret().clone()).ok_or(BackupError::NoSecret);
+        is_secured.then(secret).transpose()
+    }
+
+    /// Waits for the reports of those `leaders` that live and can write one.
+    async fn reports(
+        &self,
+        round: u64,
+        leaders: BTreeSet<BrokerId>,
+    ) -> Result<BTreeMap<BrokerId, Report>, BackupError> {
+        let (session, began, mut reports) = (self.tier.registry.session(), Instant::now(), BTreeMap::new());
+        loop {
+            let view = self.metadata.view();
+            let is_awaited =
+                |id: &BrokerId| view.brokers.contains_key(id) && !view.lacks(*id, features::TIER);
+            let missing: Vec<_> =
+                leaders.iter().copied().filter(|id| is_awaited(id) && !reports.contains_key(id)).collect();
+            if missing.is_empty() || began.elapsed() >= REPORT_DEADLINE || !self.is_controller() {
+                return Ok(reports);
+            }
+            tokio::time::sleep(REPORT_POLL).await;
+            for id in missing {
+                let node = session.get(&catalog::report_path(id)).await?;
+                let encoded =
+                    node.and_then(|node| Some(node.data.strip_prefix(&round.to_be_bytes())?.to_vec()));
+                if let Some(report) = encoded.and_then(|encoded| Report::decode(&encoded)) {
+                    reports.insert(id, self.fetch(report).await?);
+                }
+            }
+        }
+    }
+
+    /// The report that a node refers to.
+    async fn fetch(&self, report: Report) -> Result<Report, BackupError> {
+        let Some(stored) = report.stored else { return Ok(report) };
+        self.on_store(move |store| {
+            let (name, bytes) = (stored.pack.to_string(), stored.read(store)?);
+            store.delete(std::slice::from_ref(&name))?;
+            Report::decode(&bytes).ok_or(TierError::Corrupt(name))
+        })
+        .await
+    }
+
+    /// Takes the next number, and returns the catalog that has it.
+    async fn write(
+        &self,
+        mut draft: Draft,
+        secret: Option<ClusterSecret>,
+        (mut catalog, version): (Catalog, Option<i32>),
+        fence: i32,
+    ) -> Result<(Snapshot, Catalog), BackupError> {
+        draft.snapshot.header.token = *catalog.pending.get_or_insert_with(rand::random);
+        let ops = [
+            Op::Check { path: ROUND.to_owned(), version: fence },
+            Op::Set { path: CATALOG.to_owned(), data: catalog.to_bytes(), version },
+        ];
+        self.tier.registry.session().multi(&ops).await?;
+        let created = self.on_store(move |store| {
+            let Draft { snapshot, nodes, .. } = draft;
+            store
+                .create(&snapshot::name(snapshot.header.number), snapshot.encode(&nodes, secret.as_ref()))?;
+            Ok(snapshot)
+        });
+        let created = created.await;
+        // If another cluster has taken the number, the check names the cause.
+        let (catalog, _) = self.check_ownership().await?;
+        let snapshot = created?;
+        if catalog.newest == snapshot.header {
+            Ok((snapshot, catalog))
+        } else {
+            Err(RegistryError::Conflict.into())
+        }
+    }
+}
+
+/// Enters a round in the status, and logs what is new.
+fn record(status: &mut Status, request: i32, finished: &Result<Finished, BackupError>) {
+    status.request = status.request.max(request);
+    let snapshot = match finished {
+        Ok(finished) => &finished.snapshot,
+        Err(error) => {
+            let is_logged =
+                matches!(error, BackupError::Refused(_) | BackupError::Unclaimed | BackupError::Restoring);
+            if status.obstacle.replace(error.to_string()).is_none() && !is_logged {
+                tracing::warn!(%error, "can't write a snapshot to the tier; retrying");
+            }
+            return;
+        }
+    };
+    if let Some(reason) = snapshot.inexact.first().filter(|_| status.inexact.is_empty()) {
+        tracing::info!(%reason, "the snapshot in the tier is inexact");
+    }
+    status.obstacle = None;
+    status.inexact = snapshot.inexact.iter().take(REASONS_MAX).map(ToString::to_string).collect();
+    status.current = Some(snapshot.header.time);
+    status.exact_current = if snapshot.inexact.is_empty() { status.current } else { status.exact_current };
+}

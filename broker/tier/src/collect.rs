@@ -1,0 +1,352 @@
+//! Garbage collection. One rule deletes an object: no kept snapshot and no live head reaches it, and it can
+//! no longer be committed. What is garbage once stays garbage, so a collection may take any time and run
+//! beside later rounds, forks and a restore. It needs no clock.
+
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::{ControlFlow, Range};
+
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
+
+use crate::pack::{PACKS, PackName};
+use crate::round::PartitionKey;
+use crate::snapshot::{self, Header, Snapshot};
+use crate::store::StoreError;
+use crate::{Entry, Head, History, PARTS, PartName, TierError};
+
+/// The dropped snapshots of one collection, and the orphans of one scan. The next ones go on.
+const DROPPED_MAX: usize = 16;
+const ORPHANS_MAX: usize = 100_000;
+const DELETE_BATCH: usize = 1000;
+
+/// The registry, read in the order of these fields after the collector's last call, while no snapshot was
+/// pending and no round had begun.
+#[derive(Clone, Debug, Default)]
+pub struct Roots {
+    /// The catalog's.
+    pub newest: Header,
+    /// The leader epochs of the partition states.
+    pub epochs: BTreeMap<PartitionKey, LeaderEpoch>,
+    /// The last heads of deleted topics. Their nodes are gone, so no fork can copy them any more.
+    pub removed: Vec<(PartitionKey, Head)>,
+    /// All heads, also those of unfinished forks.
+    pub heads: BTreeMap<PartitionKey, Head>,
+    pub topics: BTreeSet<TopicId>,
+}
+
+impl Roots {
+    /// Whether a head may yet move to this part. A topic that is absent may be a new one, unless it
+    /// `was_listed` before these roots were read.
+    pub fn can_commit(&self, part: &PartName, was_listed: bool) -> bool {
+        let key = (part.topic_id, part.partition);
+        if part.stamp.generation != self.newest.generation {
+            part.stamp.generation > self.newest.generation
+        } else if self.topics.contains(&part.topic_id) {
+            self.heads.get(&key).is_none_or(|head| part.stamp > head.stamp)
+                && self.epochs.get(&key).is_none_or(|epoch| part.stamp.leader_epoch >= *epoch)
+        } else {
+            !was_listed
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    pub deleted: u64,
+    /// Why garbage is left.
+    pub obstacle: Option<TierError>,
+    /// Whether a scan has reached its end, and no other is needed to find all orphans.
+    pub has_scanned: bool,
+    /// Whether another call, with new roots, would delete more.
+    pub has_more: bool,
+}
+
+/// What a snapshot reaches.
+#[derive(Debug, Default)]
+struct Holdings {
+    heads: Vec<(PartitionKey, Head)>,
+    packs: BTreeSet<PackName>,
+}
+
+impl Holdings {
+    fn of(snapshot: &Snapshot) -> Self {
+        let mut holdings = Self::default();
+        for (topic_id, id, partition) in snapshot.partitions() {
+            let heads = partition.tail.parts.into_iter().chain([partition.head]);
+            holdings
+                .heads
+                .extend(heads.filter(|head| head.root.is_some()).map(|head| ((topic_id, id), head)));
+            holdings.packs.extend(partition.tail.packs.iter().map(|range| range.pack));
+        }
+        holdings
+    }
+}
+
+/// Remembers only what saves requests or scans, so a new one can take over at any time.
+#[derive(Debug, Default)]
+pub struct Collector {
+    /// Of the kept snapshots.
+    kept: BTreeMap<u64, Holdings>,
+    /// Removed heads whose parts are yet to be deleted.
+    removed: Vec<(PartitionKey, Head)>,
+    /// The topics that had parts at the last scan.
+    listed: BTreeSet<TopicId>,
+    /// Whether that scan requested another, for the topics that it couldn't judge.
+    repeats: bool,
+    /// A manifest that it couldn't read.
+    lost: Option<TierError>,
+}
+
+/// One collection.
+struct Pass<'a> {
+    history: &'a History,
+    roots: &'a Roots,
+    may_go_on: &'a dyn Fn() -> bool,
+    outcome: Outcome,
+}
+
+impl Collector {
+    /// Deletes the dropped snapshots, and what only they and the removed heads reach. If it `scans`, it also
+    /// lists the store for orphans. It stops once `may_go_on` is false.
+    pub fn collect(
+        &mut self,
+        history: &History,
+        roots: &Roots,
+        scans: bool,
+        may_go_on: &dyn Fn() -> bool,
+    ) -> Outcome {
+        let mut pass = Pass { history, roots, may_go_on, outcome: Outcome::default() };
+        self.removed.extend(roots.removed.iter().filter(|(_, head)| head.root.is_some()));
+        let done = self.release(&mut pass).and_then(|()| if scans { self.scan(&mut pass) } else { Ok(()) });
+        if let Err(error) = done {
+            (pass.outcome.has_more, pass.outcome.obstacle) = (!error.is_data_loss(), Some(error));
+        }
+        Outcome { obstacle: pass.outcome.obstacle.or_else(|| self.lost.clone()), ..pass.outcome }
+    }
+
+    /// The live heads and those of the kept snapshots, the newest first.
+    fn heads<'a>(&'a self, roots: &'a Roots) -> impl Iterator<Item = (&'a PartitionKey, &'a Head)> {
+        let kept = self.kept.values().rev().flat_map(|holdings| &holdings.heads);
+        roots.heads.iter().filter(|(_, head)| head.root.is_some()).chain(kept.map(|(key, head)| (key, head)))
+    }
+
+    fn is_garbage(&self, pack: &PackName, roots: &Roots) -> bool {
+        pack.number <= roots.newest.number && !self.kept.values().any(|kept| kept.packs.contains(pack))
+    }
+
+    fn release(&mut self, pass: &mut Pass<'_>) -> Result<(), TierError> {
+        let (store, roots) = (pass.history.store().as_ref(), pass.roots);
+        let kept: BTreeSet<u64> = roots.newest.kept.iter().map(|summary| summary.number).collect();
+        let mut dropped = snapshot::numbers(store)?;
+        dropped.retain(|number| {
+            *number < roots.newest.number && !kept.contains(number) && !roots.newest.claims.contains(number)
+        });
+        pass.outcome.has_more = dropped.len() > DROPPED_MAX;
+        dropped.truncate(DROPPED_MAX);
+        let mut released = Holdings { heads: self.removed.clone(), packs: BTreeSet::new() };
+        for number in &dropped {
+            let load = || snapshot::load(store, *number).map(|snapshot| Holdings::of(&snapshot));
+            // A scan finds what a corrupt one had.
+            let holdings = unless_lost(self.kept.remove(number).map_or_else(load, Ok))?.unwrap_or_default();
+            released.heads.extend(holdings.heads);
+            released.packs.extend(holdings.packs);
+        }
+        self.kept.retain(|number, _| kept.contains(number));
+        for number in kept {
+            if let btree_map::Entry::Vacant(vacant) = self.kept.entry(number) {
+                vacant.insert(Holdings::of(&snapshot::load(store, number)?));
+            }
+        }
+        let mut manifests: BTreeMap<_, Manifest> = BTreeMap::new();
+        for (key, head) in &released.heads {
+            manifests.entry(Manifest::id(key, head)).or_default().released.push((key.0, *head));
+        }
+        for (key, head) in self.heads(roots) {
+            if let Some(manifest) = manifests.get_mut(&Manifest::id(key, head)) {
+                manifest.kept.push((key.0, head));
+            }
+        }
+        let mut garbage = Vec::new();
+        for manifest in manifests.into_values() {
+            match manifest.garbage(pass.history) {
+                Err(error) if error.is_data_loss() => pass.outcome.obstacle = Some(error),
+                parts => garbage.extend(parts?),
+            }
+            garbage.retain(|part: &PartName| part.stamp.generation <= roots.newest.generation);
+            if garbage.len() >= DELETE_BATCH || !(pass.may_go_on)() {
+                pass.delete(garbage.drain(..))?;
+            }
+        }
+        pass.delete(garbage)?;
+        self.removed.clear();
+        pass.delete(released.packs.iter().filter(|pack| self.is_garbage(pack, roots)))?;
+        pass.delete(dropped.into_iter().map(snapshot::name))
+    }
+
+    fn scan(&mut self, pass: &mut Pass<'_>) -> Result<(), TierError> {
+        let (store, roots) = (pass.history.store(), pass.roots);
+        let (mut reached, mut unknown) = (Reached::default(), BTreeSet::new());
+        let mut lost = None;
+        for (&(_, partition), head) in self.heads(roots) {
+            pass.check()?;
+            match reached.add(pass.history, head) {
+                // Its other parts may be those of any topic that it was forked from.
+                Err(error) if error.is_data_loss() => {
+                    unknown.insert(partition);
+                    lost = Some(error);
+                }
+                added => added?,
+            }
+        }
+        let (mut listed, mut orphans, mut repeats) = (BTreeSet::new(), Vec::new(), false);
+        store.list(PARTS, &mut |object| {
+            let Some(part) = PartName::parse(&object.name) else { return };
+            listed.insert(part.topic_id);
+            if reached.start_of(&part).is_some() || unknown.contains(&part.partition) {
+                return;
+            }
+            if roots.can_commit(&part, self.listed.contains(&part.topic_id)) {
+                repeats |= !self.repeats && !roots.can_commit(&part, true);
+            } else if orphans.len() < ORPHANS_MAX {
+                orphans.push(part);
+            }
+        })?;
+        let has_more = repeats || orphans.len() >= ORPHANS_MAX;
+        (self.listed, self.repeats, self.lost) = (listed, repeats, lost);
+        pass.delete(orphans)?;
+        let mut packs = Vec::new();
+        store.list(PACKS, &mut |object| {
+            packs.extend(PackName::parse(&object.name).filter(|pack| self.is_garbage(pack, roots)));
+        })?;
+        pass.delete(packs)?;
+        (pass.outcome.has_scanned, pass.outcome.has_more) = (!has_more, pass.outcome.has_more || has_more);
+        Ok(())
+    }
+}
+
+impl Pass<'_> {
+    fn check(&self) -> Result<(), TierError> {
+        let stopped =
+            || StoreError::Unavailable("this broker may no longer delete from it".to_owned()).into();
+        if (self.may_go_on)() { Ok(()) } else { Err(stopped()) }
+    }
+
+    fn delete(&mut self, names: impl IntoIterator<Item = impl ToString>) -> Result<(), TierError> {
+        let mut names = names.into_iter().map(|name| name.to_string());
+        loop {
+            self.check()?;
+            let batch: Vec<_> = names.by_ref().take(DELETE_BATCH).collect();
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.history.store().delete(&batch)?;
+            self.outcome.deleted += batch.len() as u64;
+        }
+    }
+}
+
+/// The heads that may share parts, each with its topic.
+#[derive(Debug, Default)]
+struct Manifest<'a> {
+    released: Vec<(TopicId, Head)>,
+    kept: Vec<(TopicId, &'a Head)>,
+}
+
+impl Manifest<'_> {
+    /// Later heads, forks and restores keep both, and a part is only ever in the manifest that it began in.
+    const fn id(key: &PartitionKey, head: &Head) -> (PartitionId, Timestamp) {
+        (key.1, head.written)
+    }
+
+    /// The parts that only released heads reach. It reads nothing unless their offsets suggest some.
+    fn garbage(mut self, history: &History) -> Result<BTreeSet<PartName>, TierError> {
+        self.kept.sort_by_key(|(_, head)| head.start);
+        let (mut parts, mut span) = (BTreeSet::new(), Offset::new(i64::MAX)..Offset::ZERO);
+        for (topic_id, head) in &self.released {
+            let mut rest = head.start..head.end;
+            for (_, kept) in self.kept.iter().filter(|(id, _)| id == topic_id) {
+                if kept.start <= rest.start {
+                    rest.start = rest.start.max(kept.end);
+                } else if kept.end >= rest.end {
+                    rest.end = rest.end.min(kept.start);
+                }
+            }
+            // An interrupted collection may have deleted its pages; a scan finds the rest.
+            unless_lost(visit_parts(history, head, &rest, |part| {
+                span = span.start.min(part.start)..span.end.max(part.end);
+                parts.insert(part.location.part);
+            }))?;
+        }
+        for (_, head) in self.kept {
+            visit_parts(history, head, &span, |part| {
+                parts.remove(&part.location.part);
+            })?;
+        }
+        Ok(parts)
+    }
+}
+
+/// Visits a head's parts that overlap `offsets`.
+fn visit_parts(
+    history: &History,
+    head: &Head,
+    offsets: &Range<Offset>,
+    mut visit: impl FnMut(&Entry),
+) -> Result<(), TierError> {
+    let overlaps = |start, end| offsets.start.max(start) < offsets.end.min(end);
+    if overlaps(head.start, head.end) {
+        history.walk::<()>(head, |entry| {
+            let is_within = overlaps(entry.start, entry.end);
+            if is_within && entry.level == 0 {
+                visit(entry);
+            }
+            ControlFlow::Continue(is_within)
+        })?;
+    }
+    Ok(())
+}
+
+fn unless_lost<T>(result: Result<T, TierError>) -> Result<Option<T>, TierError> {
+    match result {
+        Err(error) if error.is_data_loss() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The parts that heads reach, by a hash of their names. Each has an offset from which its manifest is
+/// entered up to it, so that shared pages are read once.
+#[derive(Debug, Default)]
+struct Reached(BTreeMap<(u64, u64), Offset>);
+
+impl Reached {
+    fn hash(part: &PartName) -> (u64, u64) {
+        (part.random, BuildHasherDefault::<DefaultHasher>::default().hash_one(part))
+    }
+
+    fn start_of(&self, part: &PartName) -> Option<Offset> {
+        self.0.get(&Self::hash(part)).copied()
+    }
+
+    fn has(&self, start: Offset, last: &PartName) -> bool {
+        self.start_of(last).is_some_and(|known| known <= start)
+    }
+
+    fn add(&mut self, history: &History, head: &Head) -> Result<(), TierError> {
+        if head.root.is_none_or(|root| self.has(head.start, &root.part)) {
+            return Ok(());
+        }
+        // A page lies in the last part that it covers.
+        let entered = history.walk::<()>(head, |entry| {
+            let is_new = !self.has(entry.start.max(head.start), &entry.location.part);
+            if entry.level == 0 {
+                let start = self.0.entry(Self::hash(&entry.location.part)).or_insert(head.start);
+                *start = head.start.min(*start);
+            }
+            ControlFlow::Continue(is_new)
+        });
+        entered.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests;

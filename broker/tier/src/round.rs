@@ -1,0 +1,371 @@
+//! A round makes a snapshot: the controller reads the registry, then each broker packs and reports the tails
+//! that it leads. Here the reports become tails, and old snapshots are dropped. Pure.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
+use serde::{Deserialize, Serialize};
+
+use crate::Head;
+use crate::pack::{PackRange, Tail};
+use crate::snapshot::{self, Header, Inexact, Nodes, PartitionSnapshot, Snapshot, Summary};
+
+const HOUR_MS: i64 = 3_600_000;
+
+pub type PartitionKey = (TopicId, PartitionId);
+
+/// A tail as its leader reports it: what has changed since the previous snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedTail {
+    #[serde(with = "snapshot::topic_id_text")]
+    pub topic_id: TopicId,
+    pub partition: PartitionId,
+    pub leader_epoch: LeaderEpoch,
+    /// The leader's head; `None` if the previous snapshot has the same.
+    pub head: Option<Head>,
+    /// The previous tail's ranges stay up to this offset; `None` if the log doesn't continue that tail.
+    pub reused_end: Option<Offset>,
+    pub added: Vec<PackRange>,
+    /// The leader epoch of the last batch in those ranges.
+    pub last_epoch: LeaderEpoch,
+    /// Why they end before the high watermark.
+    pub shortfall: Option<String>,
+}
+
+/// A broker's part of a round.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub tails: Vec<LedTail>,
+    /// Why it has none.
+    pub obstacle: Option<String>,
+    /// Where the report is, if it is too large for a node.
+    pub stored: Option<PackRange>,
+}
+
+impl Report {
+    pub fn encode(&self) -> Vec<u8> {
+        snapshot::compress(&snapshot::to_json(self))
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        snapshot::from_compressed(bytes)
+    }
+}
+
+/// The registry as a round has read it.
+#[derive(Clone, Debug, Default)]
+pub struct Draft {
+    /// With a time, heads and leader epochs, but no tails. The epochs were read after the transactions, so a
+    /// leader in one of them or a later one has every record of a committed transaction.
+    pub snapshot: Snapshot,
+    pub nodes: Nodes,
+    /// The leaders of the tiered partitions.
+    pub leaders: BTreeMap<PartitionKey, BrokerId>,
+}
+
+impl Draft {
+    /// Gives each tiered partition its tail, or the reason why that is short.
+    pub fn add_tails(&mut self, previous: &Snapshot, reports: &BTreeMap<BrokerId, Report>) {
+        let before = previous.by_key();
+        let mut tails: Vec<_> = reports.values().flat_map(|report| &report.tails).collect();
+        tails.sort_by_key(|led| led.leader_epoch);
+        let latest: BTreeMap<_, _> =
+            tails.into_iter().map(|led| ((led.topic_id, led.partition), led)).collect();
+        let unreported = |key: &PartitionKey| match self.leaders.get(key).map(|id| (id, reports.get(id))) {
+            None => "it has no leader".to_owned(),
+            Some((id, None)) => format!("its leader, broker {id}, is down, too old or too slow"),
+            Some((id, Some(report))) => {
+                format!(
+                    "broker {id}: {}",
+                    report.obstacle.as_deref().unwrap_or("it doesn't serve as the leader")
+                )
+            }
+        };
+        for (name, topic) in self.snapshot.topics.iter_mut().filter(|(_, topic)| topic.is_tiered) {
+            for (id, partition) in &mut topic.partitions {
+                let key = (topic.id, *id);
+                let before = before.get(&key).copied();
+                let reason = match latest.get(&key).filter(|led| led.leader_epoch >= partition.leader_epoch) {
+                    Some(led) => partition.follow(led, before),
+                    None => {
+                        partition.carry_over(before);
+                        Some(unreported(&key))
+                    }
+                };
+                let inexact = reason.map(|reason| Inexact { partition: Some((name.clone(), *id)), reason });
+                self.snapshot.inexact.extend(inexact);
+            }
+        }
+    }
+
+    /// Gives the snapshot the header that follows `newest`, except for its token. Returns whether it is worth
+    /// writing: it differs from one of the newest snapshots, or drops one that differs.
+    pub fn number_after(&mut self, newest: &Header, secret_id: Option<String>, keeping: Keeping) -> bool {
+        let mut nodes = crc32fast::Hasher::new();
+        for (path, data) in &self.nodes {
+            [path.as_bytes(), b"\0", data.as_slice()].iter().for_each(|field| nodes.update(field));
+        }
+        let rest = crc32fast::hash(&snapshot::to_json(&(&self.snapshot, &secret_id, newest.generation)));
+        let summary = Summary {
+            number: newest.number + 1,
+            time: self.snapshot.header.time,
+            is_exact: self.snapshot.inexact.is_empty(),
+            is_sealed: secret_id.is_some(),
+            digest: (u64::from(nodes.finalize()) << 32) | u64::from(rest),
+        };
+        let kept = keeping.apply(&[newest.kept.as_slice(), &[summary]].concat());
+        let is_due = newest.kept.is_empty()
+            || newest.kept.iter().rev().enumerate().any(|(age, old)| {
+                old.digest != summary.digest && (age < keeping.newest || !kept.contains(old))
+            });
+        self.snapshot.header =
+            Header { number: summary.number, time: summary.time, secret_id, kept, ..newest.clone() };
+        is_due
+    }
+}
+
+impl PartitionSnapshot {
+    /// Takes the tail that a leader has reported; returns why it is inexact.
+    fn follow(&mut self, led: &LedTail, before: Option<&Self>) -> Option<String> {
+        let later = led.head.or(before.map(|before| before.head)).unwrap_or_default();
+        if later.start > self.head.end {
+            self.head = self.head.emptied(later.start);
+        }
+        let (head, before) = (self.head, before.zip(led.reused_end));
+        let reused = before
+            .into_iter()
+            .flat_map(|(before, end)| before.tail.packs.iter().filter(move |range| range.end <= end));
+        self.leader_epoch = led.leader_epoch;
+        self.tail = Tail::empty(&head);
+        if later.end > head.end {
+            (self.tail.parts, self.tail.end) = (Some(later.starting_at(head.end)), later.end);
+        }
+        let is_whole = self.extend(reused.chain(&led.added), led.last_epoch);
+        self.tail.previous_end =
+            before.map_or(head.end, |(before, _)| before.tail.end.clamp(head.end, self.tail.end));
+        // The cleaner may have removed a record in favour of one that a restore truncates.
+        let is_rewritten =
+            self.tail.parts.is_some() && later.start < head.end && later.written != head.written;
+        let reason = match (is_whole, is_rewritten) {
+            (false, _) => Some("its packs have a gap"),
+            (_, true) => Some("its compacted log was uploaded anew during the round"),
+            _ => None,
+        };
+        led.shortfall.clone().or(reason.map(str::to_owned))
+    }
+
+    /// Keeps what the previous snapshot had, unless a later leader has written the head's end.
+    fn carry_over(&mut self, before: Option<&Self>) {
+        self.tail = Tail::empty(&self.head);
+        if let Some(before) = before.filter(|before| self.head.last_epoch <= before.tail.last_epoch) {
+            self.extend(before.tail.packs.iter(), before.tail.last_epoch);
+            self.tail.previous_end = self.tail.end;
+        }
+    }
+
+    /// Appends ranges to the tail as far as they continue it; returns whether all do.
+    fn extend<'a>(&mut self, ranges: impl Iterator<Item = &'a PackRange>, last_epoch: LeaderEpoch) -> bool {
+        for range in ranges {
+            if range.start > self.tail.end {
+                return false;
+            } else if range.end > self.tail.end {
+                self.tail.packs.push(*range);
+                (self.tail.end, self.tail.last_epoch) = (range.end, last_epoch);
+            }
+        }
+        true
+    }
+}
+
+/// Which snapshots are kept.
+#[derive(Clone, Copy, Debug)]
+pub struct Keeping {
+    /// So many of the newest, at least one.
+    pub newest: usize,
+    /// For so many hours the first of each hour, an exact one if there is any.
+    pub hours: u32,
+}
+
+impl Keeping {
+    /// Selects among snapshots, the oldest first. The newest exact one is always kept. Otherwise a sealed
+    /// snapshot drops those from before the cluster was secured, which have its credentials in the clear.
+    pub fn apply(self, all: &[Summary]) -> Vec<Summary> {
+        let Some(last) = all.last() else { return Vec::new() };
+        let eligible = || all.iter().filter(|summary| summary.is_sealed || !last.is_sealed);
+        let mut hourly = BTreeMap::new();
+        for summary in eligible() {
+            let first = hourly.entry(summary.time.raw().div_euclid(HOUR_MS)).or_insert(summary);
+            if summary.is_exact && !first.is_exact {
+                *first = summary;
+            }
+        }
+        let is_recent = |summary: &&Summary| {
+            last.time.raw().saturating_sub(summary.time.raw()).max(0) < i64::from(self.hours) * HOUR_MS
+        };
+        let newest = eligible().rev().take(self.newest.max(1));
+        let kept =
+            hourly.into_values().filter(is_recent).chain(newest).chain(all.iter().rfind(|one| one.is_exact));
+        let kept: BTreeMap<_, _> = kept.map(|summary| (summary.number, *summary)).collect();
+        kept.into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+    use std::sync::Arc;
+
+    use loggos_protocol::ids::Timestamp;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::History;
+    use crate::history::tests::{batch, builder, upload};
+    use crate::pack::{PackName, Packer};
+    use crate::snapshot::TopicSnapshot;
+    use crate::store::MemoryStore;
+
+    const LEADER: BrokerId = BrokerId::new(1);
+    const KEEPING: Keeping = Keeping { newest: 3, hours: 24 };
+
+    fn batches(start: Offset, end: Offset) -> Vec<u8> {
+        (start.raw()..end.raw()).flat_map(|at| batch(Offset::new(at))).collect()
+    }
+
+    fn draft_of((id, partition): PartitionKey, head: Head) -> Draft {
+        let state = PartitionSnapshot { leader_epoch: LeaderEpoch::new(2), head, tail: Tail::empty(&head) };
+        let topic = TopicSnapshot { id, is_tiered: true, partitions: [(partition, state)].into() };
+        let snapshot = Snapshot { topics: [("t".into(), topic)].into(), ..Snapshot::default() };
+        Draft { snapshot, nodes: Nodes::new(), leaders: [((id, partition), LEADER)].into() }
+    }
+
+    #[test]
+    fn a_tail_has_every_record_once_in_a_bounded_number_of_ranges() {
+        for seed in 0..12 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+            let (key, history) = ((builder.topic_id, builder.partition), History::new(store.clone()));
+            let (mut previous, mut end) = (Snapshot::default(), Offset::ZERO);
+            for number in 1..80 {
+                let mut draft = draft_of(key, builder.head);
+                end = end.plus(random.random_range(0..4));
+                if builder.head.end < end && random.random_ratio(1, 5 + 5 * seed as u32) {
+                    let waiting = end.raw() - builder.head.end.raw();
+                    upload(&mut builder, &store, random.random_range(1..=waiting));
+                }
+                if random.random_ratio(1, 40) {
+                    builder.head = builder.head.starting_at(builder.head.end);
+                }
+                let before =
+                    previous.by_key().get(&key).map(|before| before.tail.clone()).unwrap_or_default();
+                let new = batches(before.reusable_end(builder.head.end, 0), end).len();
+                let first = before.reusable_end(builder.head.end, new as u64);
+                let mut packer = Packer::new(store.as_ref(), PackName { number, broker: LEADER, random: 0 });
+                let added = (first < end).then(|| packer.push(&batches(first, end), first..end).unwrap());
+                packer.flush().unwrap();
+                // A deposed leader's report is as good as none.
+                let is_current = !random.random_ratio(1, 10);
+                let led = LedTail {
+                    topic_id: key.0,
+                    partition: key.1,
+                    leader_epoch: LeaderEpoch::new(1 + i32::from(is_current)),
+                    head: Some(builder.head),
+                    reused_end: Some(first),
+                    added: added.into_iter().collect(),
+                    last_epoch: LeaderEpoch::new(i32::MAX),
+                    shortfall: None,
+                };
+                let report =
+                    Report::decode(&Report { tails: vec![led], ..Report::default() }.encode()).unwrap();
+                draft.add_tails(&previous, &[(LEADER, report)].into());
+                previous = draft.snapshot;
+                let PartitionSnapshot { head, tail, .. } = previous.by_key()[&key];
+                let mut read = Vec::new();
+                let visit = |bytes: bytes::Bytes| {
+                    read.extend_from_slice(&bytes);
+                    ControlFlow::Continue(())
+                };
+                tail.read(head, &history, visit).unwrap();
+                assert_eq!(read, batches(head.end, tail.end), "seed {seed}");
+                assert_eq!(previous.inexact.is_empty(), is_current, "seed {seed}");
+                assert!(tail.end == end || !is_current, "seed {seed}");
+                assert!(
+                    (head.end..=tail.end).contains(&tail.previous_end) && tail.packs.len() < 16,
+                    "seed {seed}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_corrupt_pack_is_never_read() {
+        let (store, head) = (Arc::new(MemoryStore::default()), Head::default());
+        let mut packer = Packer::new(store.as_ref(), PackName { number: 1, broker: LEADER, random: 0 });
+        let end = Offset::new(2);
+        let tail = Tail {
+            packs: vec![packer.push(&batches(head.end, end), head.end..end).unwrap()],
+            end,
+            ..Tail::default()
+        };
+        packer.flush().unwrap();
+        let (name, intact) = store.objects.lock().pop_first().unwrap();
+        assert_eq!(PackName::parse(&name), Some(tail.packs[0].pack));
+        for at in 0..intact.len() {
+            let mut flipped = intact.to_vec();
+            flipped[at] ^= 1 << (at % 8);
+            store.objects.lock().insert(name.clone(), flipped.into());
+            let read = tail.read(&head, &History::new(store.clone()), |_| panic!("byte {at}"));
+            assert!(read.is_err_and(|error| error.is_data_loss()));
+        }
+    }
+
+    #[test]
+    fn it_keeps_the_newest_one_per_hour_and_the_last_exact_one() {
+        let (mut random, mut kept, mut last_exact) = (StdRng::seed_from_u64(1), Vec::new(), None);
+        for minute in 0..4000 {
+            let is_exact = minute < 2000 && random.random_bool(0.7);
+            let time = Timestamp::new(minute as i64 * 60_000);
+            kept.push(Summary { number: minute, time, is_exact, ..Summary::default() });
+            last_exact = if is_exact { Some(minute) } else { last_exact };
+            kept = KEEPING.apply(&kept);
+            let numbers: Vec<_> = kept.iter().map(|summary| summary.number).collect();
+            assert!((minute.saturating_sub(2)..=minute).chain(last_exact).all(|one| numbers.contains(&one)));
+            assert!(
+                (minute.saturating_sub(23 * 60) / 60..=minute / 60)
+                    .all(|hour| numbers.iter().any(|one| one / 60 == hour))
+            );
+            assert!(numbers.iter().all(|one| minute - one < 24 * 60 || Some(*one) == last_exact));
+            assert!(numbers.len() <= 29);
+        }
+    }
+
+    #[test]
+    fn a_sealed_snapshot_drops_those_in_the_clear_unless_only_they_are_exact() {
+        let summary =
+            |number, is_sealed, is_exact| Summary { number, is_sealed, is_exact, ..Summary::default() };
+        let all = [
+            summary(1, false, true),
+            summary(2, false, true),
+            summary(3, true, false),
+            summary(4, true, true),
+        ];
+        assert_eq!(KEEPING.apply(&all[..3]), all[1..3]);
+        assert_eq!(KEEPING.apply(&all), all[2..]);
+    }
+
+    #[test]
+    fn an_idle_cluster_writes_snapshots_only_to_drop_those_from_before_its_last_change() {
+        let (mut newest, mut written) = (Header::default(), Vec::new());
+        for minute in 0..3000 {
+            let mut draft =
+                Draft { nodes: [("/a".to_owned(), vec![u8::from(minute > 0)])].into(), ..Draft::default() };
+            draft.snapshot.header.time = Timestamp::new(minute * 60_000);
+            if draft.number_after(&newest, None, KEEPING) {
+                newest = draft.snapshot.header;
+                written.push(minute);
+            }
+        }
+        assert_eq!(written, [0, 1, 2, 3, 24 * 60]);
+    }
+}

@@ -1,0 +1,265 @@
+//! Reads the registry for a round and for garbage collection, through an ordinary session. A walk is not
+//! atomic, so its order matters.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use loggos_protocol::registry::path::{self, DELETE_TOPICS, GROUPS, PRODUCER_IDS, TOPICS, TRANSACTIONS};
+use loggos_protocol::registry::record::{ConfigRecord, PartitionState, Record, TopicRecord};
+use loggos_registry::{RegistryError, Session, Znode, clock};
+
+use crate::Head;
+use crate::heads::{self, HEADS};
+use crate::pack::Tail;
+use crate::round::{Draft, PartitionKey};
+use crate::snapshot::{Inexact, PartitionSnapshot, TopicSnapshot};
+
+/// The subtrees that need no order among each other. Nodes of other ZooKeeper clients are in no snapshot.
+const SETTINGS: [&str; 6] =
+    ["/cluster", "/config", "/controller_epoch", "/delegation_token", "/kafka-acl", "/kafka-acl-extended"];
+/// The nodes of one request, and the requests for children at once.
+const READ_BATCH: usize = 500;
+const LISTINGS: usize = 32;
+/// What one multiRead may hold: paths within the frame limit, and data that may double before the limit of a
+/// response.
+const PATH_BYTES_MAX: usize = 900 << 10;
+const DATA_BYTES_MAX: usize = 2 << 20;
+/// The bytes of an operation beside its path, and of a result beside its data.
+const OVERHEAD: (usize, usize) = (16, 96);
+/// A read is repeated so often while the registry changes under it.
+const ATTEMPTS: usize = 5;
+
+type Tree = BTreeMap<String, Znode>;
+
+/// Reads what a snapshot has of the registry: topics and configs, then heads, then transactions and groups
+/// as of one time, then the partition states. `tiered_key` is the config that tiers a topic.
+pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, RegistryError> {
+    let connection = session.connection();
+    session.sync().await?;
+    let earlier = topics(session).await?;
+    let mut tree = read(session, &SETTINGS).await?;
+    let heads = heads_of(&read(session, &[HEADS]).await?)?;
+    let mut draft = Draft::default();
+    let (groups, mut reason) = transactions_and_groups(session).await?;
+    draft.snapshot.header.time = clock::now();
+    let last_change = groups.iter().filter(|(path, _)| path.starts_with(TRANSACTIONS));
+    let last_change = last_change.map(|(_, node)| node.modified).max();
+    let mut deleted = session.children(DELETE_TOPICS).await?;
+    tree.extend(groups.into_iter().chain(read(session, &["/brokers", PRODUCER_IDS]).await?));
+    deleted.extend(session.children(DELETE_TOPICS).await?);
+    // A new connection may be with a server that lags.
+    if session.connection() != connection {
+        return Err(RegistryError::Lost);
+    }
+    for (name, node) in tree.iter().filter_map(|(path, node)| Some((topic_name(path)?, node))) {
+        if node.data.is_empty() || deleted.iter().any(|marked| marked == name.as_str()) {
+            continue;
+        }
+        let record = TopicRecord::from_bytes(&node.data)?;
+        let id = record.id().unwrap_or_default();
+        if earlier.get(&name) != Some(&id) {
+            if last_change > Some(node.created) {
+                reason =
+                    Some(format!("topic {name} was created during the round, and transactions may use it"));
+            }
+            continue;
+        }
+        let config = tree.get(&path::topic_config(&name)).map(|node| ConfigRecord::from_bytes(&node.data));
+        let is_tiered = config
+            .transpose()?
+            .is_some_and(|record| record.config.get(tiered_key).is_some_and(|on| on == "true"));
+        let mut topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new() };
+        for partition in record.partitions.into_keys() {
+            let state = tree.get(&path::state(&name, partition));
+            let state = state.map(|node| PartitionState::from_bytes(&node.data)).transpose()?;
+            let (leader, leader_epoch) =
+                state.map_or((BrokerId::NONE, LeaderEpoch::NONE), |state| (state.leader, state.leader_epoch));
+            let head = heads.get(&(id, partition)).copied().filter(|_| is_tiered).unwrap_or_default();
+            topic
+                .partitions
+                .insert(partition, PartitionSnapshot { leader_epoch, head, tail: Tail::empty(&head) });
+            draft
+                .leaders
+                .extend((is_tiered && leader != BrokerId::NONE).then_some(((id, partition), leader)));
+        }
+        draft.snapshot.topics.insert(name, topic);
+    }
+    draft.snapshot.inexact.extend(reason.map(|reason| Inexact { partition: None, reason }));
+    tree.retain(|path, _| match segments(path)[..] {
+        ["brokers" | "config", "topics", name, ..] => {
+            draft.snapshot.topics.contains_key(&TopicName::new(name))
+        }
+        _ => true,
+    });
+    draft.nodes = tree.into_iter().map(|(path, node)| (path, node.data)).collect();
+    Ok(draft)
+}
+
+/// The ids of the topics whose creation has finished.
+pub async fn topics(session: &Session) -> Result<BTreeMap<TopicName, TopicId>, RegistryError> {
+    let paths = session.children(TOPICS).await?.iter().map(|name| format!("{TOPICS}/{name}")).collect();
+    let mut ids = BTreeMap::new();
+    for (path, node) in get(session, paths).await?.into_iter().filter(|(_, node)| !node.data.is_empty()) {
+        let id = TopicRecord::from_bytes(&node.data)?.id().unwrap_or_default();
+        ids.extend(topic_name(&path).map(|name| (name, id)));
+    }
+    Ok(ids)
+}
+
+/// All heads. A fork may copy a head that moves before it is read, so they are listed until none is new.
+pub async fn all_heads(session: &Session) -> Result<BTreeMap<PartitionKey, Head>, RegistryError> {
+    session.sync().await?;
+    let mut tree = read(session, &[HEADS]).await?;
+    for _ in 0..ATTEMPTS {
+        let mut paths = children(session, children(session, vec![HEADS.to_owned()]).await?).await?;
+        paths.retain(|path| !tree.contains_key(path));
+        if paths.is_empty() {
+            return heads_of(&tree);
+        }
+        tree.extend(get(session, paths).await?);
+    }
+    Err(RegistryError::Conflict)
+}
+
+/// Deletes the heads of a topic that is gone.
+pub async fn remove_heads(session: &Session, topic_id: TopicId) -> Result<(), RegistryError> {
+    let paths = children(session, vec![heads::topic_path(topic_id)]).await?;
+    let deletions = futures::stream::iter(paths).map(|path| async move { session.delete(&path).await });
+    deletions.buffer_unordered(LISTINGS).try_collect::<()>().await?;
+    session.delete(&heads::topic_path(topic_id)).await
+}
+
+fn heads_of(tree: &Tree) -> Result<BTreeMap<PartitionKey, Head>, RegistryError> {
+    let key = |path: &str| match segments(path)[..] {
+        [_, _, id, partition] => Some((TopicId::parse(id)?, PartitionId::new(partition.parse().ok()?))),
+        _ => None,
+    };
+    let nodes = tree.iter().filter_map(|(path, node)| Some((key(path)?, node)));
+    nodes.map(|(key, node)| Ok((key, Head::from_bytes(&node.data)?))).collect()
+}
+
+/// The transactions and the offsets as they were at one time, or else the reason why not. That holds if no
+/// transaction changes between two reads. Otherwise the nodes that changed last are read in one request, and
+/// a second read shows that no other has changed or appeared.
+async fn transactions_and_groups(session: &Session) -> Result<(Tree, Option<String>), RegistryError> {
+    let mut transactions = read(session, &[TRANSACTIONS]).await?;
+    let mut groups = read(session, &[GROUPS]).await?;
+    for attempt in 0..=ATTEMPTS {
+        let is_atomic = attempt > 0 && session.reads_many_atomically();
+        let busy = if is_atomic { last_changed(transactions.iter().chain(&groups)) } else { Vec::new() };
+        let at_once = if busy.is_empty() { Vec::new() } else { session.get_many(&busy).await? };
+        let later_transactions = read(session, &[TRANSACTIONS]).await?;
+        if later_transactions == transactions {
+            transactions.append(&mut groups);
+            return Ok((transactions, None));
+        }
+        let later_groups = read(session, &[GROUPS]).await?;
+        let is_busy: BTreeSet<_> = busy.iter().collect();
+        if is_same_except(&transactions, &later_transactions, &is_busy)
+            && is_same_except(&groups, &later_groups, &is_busy)
+        {
+            transactions.append(&mut groups);
+            for (path, node) in busy.into_iter().zip(at_once) {
+                transactions.remove(&path);
+                transactions.extend(node.map(|node| (path, node)));
+            }
+            return Ok((transactions, None));
+        }
+        (transactions, groups) = (later_transactions, later_groups);
+    }
+    let reason = match session.reads_many_atomically() {
+        true => "more transactions and offsets change at once than one request can read",
+        false => "transactions changed while they were read, and this ZooKeeper has no multiRead",
+    };
+    transactions.append(&mut groups);
+    Ok((transactions, Some(reason.to_owned())))
+}
+
+/// Whether a transaction may change the node.
+fn is_transactional(path: &str) -> bool {
+    matches!(segments(path)[..], ["transactions", _, _] | ["consumers", _, "offsets", _, _])
+}
+
+/// As many of those nodes as one request can read.
+fn last_changed<'a>(nodes: impl Iterator<Item = (&'a String, &'a Znode)>) -> Vec<String> {
+    let mut nodes: Vec<_> = nodes.filter(|(path, _)| is_transactional(path)).collect();
+    nodes.sort_by_key(|(_, node)| Reverse(node.modified));
+    let (mut paths, mut data) = (0, 0);
+    let fitting = nodes.into_iter().take_while(|(path, node)| {
+        (paths, data) = (paths + path.len() + OVERHEAD.0, data + node.data.len() + OVERHEAD.1);
+        paths <= PATH_BYTES_MAX && data <= DATA_BYTES_MAX
+    });
+    fitting.map(|(path, _)| path.clone()).collect()
+}
+
+fn is_same_except(earlier: &Tree, later: &Tree, busy: &BTreeSet<&String>) -> bool {
+    let mut paths = earlier.keys().chain(later.keys());
+    paths.all(|path| earlier.get(path) == later.get(path) || busy.contains(path) || !is_transactional(path))
+}
+
+/// The persistent nodes of subtrees, a level at a time.
+async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> {
+    let (mut tree, mut level) =
+        (Tree::new(), roots.iter().map(|root| (*root).to_owned()).collect::<Vec<_>>());
+    while !level.is_empty() {
+        let (nodes, mut parents) = (get(session, std::mem::take(&mut level)).await?, Vec::new());
+        for path in nodes.keys() {
+            match segments(path)[..] {
+                ["brokers", "topics", _, "partitions", _] => level.push(format!("{path}/state")),
+                // Leaves, and the parents of what only a running cluster needs.
+                ["brokers", "topics", _, "partitions", _, _]
+                | ["consumers", _, _, _, _]
+                | ["consumers", _, "ids", _]
+                | ["transactions", _, _]
+                | ["tier", "heads", _, _]
+                | ["config", "topics", _]
+                | ["config", "changes"]
+                | ["cluster", "client_reports"] => {}
+                _ => parents.push(path.clone()),
+            }
+        }
+        level.extend(children(session, parents).await?);
+        tree.extend(nodes);
+    }
+    Ok(tree)
+}
+
+/// Those of these nodes that exist and are persistent.
+async fn get(session: &Session, paths: Vec<String>) -> Result<Tree, RegistryError> {
+    let (mut tree, mut batches) = (Tree::new(), paths.chunks(READ_BATCH).collect::<Vec<_>>());
+    while let Some(batch) = batches.pop() {
+        let fits = batch.iter().map(|path| path.len() + OVERHEAD.0).sum::<usize>() <= PATH_BYTES_MAX;
+        let nodes = if fits || batch.len() == 1 { Some(session.get_many(batch).await) } else { None };
+        match nodes {
+            // The request or its response is too large.
+            None | Some(Err(RegistryError::Other { .. })) if batch.len() > 1 => {
+                batches.extend(batch.chunks(batch.len().div_ceil(2)));
+            }
+            nodes => {
+                let found = batch.iter().zip(nodes.transpose()?.unwrap_or_default());
+                let found = found.filter_map(|(path, node)| Some((path.clone(), node?)));
+                tree.extend(found.filter(|(_, node)| node.owner == 0));
+            }
+        }
+    }
+    Ok(tree)
+}
+
+async fn children(session: &Session, parents: Vec<String>) -> Result<Vec<String>, RegistryError> {
+    let listings = futures::stream::iter(parents).map(|parent| async move {
+        let names = session.children(&parent).await?;
+        Ok::<Vec<String>, RegistryError>(names.iter().map(|name| format!("{parent}/{name}")).collect())
+    });
+    listings.buffer_unordered(LISTINGS).try_concat().await
+}
+
+fn segments(path: &str) -> Vec<&str> {
+    path.split('/').skip(1).collect()
+}
+
+fn topic_name(path: &str) -> Option<TopicName> {
+    let name = path.strip_prefix(TOPICS)?.strip_prefix('/')?;
+    (!name.contains('/')).then(|| TopicName::new(name))
+}
