@@ -568,6 +568,7 @@ fn responses(transcript: &str) -> BTreeMap<&str, &str> {
 /// Where ours differs on purpose: the request's prefix, and why.
 const DIFFERENT: &[(&str, &str)] = &[
     ("topic segment.bytes=", "small segments are taken, as by Kafka before 4.0"),
+    ("topic remote.storage.enable=", "a lone server has a store of its own"),
     ("topic message.format.version=", "old tools send it still"),
     ("topic message.downconversion.enable=", "old tools send it still"),
     ("a topic's flush.messages", "what is acknowledged is on disk"),

@@ -1,14 +1,19 @@
 //! Servers on one store that evict within seconds, and partition 0 of a tiered topic as tests fill and inspect
 //! it.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use loggos_harness::wire::{Client, name};
 use loggos_harness::{Server, combined, eventually, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
-use loggos_protocol::kafka::messages::{BrokerId, ListOffsetsRequest, list_offsets_request};
+use loggos_protocol::kafka::messages::{
+    BrokerId, ListOffsetsRequest, MetadataRequest, list_offsets_request, metadata_request,
+};
 use loggos_registry::clock;
 use tempfile::TempDir;
+
+use crate::support::scratch::records;
 
 /// Options of a broker that checks retention often, and whose session survives a busy machine.
 pub const EAGER: [&str; 6] = [
@@ -131,6 +136,32 @@ impl Tiered {
     pub fn wait_until_evicted(&self, topic: &str) {
         let end = self.offset(topic, LATEST);
         eventually("all records are evicted", || self.offset(topic, EARLIEST_LOCAL) >= end);
+    }
+
+    /// Waits until all records are in the tier.
+    pub fn wait_until_uploaded(&self, topic: &str) {
+        let end = self.offset(topic, LATEST);
+        eventually("all records are uploaded", || self.offset(topic, LATEST_TIERED) >= end - 1);
+    }
+
+    /// Waits until each running server sees so many replicas in sync.
+    pub fn wait_until_in_sync(&self, topic: &str, count: usize) {
+        let requested = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
+        let request = MetadataRequest::default().with_topics(Some(vec![requested]));
+        let sees = |server: &Server| {
+            let response = Client::connect(server).call(12, &request);
+            response.topics[0].partitions.first().is_some_and(|partition| partition.isr_nodes.len() == count)
+        };
+        eventually("the replicas are in sync", || self.running().all(sees));
+    }
+
+    /// Asserts that a consumer from the beginning gets exactly these offsets, each with its [`value`].
+    pub fn assert_history(&self, topic: &str, offsets: Range<i64>) {
+        let records = records(&self.bootstrap(), topic, offsets.clone().count());
+        let found: Vec<_> =
+            records.iter().map(|record| record["offset"].as_i64().expect("an offset")).collect();
+        assert!(found.iter().copied().eq(offsets.clone()), "{:?} to {:?}", found.first(), found.last());
+        assert!(records.iter().zip(offsets).all(|(record, offset)| record["value"] == value(offset)));
     }
 
     /// The files below a directory of the directory store, such as `parts`.

@@ -1,7 +1,12 @@
 //! Tiered storage: uploads, cold reads, snapshots, restores and forks.
 
+mod configs;
 pub mod fixture;
 mod forks;
 mod reports;
 mod restore;
+mod retention;
+#[cfg(feature = "cloud")]
+mod stores;
 mod transfers;
+mod uploads;

@@ -35,6 +35,9 @@ const OPTION_NAMES: &[&str] = &[
 const CLIENTS: &str = "it is a setting of clients, which a broker ignores";
 const NO_USER: &str = "servers need no user";
 const REPORTERS: &str = "metrics are served on the HTTP port";
+/// The settings of Kafka's plug-ins for tiered storage.
+const PLUG_IN_PREFIXES: [&str; 4] =
+    ["remote.log.metadata.", "remote.log.storage.manager.", "rlmm.config.", "rsm.config."];
 /// Keys that look like security or need no warning, each with the reason. A final dot makes it a prefix.
 const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("api.key", CLIENTS),
@@ -167,6 +170,15 @@ fn config(
     }
     if key.contains("sasl.kerberos.") || key.contains(".gssapi.") {
         return translator.reject(origin, logins::NO_KERBEROS);
+    }
+    if key == "remote.log.storage.system.enable" && !setting.is_false() && translator.given("tier").is_none()
+    {
+        return translator.warn(origin, "Loggos takes no storage plug-in; name the bucket with --tier URL");
+    }
+    if key == "remote.log.storage.system.enable"
+        || PLUG_IN_PREFIXES.iter().any(|start| key.starts_with(start))
+    {
+        return translator.no_effect(origin, "--tier takes the place of the plug-ins for tiered storage");
     }
     if key == "create.topics" {
         return translator

@@ -1,0 +1,141 @@
+//! Which topics may be tiered, and which are by default.
+
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{Addresses, Server, binary, eventually, loggos, loggos_ok, released_binary};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::{AlterConfigsRequest, alter_configs_request};
+use tempfile::TempDir;
+
+use super::fixture::{EAGER, EARLIEST, Tiered, files};
+
+const ENABLE: &str = "topic alter events -c remote.storage.enable=true -c local.retention.ms=1";
+
+/// Waits until the command fails for this reason. It must never succeed.
+fn is_refused(tiered: &Tiered, line: &str, reason: &str) {
+    eventually(reason, || {
+        let output = loggos(&line.split(' ').chain(["--bootstrap", &tiered.bootstrap()]).collect::<Vec<_>>());
+        assert!(!output.status.success(), "{line}");
+        String::from_utf8_lossy(&output.stderr).contains(reason)
+    });
+}
+
+fn is_tiered(tiered: &Tiered, topic: &str) -> bool {
+    let described = tiered.cli(&format!("topic describe {topic}"));
+    described.lines().any(|line| line.contains("remote.storage.enable") && line.contains("true"))
+}
+
+fn without_store(servers: Vec<Server>) -> Tiered {
+    let dir = TempDir::with_prefix("loggos-tiering-").expect("a directory");
+    Tiered { servers, url: dir.path().join("store").display().to_string(), dir }
+}
+
+#[test]
+fn new_topics_are_tiered_and_stay_so_unless_their_history_may_go() {
+    let tiered = Tiered::lone(&[]);
+    tiered.cli("topic create events -c retention.ms=60000");
+    tiered.cli("produce created /proc/version");
+    tiered.cli("consume __consumer_offsets --from beginning --stop-at-end");
+    assert_eq!(
+        ["events", "created", "__consumer_offsets"].map(|topic| is_tiered(&tiered, topic)),
+        [true, true, false]
+    );
+    let described = tiered.cli("topic describe events");
+    assert!(described.contains("21600000") && described.contains("1073741824"), "{described}");
+
+    for change in ["-c remote.storage.enable=false", "--delete-config remote.storage.enable"] {
+        is_refused(&tiered, &format!("topic alter events {change}"), "remote.log.delete.on.disable=true");
+    }
+    let emptied = alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(text("events"));
+    let request = AlterConfigsRequest::default().with_resources(vec![emptied]);
+    let response = Client::connect(&tiered.servers[0]).call(2, &request);
+    assert_eq!(ErrorCode::new(response.responses[0].error_code), ErrorCode::INVALID_CONFIG);
+    is_refused(&tiered, "topic alter events -c local.retention.ms=60001", "more than retention.ms");
+    is_refused(&tiered, "topic create b -c retention.bytes=5 -c local.retention.bytes=-1", "retention.bytes");
+}
+
+#[test]
+fn only_a_lone_server_tiers_to_its_data_directory() {
+    let mut tiered = without_store(vec![Server::start(&EAGER)]);
+    let own = tiered.servers[0].data_dir().join("tier");
+    tiered.cli("topic create events -p 1");
+    let end = tiered.produce("events", 100);
+    assert!(!is_tiered(&tiered, "events") && !own.exists());
+    tiered.cli(ENABLE);
+    tiered.wait_until_evicted("events");
+    tiered.servers[0].stop();
+    tiered.servers[0].restart();
+    tiered.assert_history("events", 0..end);
+    assert!(!files(own.join("parts")).is_empty());
+
+    let coordinator = tiered.servers[0].addresses().coordinator.expect("a combined server").to_string();
+    tiered.servers.push(Server::start(&["--coordinator", &coordinator]));
+    is_refused(&tiered, "topic create more -r 2 -c remote.storage.enable=true", "--tier URL");
+}
+
+#[test]
+fn a_mirrors_copy_is_tiered_from_the_sources_log_start() {
+    let (source, target) = (Tiered::lone(&[]), Tiered::lone(&["--set", "log.local.retention.ms=1"]));
+    source.create("events", "");
+    source.produce("events", 300);
+    source.cli("topic delete-records events --before 150 --execute");
+    for _ in 0..2 {
+        let end = source.produce("events", 100);
+        source.wait_until_evicted("events");
+        loggos_ok(&["mirror", "--once", "--from", &source.bootstrap(), "--to", &target.bootstrap()]);
+        target.wait_until_evicted("events");
+        target.assert_history("events", 150..end);
+    }
+    assert_eq!(target.offset("events", EARLIEST), 150);
+}
+
+#[test]
+#[ignore = "needs the last release: make interop"]
+fn interop_tiering_waits_for_the_last_broker_of_a_rolling_upgrade() {
+    let Some(released) = released_binary() else { return };
+    let mut tiered = without_store(Vec::new());
+    let first = Addresses::free();
+    let coordinator = first.coordinator.expect("a combined server").to_string();
+    let own = [&["--broker-id", "1"][..], &["--broker-id", "2", "--coordinator", &coordinator]];
+    for (options, addresses) in own.iter().zip([first, Addresses::free()]) {
+        let dir = tiered.dir.path().join(options[1]);
+        let mut server = Server::at(&dir, addresses, Vec::new(), &[options, &EAGER[..]].concat());
+        server.binary.clone_from(&released);
+        server.restart();
+        tiered.servers.push(server);
+    }
+    Client::connect(&tiered.servers[0]).create("events", &[1, 2], &[("min.insync.replicas", "1")]);
+    let end = tiered.produce("events", 200);
+    let url = tiered.url.clone();
+    let upgrade = |server: &mut Server, options: &[&str]| {
+        server.binary = binary();
+        server.restart_with(&[options, &EAGER, &["--tier", &url]].concat());
+    };
+    tiered.servers[0].stop();
+    upgrade(&mut tiered.servers[0], own[0]);
+    tiered.wait_until_in_sync("events", 2);
+    let mut last = tiered.servers.pop().expect("two");
+    let enable = text("remote.storage.enable");
+    let config =
+        alter_configs_request::AlterableConfig::default().with_name(enable).with_value(Some(text("true")));
+    let resource = alter_configs_request::AlterConfigsResource::default().with_resource_type(2);
+    let resource = resource.with_resource_name(text("events")).with_configs(vec![config]);
+    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
+    let response = Client::connect(&tiered.servers[0]).call(2, &request);
+    assert!(format!("{response:?}").contains("broker 2 lacks it"), "{response:?}");
+    last.stop();
+    is_refused(&tiered, ENABLE, "broker 2 lacks it");
+    tiered.cli("topic create early -r 1");
+    assert!(!is_tiered(&tiered, "early"));
+
+    upgrade(&mut last, own[1]);
+    tiered.wait_until_in_sync("events", 2);
+    // Its features are known while it is down.
+    last.stop();
+    tiered.cli(ENABLE);
+    tiered.wait_until_evicted("events");
+    last.restart();
+    tiered.wait_until_in_sync("events", 2);
+    tiered.assert_history("events", 0..end);
+}

@@ -1,0 +1,137 @@
+//! Buckets: MinIO, with a proxy in front that makes it fail.
+
+use bytes::Bytes;
+use loggos_harness::{Minio, StoreFault, StoreProxy, eventually, http_get};
+use loggos_tier::store::{Store, StoreError, open};
+
+use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, Tiered};
+
+fn names(store: &dyn Store, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
+    let mut found = Vec::new();
+    store.list(directory, &mut |object| found.push((object.name, object.len)))?;
+    Ok(found)
+}
+
+/// The errors of all operations.
+fn errors(store: &dyn Store) -> [StoreError; 5] {
+    let outcomes = [
+        store.put("parts/a", Bytes::new()),
+        store.create("parts/a", Bytes::new()),
+        store.get("parts/a", None).map(drop),
+        names(store, "parts").map(drop),
+        store.delete(&["parts/a".to_owned()]),
+    ];
+    outcomes.map(|outcome| outcome.expect_err("it fails"))
+}
+
+#[test]
+fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
+    let Some(minio) = Minio::start() else { return };
+    let proxy = StoreProxy::start(minio.address());
+    let (content, name) = (Bytes::from_static(b"content"), "parts/t_-/0/a".to_owned());
+    for prefix in ["", "in/here/"] {
+        let store = open(&proxy.url(prefix)).expect("a store");
+        store.put(&name, content.clone()).expect("a write");
+        store.put("partsless/b", content.clone()).expect("a write");
+        assert_eq!(names(&*store, "parts"), Ok(vec![(name.clone(), 7)]));
+        for (range, expected) in [(1..3, "on"), (3..99, "tent"), (3..u64::MAX, "tent"), (7..9, "")] {
+            assert_eq!(store.get(&name, Some(range)).expect("a range"), expected);
+        }
+        assert_eq!(store.create(&name, content.clone()), Ok(()));
+        assert_eq!(store.create(&name, Bytes::from_static(b"other")), Err(StoreError::Exists(name.clone())));
+        store.delete(&[name.clone(), "parts/absent".to_owned()]).expect("a deletion");
+        assert_eq!(store.get(&name, None), Err(StoreError::NotFound(name.clone())));
+    }
+
+    let url = proxy.url("faults");
+    let store = open(&url).expect("a store");
+    proxy.set(StoreFault::IgnoreCondition);
+    assert!(matches!(store.create("snapshots/1", content.clone()), Err(StoreError::Unconditional(_))));
+    proxy.set_for("/snapshots/", StoreFault::LoseResponse);
+    assert_eq!(store.create("snapshots/1", content.clone()), Ok(()));
+
+    proxy.set(StoreFault::Throttle);
+    let before = proxy.count("", "");
+    assert!(errors(&*store).iter().all(|error| matches!(error, StoreError::Throttled(_))));
+    assert_eq!(proxy.count("", ""), before + 5, "no request is retried");
+    let impatient = open(&format!("{url}&timeout=100ms")).expect("a store");
+    for fault in [StoreFault::Drop, StoreFault::Hang] {
+        proxy.set(fault);
+        assert!(errors(&*impatient).iter().all(|error| matches!(error, StoreError::Unavailable(_))));
+    }
+
+    proxy.set(StoreFault::None);
+    for error in errors(&*open(&url.replace(Minio::PASSWORD, "wrong+secret")).expect("a store")) {
+        assert!(matches!(&error, StoreError::Denied(text) if !text.contains("secret")), "{error}");
+    }
+    for error in errors(&*open(&url.replace(Minio::BUCKET, "absent")).expect("a store")) {
+        assert_eq!(error, StoreError::NoBucket("s3://absent/faults".to_owned()));
+    }
+}
+
+#[test]
+fn a_store_that_throttles_at_startup_and_then_hangs_only_delays_uploads() {
+    let Some(minio) = Minio::start() else { return };
+    let proxy = StoreProxy::start(minio.address());
+    proxy.set(StoreFault::Throttle);
+    let tiered = Tiered::start(1, Some(&format!("{}&timeout=3s", proxy.url("a"))), &[]);
+    tiered.create("events", "retention.bytes=400000");
+    let end = tiered.produce("events", 300);
+    eventually("a request is throttled", || {
+        http_get(tiered.servers[0].addresses().http, "/metrics").1.contains("cause=\"throttled\"")
+    });
+
+    // Each of these uploads leaves an object, which must not count towards retention.
+    proxy.set_for("/parts/", StoreFault::LoseResponse);
+    eventually("uploads have failed", || proxy.count("PUT", "/parts/") >= 3);
+    proxy.set_for("/parts/", StoreFault::Hang);
+    let before = proxy.count("PUT", "/parts/");
+    eventually("an upload hangs", || proxy.count("PUT", "/parts/") > before);
+    assert_eq!(tiered.offset("events", EARLIEST_LOCAL), 0);
+
+    proxy.set(StoreFault::None);
+    tiered.wait_until_evicted("events");
+    tiered.assert_history("events", 0..end);
+}
+
+#[test]
+fn an_upload_completes_after_a_restart_between_part_and_head() {
+    let Some(minio) = Minio::start() else { return };
+    let proxy = StoreProxy::start(minio.address());
+    proxy.set_for("/parts/", StoreFault::LoseResponse);
+    let mut tiered = Tiered::start(1, Some(&proxy.url("a")), &[]);
+    tiered.create("events", "");
+    let end = tiered.produce("events", 100);
+    let bucket = open(&minio.url("a")).expect("a store");
+    eventually("a part is there", || names(&*bucket, "parts").is_ok_and(|parts| !parts.is_empty()));
+    assert_eq!(tiered.offset("events", LATEST_TIERED), -1);
+    tiered.servers[0].kill();
+    proxy.set(StoreFault::None);
+    tiered.servers[0].restart();
+    tiered.wait_until_evicted("events");
+    tiered.assert_history("events", 0..end);
+}
+
+#[test]
+fn a_misconfigured_bucket_is_named_and_nothing_is_evicted() {
+    let Some(minio) = Minio::start() else { return };
+    let proxy = StoreProxy::start(minio.address());
+    proxy.set(StoreFault::IgnoreCondition);
+    for (url, cause) in [
+        (minio.url("a").replace(Minio::PASSWORD, "wrongsecret"), "check the credentials"),
+        (minio.url("a").replace(Minio::BUCKET, "absent"), "the bucket of s3://absent/a doesn't exist"),
+        (proxy.url("a"), "lacks conditional writes"),
+    ] {
+        let tiered = Tiered::start(1, Some(&url), &[]);
+        tiered.create("events", "");
+        tiered.produce("events", 10);
+        tiered.servers[0].logs(&[cause]);
+        assert_eq!(
+            [EARLIEST, EARLIEST_LOCAL, LATEST_TIERED].map(|at| tiered.offset("events", at)),
+            [0, 0, -1]
+        );
+        let log = tiered.servers[0].log();
+        assert!(!log.contains(Minio::PASSWORD) && !log.contains("wrongsecret"), "{log}");
+    }
+    assert_eq!(proxy.count("PUT", "/parts/"), 0);
+}
