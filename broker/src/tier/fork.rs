@@ -22,7 +22,7 @@ use loggos_protocol::tiering::{
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use loggos_tier::catalog::{self, CATALOG};
 use loggos_tier::snapshot::{self, SnapshotError, Summary};
-use loggos_tier::{Head, Stamp, heads};
+use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -264,10 +264,7 @@ impl Forker<'_> {
             Err(error) => Err(error),
         };
         if created.is_err() {
-            for partition in &source.partitions {
-                let _ = session.delete(&heads::path(topic.id, *partition)).await;
-            }
-            let _ = session.delete(&heads::topic_path(topic.id)).await;
+            let _ = walk::remove_heads(session, topic.id).await;
         }
         created
     }
