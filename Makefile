@@ -130,6 +130,8 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 	$(CARGO) bench -p loggos-benches --bench moving
+	$(CARGO) bench -p loggos-benches --bench tier_uploads -- upload --stores untiered,directory,minio,down
+	$(CARGO) bench -p loggos-benches --bench tier_uploads -- replace
 
 # The client's public API against the released one, by a pinned cargo-semver-checks.
 .PHONY: semver

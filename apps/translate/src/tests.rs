@@ -89,6 +89,13 @@ fn toml_stays_toml_under_any_name() {
 }
 
 #[test]
+fn a_plug_in_for_tiered_storage_needs_the_option() {
+    let file = server("remote.log.storage.system.enable=true\nrsm.config.storage.aws.secret.access.key=s");
+    assert!(matches!(&translated(&file, "").problems()[..], [problem] if problem.contains("--tier URL")));
+    assert_eq!(translated(&file, "--tier=s3://b").problems(), [""; 0]);
+}
+
+#[test]
 fn voters_become_servers_in_each_role() {
     let node = |roles: &str, id: u8, voters: &str| {
         let text = format!(

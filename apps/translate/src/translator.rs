@@ -37,6 +37,7 @@ pub const OPTIONS: &[&str] = &[
     "session-min-ms",
     "session-timeout-ms",
     "super-digest",
+    "tier",
     "unused-check-ms",
 ];
 

@@ -54,6 +54,15 @@ fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
     let before = proxy.count("", "");
     assert!(errors(&*store).iter().all(|error| matches!(error, StoreError::Throttled(_))));
     assert_eq!(proxy.count("", ""), before + 5, "no request is retried");
+    let endpoint = proxy.address();
+    for other in [
+        format!("gs://b?base_url=http://{endpoint}"),
+        format!("az://c?account_name=a&endpoint=http://{endpoint}"),
+    ] {
+        for error in errors(&*open(&format!("{other}&bearer_token=t")).expect("a store")) {
+            assert!(matches!(error, StoreError::Throttled(_)), "{other}: {error}");
+        }
+    }
     let impatient = open(&format!("{url}&timeout=100ms")).expect("a store");
     for fault in [StoreFault::Drop, StoreFault::Hang] {
         proxy.set(fault);

@@ -68,6 +68,11 @@ impl StoreProxy {
         proxy
     }
 
+    /// Where it listens.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// The value of `--tier` for a prefix in the bucket of the [`Minio`] behind it.
     pub fn url(&self, prefix: &str) -> String {
         Minio::url_at(self.address, prefix)
