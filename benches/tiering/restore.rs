@@ -52,16 +52,19 @@ fn main() {
     let (scratch, mut figures) = (directory(), Figures::default());
     let minio = minio.then(|| Minio::start().expect("MinIO is installed"));
     let input = scratch.path().join("input");
-    fs::write(&input, (0..records).map(|key| format!("{key}:{key:0100}\n")).collect::<String>()).expect("a file");
+    fs::write(&input, (0..records).map(|key| format!("{key}:{key:0100}\n")).collect::<String>())
+        .expect("a file");
     for number in 0..runs {
-    let prefix = format!("store{number}");
-    let directory = || scratch.path().join(&prefix).display().to_string();
-    let url = minio.as_ref().map_or_else(directory, |minio| minio.url(&prefix));
-    let old = start(&url);
-    run(&format!("topic create history --partitions {partitions}"), &old.0[0]);
-    run(&format!("produce history -K : {}", input.display()), &old.0[0]);
-    eventually("an exact snapshot", || loggos(&["tier", "snapshot", "-b", &old.0[0].bootstrap()]).status.success());
-    drop(old);
+        let prefix = format!("store{number}");
+        let directory = || scratch.path().join(&prefix).display().to_string();
+        let url = minio.as_ref().map_or_else(directory, |minio| minio.url(&prefix));
+        let old = start(&url);
+        run(&format!("topic create history --partitions {partitions}"), &old.0[0]);
+        run(&format!("produce history -K : {}", input.display()), &old.0[0]);
+        eventually("an exact snapshot", || {
+            loggos(&["tier", "snapshot", "-b", &old.0[0].bootstrap()]).status.success()
+        });
+        drop(old);
         let began = Instant::now();
         let new = start(&url);
         let started = began.elapsed();
