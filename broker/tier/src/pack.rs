@@ -118,7 +118,7 @@ impl<'a> Packer<'a> {
 /// The offsets from a head's end up to `end`: first in parts, then in packs. Its sources may overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tail {
-    /// A later head, with the parts that were committed during the round.
+    /// The leader's head, if parts were committed during the round.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<Head>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

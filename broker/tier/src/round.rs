@@ -138,7 +138,7 @@ impl PartitionSnapshot {
         self.leader_epoch = led.leader_epoch;
         self.tail = Tail::empty(&head);
         if later.end > head.end {
-            (self.tail.parts, self.tail.end) = (Some(later.starting_at(head.end)), later.end);
+            (self.tail.parts, self.tail.end) = (Some(later), later.end);
         }
         let is_whole = self.extend(reused.chain(&led.added), led.last_epoch);
         self.tail.previous_end =
