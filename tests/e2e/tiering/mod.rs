@@ -6,6 +6,7 @@ mod forks;
 mod reports;
 mod restore;
 mod retention;
+mod snapshots;
 #[cfg(feature = "cloud")]
 mod stores;
 mod transfers;
