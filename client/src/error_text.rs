@@ -59,7 +59,7 @@ const fn meaning(code: ErrorCode) -> (&'static str, &'static str) {
         E::LISTENER_NOT_FOUND => ("the leader lacks the listener that this client uses", "give all brokers the same listeners"),
         E::NOT_ENOUGH_REPLICAS => ("fewer replicas are in sync than min.insync.replicas, so nothing was written", "start the missing brokers"),
         E::NOT_ENOUGH_REPLICAS_AFTER_APPEND => ("the write reached fewer replicas than min.insync.replicas, and may be kept or lost", "start the missing brokers"),
-        E::KAFKA_STORAGE_ERROR | E::LOG_DIR_NOT_FOUND => ("the broker's disk is full or failing", "`loggos doctor` names it"),
+        E::KAFKA_STORAGE_ERROR | E::LOG_DIR_NOT_FOUND => ("the broker's disk is full or failing, or it can't read from its object store", "`loggos doctor` names it"),
 
         E::OFFSET_OUT_OF_RANGE => ("the offset is outside the log", "`loggos topic describe` shows the first and the next offset"),
         E::CORRUPT_MESSAGE => ("a batch of records is corrupt", SERVER_LOG),

@@ -72,9 +72,9 @@ async fn sample(
     let since = if since == OffsetSpec::Latest { OffsetSpec::Earliest } else { since };
     for tp in partitions {
         let offset = consumer.offset(tp, since).await?;
-        let records = match consumer.fetch(tp, offset, FETCH_BYTES, Duration::ZERO).await {
+        let records = match consumer.fetch_available(tp, offset, FETCH_BYTES).await {
             Err(ClientError::OffsetOutOfRange { .. }) => continue,
-            fetched => fetched?.records,
+            fetched => fetched?.0.records,
         };
         records.iter().for_each(|record| text.narrow(record));
         sampled += usize::from(!records.is_empty());

@@ -152,7 +152,7 @@ impl Side {
         let (consumer, mut sample, mut next) =
             (self.consumer(Isolation::ReadCommitted), Sample::new(), range.start);
         while next < range.end {
-            let fetched = consumer.fetch(partition, next, SAMPLE_BYTES, Duration::ZERO).await?;
+            let (fetched, _) = consumer.fetch_available(partition, next, SAMPLE_BYTES).await?;
             let records = fetched.records.iter().filter(|record| range.contains(&record.offset));
             sample.extend(records.filter_map(|record| Some((record.offset, digest(record)?))));
             if fetched.next <= next {

@@ -23,6 +23,8 @@ pub(super) type FetchResult = (FetchedPartition<LogSlice>, Transactions);
 
 /// A read that waits for the tier is repeated this often, which keeps its turn for a download.
 const COLD_POLL: Duration = Duration::from_secs(1);
+/// Such a read gets at least this long, like Kafka's `remote.fetch.max.wait.ms`, so that no client spins.
+const COLD_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// What decides the content of a response.
 pub(super) struct Limits {
@@ -77,11 +79,16 @@ pub(super) async fn collect(
 ) -> BTreeMap<PartitionKey, FetchResult> {
     let mut overtaken = std::pin::pin!(overtaken);
     let mut results: BTreeMap<PartitionKey, FetchResult> = BTreeMap::new();
-    let mut size = Size::default();
+    let (mut size, mut cold_deadline) = (Size::default(), None);
     loop {
         let must_respond = read_due(context, session, limits, &mut results, &mut size);
+        let is_only_pending = size.is_pending && size.bytes == 0 && !limits.is_over_quota;
+        let deadline = match is_only_pending {
+            true => *cold_deadline.get_or_insert_with(|| deadline.max(Instant::now() + COLD_WAIT_MIN)),
+            false => deadline,
+        };
         if must_respond
-            || size.bytes >= limits.min_bytes
+            || (size.bytes >= limits.min_bytes && !is_only_pending)
             || size.slices >= limits.max_slices
             || Instant::now() >= deadline
         {

@@ -1,7 +1,7 @@
 //! One record: its content in every view, its batch, the groups that have passed it, and the forms that send
 //! it again.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -30,6 +30,7 @@ const TEXT_MAX: usize = 256 << 10;
 /// The bytes of a hex dump.
 const DUMP_MAX: usize = 4 << 10;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const EMPTY_PAUSE: Duration = Duration::from_millis(100);
 /// The headers in which Spring, Connect and SmallRye name the topic that a dead letter came from.
 const ORIGIN_HEADERS: [&str; 4] =
     ["kafka_dlt-original-topic", "x-original-topic", "__connect.errors.topic", "dead-letter-topic"];
@@ -49,8 +50,22 @@ async fn read(
     let topic = FetchTopic::default()
         .with_topic(wire_text(id.topic.as_str()))
         .with_partitions(vec![fetch_partition.with_partition_max_bytes(1)]);
-    let response = connection.call(&FetchRequest::default().with_topics(vec![topic]), FETCH_TIMEOUT).await?;
-    let data = response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+    let (fetch, began) = (FetchRequest::default().with_topics(vec![topic]), Instant::now());
+    let data = loop {
+        let response = connection.call(&fetch, FETCH_TIMEOUT).await?;
+        let data =
+            response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+        // A broker responds without the record while it throttles, or downloads it from its tier.
+        let is_empty = data.error_code == 0 && data.records.as_ref().is_none_or(|records| records.is_empty());
+        if !is_empty || offset.raw() >= data.high_watermark {
+            break data;
+        }
+        if began.elapsed() >= FETCH_TIMEOUT {
+            let what = format!("reading {id} at offset {offset}");
+            return Err(ClientError::Timeout { what, after: FETCH_TIMEOUT }.into());
+        }
+        tokio::time::sleep(EMPTY_PAUSE).await;
+    };
     let code = ErrorCode::new(data.error_code);
     if !matches!(code, ErrorCode::NONE | ErrorCode::OFFSET_OUT_OF_RANGE) {
         return Err(ClientError::refused(format!("reading {id}"), code).into());
@@ -76,7 +91,7 @@ pub async fn read_marked(
 ) -> Result<Option<(Record, Option<Uncommitted>)>> {
     let consumer =
         SimpleConsumer::with_cluster(request.consumer()?.cluster().clone(), ConsumerConfig::default());
-    let (fetched, marks) = consumer.fetch_marked(id, offset, 1, Duration::ZERO).await?;
+    let (fetched, marks) = consumer.fetch_available(id, offset, 1).await?;
     Ok(fetched.records.into_iter().next().map(|record| {
         let uncommitted = marks.of(record.offset);
         (record, uncommitted)
