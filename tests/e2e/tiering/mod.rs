@@ -1,8 +1,10 @@
 //! Tiered storage: uploads, cold reads, snapshots, restores and forks.
 
+mod cold_reads;
 mod configs;
 pub mod fixture;
 mod forks;
+mod replay;
 mod reports;
 mod restore;
 mod retention;

@@ -400,3 +400,157 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    const PART: u64 = 8 << 20;
+    const FAILED: Result<(), Unready> = Err(Unready::Failed(ErrorCode::KAFKA_STORAGE_ERROR));
+
+    /// Keys are a reader and the number of its part.
+    struct Driver {
+        cache: Cache<(usize, usize), (), ()>,
+        limits: CacheLimits,
+        now: i64,
+    }
+
+    impl Driver {
+        fn new(parts: u64) -> Self {
+            let limits = CacheLimits { bytes: parts * PART, bytes_per_second: i64::MAX as f64 };
+            Self { cache: Cache::new(Moment::new(0)), limits, now: 0 }
+        }
+
+        fn want(&mut self, key: (usize, usize), distance: usize) -> Result<(), Unready> {
+            self.cache.want(key, Demand { bytes: PART, distance }, (), Moment::new(self.now))
+        }
+
+        fn plan_after(&mut self, ms: i64) -> Vec<Start<(usize, usize), ()>> {
+            self.now += ms;
+            self.cache.plan(self.limits, Moment::new(self.now)).1
+        }
+
+        fn finish(&mut self, starts: Vec<Start<(usize, usize), ()>>, result: Result<(), Failure>) -> usize {
+            for start in &starts {
+                self.cache.finish(&start.key, start.attempt, result, Moment::new(self.now));
+            }
+            starts.len()
+        }
+
+        fn step(&mut self, ms: i64, result: Result<(), Failure>) -> usize {
+            let starts = self.plan_after(ms);
+            self.finish(starts, result)
+        }
+    }
+
+    #[test]
+    fn more_readers_than_the_cache_holds_take_turns_and_download_each_part_once() {
+        const PARTS: usize = 6;
+        for seed in 0..40 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (readers, mut driver) = (random.random_range(1..80), Driver::new(random.random_range(1..40)));
+            let (mut positions, mut running, mut downloads) = (vec![0; readers], Vec::new(), 0);
+            while positions.iter().any(|position| *position < PARTS) {
+                assert!(driver.now < 600_000, "seed {seed}: {positions:?}");
+                for (reader, position) in positions.iter_mut().enumerate().filter(|(_, at)| **at < PARTS) {
+                    let result = driver.want((reader, *position), 0);
+                    assert_ne!(result, FAILED, "seed {seed}: waiting for a turn is no error");
+                    if result.is_ok() {
+                        for ahead in *position + 1..PARTS.min(*position + 3) {
+                            let _ = driver.want((reader, ahead), ahead - *position);
+                        }
+                        if random.random_ratio(1, 3) {
+                            driver.cache.release(&(reader, *position));
+                            *position += 1;
+                        }
+                    }
+                }
+                running.extend(driver.plan_after(5));
+                assert!(
+                    running.len() <= REQUESTS_MAX && driver.cache.bytes() <= driver.limits.bytes,
+                    "seed {seed}"
+                );
+                let done = running.extract_if(.., |_| random.random_ratio(1, 2)).collect();
+                downloads += driver.finish(done, Ok(()));
+            }
+            assert_eq!(downloads, readers * PARTS, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_reader_that_never_ends_its_part_does_not_starve_another() {
+        let mut driver = Driver::new(1);
+        let _ = driver.want((0, 0), 0);
+        driver.step(1, Ok(()));
+        while driver.want((1, 0), 0).is_err() {
+            let _ = driver.want((0, 0), 0);
+            driver.step(1000, Ok(()));
+            assert!(driver.now <= HOLD_MS + 2000);
+        }
+    }
+
+    #[test]
+    fn an_outage_is_an_error_only_after_30_s_with_few_requests_and_ends_with_the_store() {
+        let (mut driver, mut requests) = (Driver::new(100), 0);
+        while driver.now < OUTAGE_MS {
+            (0..50).for_each(|reader| assert_eq!(driver.want((reader, 0), 0), Err(Unready::Pending)));
+            let started = driver.step(100, Err(Failure::Store));
+            assert!(started <= if requests == 0 { REQUESTS_MAX } else { REQUESTS_MIN });
+            requests += started;
+        }
+        assert_eq!(driver.want((49, 0), 0), FAILED);
+        while driver.want((49, 0), 0).is_err() {
+            driver.step(100, Ok(()));
+            assert!(driver.now < OUTAGE_MS + 2 * BACKOFF_MS.1);
+        }
+    }
+
+    #[test]
+    fn a_download_that_hangs_is_repeated_and_its_late_result_is_removed() {
+        let mut driver = Driver::new(4);
+        let _ = driver.want((0, 0), 0);
+        let hung = driver.plan_after(1);
+        while driver.step(1000, Ok(())) == 0 {
+            assert_eq!(driver.want((0, 0), 0) == FAILED, driver.now >= OUTAGE_MS);
+            assert!(driver.now < REQUEST_TIMEOUT_MS + 3000);
+        }
+        driver.finish(hung, Ok(()));
+        assert_eq!((driver.want((0, 0), 0), driver.cache.evicted.len()), (Ok(()), 1));
+    }
+
+    #[test]
+    fn downloads_keep_to_the_quota() {
+        let (mut driver, mut downloads) = (Driver::new(1000), 0);
+        driver.limits.bytes_per_second = 2.0 * PART as f64;
+        while driver.now < 10_000 {
+            (0..100).for_each(|reader| assert_ne!(driver.want((reader, 0), 0), FAILED));
+            downloads += driver.step(100, Ok(()));
+        }
+        assert!((19..=21).contains(&downloads), "{downloads}");
+    }
+
+    #[test]
+    fn a_full_disk_leaves_two_parts_in_memory() {
+        let mut driver = Driver::new(100);
+        (0..5).for_each(|reader| assert_ne!(driver.want((reader, 0), 0), FAILED));
+        driver.step(1, Err(Failure::Disk));
+        let starts = driver.plan_after(1);
+        assert_eq!(starts.iter().map(|start| start.in_memory).collect::<Vec<_>>(), [true, true]);
+    }
+
+    #[test]
+    fn an_endless_replay_keeps_a_fixed_amount_and_an_idle_cache_nothing() {
+        let mut driver = Driver::new(512);
+        for part in 0..1000 {
+            let _ = driver.want((0, part), 0);
+            driver.step(1, Ok(()));
+            driver.cache.release(&(0, part));
+            assert!(driver.cache.bytes() <= READ_ONCE_BYTES_MAX + PART);
+        }
+        driver.plan_after(KEEP_MS.0);
+        assert_eq!(driver.cache.next_plan(), None);
+    }
+}

@@ -13,11 +13,16 @@ use crate::log::{Epochs, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
 impl ColdReads {
-    /// The next record at an evicted offset, dated by the last one of its part, so that no part is downloaded
-    /// for it. `None` if the log has that offset.
+    /// The next record at an evicted offset; `None` if the log has that offset. No part is downloaded for it:
+    /// unless its part is cached, it is dated by the part's latest record. Waits for the disk.
     pub fn estimate_next_record(&self, partition: &Arc<Partition>, from: Offset) -> Option<NextRecord> {
         let evicted = Evicted::of(partition).filter(|evicted| from < evicted.upto)?;
         let offset = from.max(evicted.head.start);
+        let cached =
+            self.cached(&evicted, offset).and_then(|part| part.offset_at(Timestamp::NONE, offset).ok()?);
+        if let Some(TimedOffset { offset, timestamp, .. }) = cached {
+            return Some(NextRecord::Found { offset, timestamp });
+        }
         let parts = self.query(&evicted, Query::Parts(offset), 0).unwrap_or_default();
         let found = |part: &Entry| NextRecord::Found { offset, timestamp: part.max_timestamp };
         Some(parts.entries.first().map_or(NextRecord::Unknown, found))
@@ -113,26 +118,6 @@ impl ColdReads {
             }
             if greatest.raw() < 0 { Ok(None) } else { self.offset_at(partition, greatest, upto) }
         })
-    }
-
-    /// The offset and the time of a record near `offset`, without a download of its part: the time is that of
-    /// the record's batch if the part is cached, and otherwise the part's greatest. `None` if it is local.
-    pub fn estimate_time(
-        &self,
-        partition: &Arc<Partition>,
-        offset: Offset,
-    ) -> Result<Option<(Offset, Timestamp)>, Unready> {
-        let Some(evicted) = Evicted::of(partition).filter(|evicted| offset < evicted.upto) else {
-            return Ok(None);
-        };
-        let offset = offset.max(evicted.head.start);
-        let cached =
-            self.cached(&evicted, offset).and_then(|part| part.offset_at(Timestamp::new(0), offset).ok()?);
-        if let Some(found) = cached {
-            return Ok(Some((found.offset, found.timestamp)));
-        }
-        let found = self.query(&evicted, Query::Parts(offset), 1)?;
-        Ok(Some((offset, found.entries.first().ok_or(Unready::Pending)?.max_timestamp)))
     }
 }
 

@@ -15,6 +15,8 @@ mod cache;
 mod download;
 mod lookups;
 mod query;
+#[cfg(test)]
+mod tests;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
