@@ -131,6 +131,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 	$(CARGO) bench -p loggos-benches --bench moving
+	for scenario in directory minio crowd seek; do $(CARGO) bench -p loggos-benches --bench tier_reads -- $$scenario || exit; done
 	$(CARGO) bench -p loggos-benches --bench tier_uploads -- upload --stores untiered,directory,minio,down
 	$(CARGO) bench -p loggos-benches --bench tier_uploads -- replace
 
