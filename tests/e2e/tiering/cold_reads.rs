@@ -239,7 +239,8 @@ fn lookups_by_time_are_exact_with_an_empty_local_log_and_never_below_the_log_sta
         assert_eq!(Client::connect(server).produce("t", builder.build().to_bytes()), ErrorCode::NONE);
         tiered.wait_until_evicted("t");
     }
-    tiered.servers[0].restart_with(&["--tier", &tiered.url]);
+    tiered.servers[0].kill();
+    tiered.servers[0].restart();
     let bounds = [EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, LATEST, MAX_TIMESTAMP];
     assert_eq!(bounds.map(|bound| tiered.offset("t", bound)), [0, 9, 8, 9, 1]);
     assert_eq!([0, 11, 90, 91].map(|time| tiered.offset("t", base + time)), [0, 1, 1, -1]);
