@@ -72,7 +72,9 @@ struct State {
 
 impl Tiering {
     pub(super) fn configure(&self, config: &TopicConfig) {
-        let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable;
+        // A history that is being deleted must not return with the next enabling.
+        let has_history = self.state.lock().head.is_some_and(|stored| stored.head.root.is_some());
+        let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable || has_history;
         if self.has_head.swap(has_head, Ordering::AcqRel) && !has_head {
             self.settled.store(0, Ordering::Release);
             *self.state.lock() = State::default();
@@ -163,5 +165,27 @@ impl Partition {
     pub fn set_tier_obstacle(&self, obstacle: Option<String>) -> bool {
         std::mem::replace(&mut self.tiering.state.lock().obstacle, obstacle.clone()).is_some()
             != obstacle.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{PartitionId, TopicId};
+    use loggos_tier::{Location, PartName, Stamp};
+
+    use super::*;
+
+    #[test]
+    fn a_history_is_deleted_even_if_delete_on_disable_is_unset_at_once() {
+        let (topic_id, partition) = (TopicId::from_bytes([1; 16]), PartitionId::new(0));
+        let part = PartName { topic_id, partition, stamp: Stamp::default(), random: 0 };
+        for root in [Some(Location { part, position: 0, len: 0, crc: 0 }), None] {
+            let tiering = Tiering::default();
+            tiering.configure(&TopicConfig { remote_storage_enable: true, ..TopicConfig::default() });
+            tiering.state.lock().head =
+                Some(StoredHead { head: Head { root, ..Head::default() }, version: None });
+            tiering.configure(&TopicConfig::default());
+            assert_eq!(tiering.has_head.load(Ordering::Acquire), root.is_some());
+        }
     }
 }
