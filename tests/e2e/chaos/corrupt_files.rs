@@ -47,8 +47,8 @@ impl Corruption {
     }
 
     /// Whether the replica has every offset again that it had. Other files are read at the start, or rebuilt.
-    pub fn is_repaired(&self) -> bool {
-        self.whole_until.is_none_or(|end| whole_until(self.path.parent().expect("a replica")) >= end)
+    pub fn is_repaired(&self, evicts: bool) -> bool {
+        self.whole_until.is_none_or(|end| whole_until(self.path.parent().expect("a replica"), evicts) >= end)
     }
 }
 
@@ -67,7 +67,8 @@ pub fn corrupt(dir: &Path, rng: &mut SmallRng) -> Vec<Corruption> {
         (0..rng.random_range(1..=3)).filter_map(|_| kinds.choose(rng)?.choose(rng)).collect();
     paths.sort();
     paths.dedup();
-    let end = |path: &&PathBuf| is_segment(path).then(|| whole_until(path.parent().expect("a replica")));
+    let end =
+        |path: &&PathBuf| is_segment(path).then(|| whole_until(path.parent().expect("a replica"), true));
     let ends: Vec<Option<i64>> = paths.iter().map(end).collect();
     let done = paths.into_iter().zip(ends);
     done.map(|(path, whole_until)| Corruption { path: path.clone(), harm: harm(path, rng), whole_until })
@@ -117,10 +118,13 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log")
 }
 
-/// The offset before which a replica's batches are intact and consecutive from 0, in leader epochs that never
-/// fall.
-fn whole_until(replica: &Path) -> i64 {
-    let (mut next, mut epoch) = (0, i32::MIN);
+/// The offset before which a replica's batches are intact and consecutive, in leader epochs that never fall.
+/// They begin at 0, unless the replica `evicts`.
+fn whole_until(replica: &Path, evicts: bool) -> i64 {
+    let paths = fs::read_dir(replica).into_iter().flatten().flatten().map(|entry| entry.path());
+    let base = |path: PathBuf| path.file_stem()?.to_str()?.parse::<i64>().ok();
+    let first = paths.filter(|path| evicts && is_segment(path)).filter_map(base).min();
+    let (mut next, mut epoch) = (first.unwrap_or(0), i32::MIN);
     for segment in files(replica).iter().filter(|path| is_segment(path)) {
         let bytes = fs::read(segment).unwrap_or_default();
         let mut rest = &bytes[..];

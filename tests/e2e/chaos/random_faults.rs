@@ -27,6 +27,7 @@ use crate::support::network::Network;
 pub(super) const PARTITIONS: i32 = 6;
 /// Each server's disk: a small ring and the load's records.
 const IMAGE_MIB: u64 = 1_536;
+const STORE: &str = "store";
 /// The longest that an event waits for the cluster; longer than a start on a busy machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -49,7 +50,7 @@ pub(super) struct World {
     assignments: Vec<Assignment>,
     /// The logs of servers and clients.
     logs: TempDir,
-    /// Copies of directories, and directories of twins.
+    /// Copies of directories, directories of twins, and the store.
     shelf: TempDir,
     twins: BTreeMap<usize, Child>,
 }
@@ -61,6 +62,15 @@ impl World {
 
     /// The same, with servers of another version.
     pub(super) fn running(binary: &Path, number: u8, count: usize) -> Option<Self> {
+        Self::start(binary, (number, count), false)
+    }
+
+    /// The same, with a directory store. Topics are tiered, and keep a second of records locally.
+    pub(super) fn tiered(number: u8, count: usize) -> Option<Self> {
+        Self::start(&binary(), (number, count), true)
+    }
+
+    fn start(binary: &Path, (number, count): (u8, usize), is_tiered: bool) -> Option<Self> {
         if !is_root() {
             return None;
         }
@@ -68,6 +78,17 @@ impl World {
         let images: Vec<Image> = (0..count).map(|_| Image::new(IMAGE_MIB)).collect::<Option<_>>()?;
         let logs =
             TempDir::with_prefix_in("chaos-", env!("CARGO_TARGET_TMPDIR")).expect("a directory for logs");
+        let shelf = TempDir::with_prefix("loggos-chaos-").expect("a temporary directory");
+        let store = shelf.path().join(STORE).display().to_string();
+        let tiering = [
+            "--tier",
+            &store,
+            "--set",
+            "log.local.retention.ms=1000",
+            "--set",
+            "loggos.tier.snapshot.interval.ms=2000",
+        ];
+        let tiering = if is_tiered { &tiering[..] } else { &[] };
         let peers = network.hosts.iter().map(|host| format!("{host}:2888")).collect::<Vec<_>>().join(",");
         let mut servers: Vec<Server> = (0..count)
             .map(|at| {
@@ -100,7 +121,8 @@ impl World {
                     ["--set", "replica.lag.time.max.ms=2000"],
                 ];
                 let data_dir = images[at].path().join("data");
-                let mut server = Server::at(&data_dir, addresses, network.wrapper(at), &settings.concat());
+                let options = [settings.as_flattened(), tiering].concat();
+                let mut server = Server::at(&data_dir, addresses, network.wrapper(at), &options);
                 server.binary = binary.to_owned();
                 server.log_file = Some(logs.path().join(format!("server-{id}.log")));
                 server
@@ -109,7 +131,6 @@ impl World {
         let starts: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
         servers.iter_mut().zip(starts).for_each(|(server, log)| server.wait_up(log));
         let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
-        let shelf = TempDir::with_prefix("loggos-chaos-").expect("a temporary directory");
         let (ended, sick, twins, topics, active, corruptions, assignments) = Default::default();
         Some(Self {
             servers,
@@ -126,6 +147,10 @@ impl World {
             shelf,
             twins,
         })
+    }
+
+    pub(super) fn is_tiered(&self) -> bool {
+        self.shelf.path().join(STORE).exists()
     }
 
     /// The directory that is kept if the test fails.
@@ -252,6 +277,14 @@ impl World {
                     self.assignments.push(assignment.preferring(broker));
                 }
             }
+            Fault::Store => {
+                let store = self.shelf.path().join(STORE);
+                std::fs::rename(&store, store.with_extension("away")).expect("a store");
+                // A request that is under way may have made the directory again.
+                while File::create(&store).is_err() {
+                    let _ = std::fs::remove_dir_all(&store);
+                }
+            }
             Fault::Hang => self.images[event.victim].freeze(),
             Fault::Fail => {
                 self.sick.insert(event.victim);
@@ -305,7 +338,9 @@ impl World {
             self.note("it refused to start, and got an empty disk");
         }
         // A corrupt segment may be found only by the scrubber, long after the start.
-        while let Some(left) = self.corruptions.iter().find(|corruption| !corruption.is_repaired()) {
+        while let Some(left) =
+            self.corruptions.iter().find(|corruption| !corruption.is_repaired(self.is_tiered()))
+        {
             assert!(Instant::now() < deadline, "not repaired within {TIMEOUT:?}: {left}");
             std::thread::sleep(Duration::from_millis(500));
         }
@@ -420,6 +455,14 @@ impl World {
                 self.look_after(event.victim);
             }
             Fault::KillAll => self.start_stopped(),
+            Fault::Store => {
+                let store = self.shelf.path().join(STORE);
+                std::fs::remove_file(&store).expect("the file in its place");
+                // It fails while the name is taken by a directory that a request has made again.
+                while std::fs::rename(store.with_extension("away"), &store).is_err() {
+                    std::fs::remove_dir_all(&store).expect("a directory");
+                }
+            }
             Fault::Hang => self.images[event.victim].thaw(),
             Fault::Fail => {
                 server.kill();

@@ -9,10 +9,11 @@ use loggos_harness::{binary, eventually, released_binary};
 
 use super::compacted_transactions::CompactedTransactions;
 use super::random_faults::{PARTITIONS, World};
-use super::schedule::{has_disk_faults, planned_faults};
+use super::schedule::{has_disk_faults, planned_faults, planned_faults_with_store};
 use crate::support::chaos_workload::{Group, Producers, Target};
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
 use crate::support::replica_files::{joined, same};
+use crate::tiering::fixture::local_bytes;
 
 const TOPIC: &str = "chaos";
 
@@ -55,6 +56,10 @@ fn survive(
     failures.step("the metadata", || truth.end());
     failures.step("the replicas", || {
         world.wait_in_sync();
+        if world.is_tiered() {
+            let is_evicted = || world.servers.iter().all(|server| local_bytes(server, TOPIC) == 0);
+            return eventually("all replicas have evicted everything", is_evicted);
+        }
         log_dirs_agree(&world.servers, TOPIC, PARTITIONS as usize);
         eventually("all replicas are the same, byte by byte", || {
             let copies: Vec<_> = world.servers.iter().map(|server| joined(segments(server, TOPIC))).collect();
@@ -80,6 +85,17 @@ fn chaos_of_three_servers_loses_nothing() {
 #[ignore = "minutes of faults: make chaos"]
 fn chaos_of_five_servers_loses_nothing() {
     chaos(4, 5);
+}
+
+#[test]
+#[ignore = "minutes of faults: make chaos"]
+fn chaos_of_tiered_topics_loses_nothing() {
+    let Some(world) = World::tiered(13, 3) else { return };
+    let (seed, events) = planned_faults_with_store(3);
+    survive(world, seed, true, |world, progress| {
+        eventually("the cluster owns its store", || world.is_tiered());
+        world.run(&events, progress);
+    });
 }
 
 #[test]

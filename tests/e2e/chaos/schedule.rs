@@ -80,6 +80,8 @@ pub(super) enum Fault {
     /// All lose power at once, and its files are corrupted too. Nothing else happens until it has repaired
     /// them.
     PowerCut,
+    /// The store of tiered topics fails for all servers. It leaves room for a fault of a server.
+    Store,
 }
 
 /// A fault with its start, its duration and its victim.
@@ -131,8 +133,10 @@ fn schedule(seed: u64, length: Duration, servers: usize, kinds: &[Fault]) -> Vec
                 | Fault::Corrupt
                 | Fault::PowerCut
         );
-        let ends = |at: Duration| events.iter().map(Event::end).filter(move |end| *end > at);
-        if alone {
+        let waits = alone || fault == Fault::Store;
+        let counted = events.iter().filter(|event| waits || event.fault != Fault::Store);
+        let ends = |at: Duration| counted.clone().map(Event::end).filter(move |end| *end > at);
+        if waits {
             at = ends(at).max().unwrap_or(at);
         } else if ends(at).count() >= minority {
             at = ends(at).min().unwrap_or(at);
@@ -169,6 +173,12 @@ fn kinds() -> Vec<Fault> {
 /// The seed and the schedule that the environment selects.
 pub(super) fn planned_faults(servers: usize) -> (u64, Vec<Event>) {
     planned_faults_of(servers, &kinds())
+}
+
+/// The same, with failures of the store in between.
+pub(super) fn planned_faults_with_store(servers: usize) -> (u64, Vec<Event>) {
+    let kinds: Vec<_> = kinds().chunks(3).flat_map(|three| [three, &[Fault::Store]].concat()).collect();
+    planned_faults_of(servers, &kinds)
 }
 
 /// The same, with these kinds of faults.

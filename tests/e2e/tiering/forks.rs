@@ -178,6 +178,22 @@ fn a_compacted_fork_is_downloaded_and_cleaned_on_its_own() {
 }
 
 #[test]
+fn a_producer_s_first_batch_to_a_fork_is_no_retry_of_its_batch_to_the_source() {
+    let tiered = Tiered::lone(&[]);
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", tiered.bootstrap()).set("enable.idempotence", "true");
+    let producer: BaseProducer = config.create().expect("a producer");
+    for policy in ["compact", "delete"] {
+        let fork = format!("{policy}-fork");
+        tiered.create(policy, &format!("cleanup.policy={policy}"));
+        send(&producer, policy, &["x=1"]);
+        tiered.cli(&format!("topic fork {policy} {fork}"));
+        send(&producer, &fork, &["y=2"]);
+        assert_eq!(read(&tiered, &fork), ["x=1", "y=2"]);
+    }
+}
+
+#[test]
 fn a_refused_fork_says_why_and_leaves_nothing() {
     let (tiered, scratch) = (Tiered::lone(&[]), Scratch::new());
     let refused = |arguments: &str, why: &str| {
