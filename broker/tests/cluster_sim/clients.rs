@@ -107,14 +107,8 @@ pub struct Consumed {
     pub next: Offset,
 }
 
-/// Fetches from any replica, and filters as Kafka's consumers do.
-pub fn consume(
-    partition: &Partition,
-    from: Offset,
-    max_bytes: usize,
-    read_committed: bool,
-) -> Result<Consumed, ErrorCode> {
-    let read_request = ReadRequest {
+pub const fn read_request(from: Offset, max_bytes: usize, read_committed: bool) -> ReadRequest {
+    ReadRequest {
         offset: from,
         last_epoch: LeaderEpoch::NONE,
         is_ahead: false,
@@ -123,8 +117,18 @@ pub fn consume(
         at_least_one: true,
         origin: FetchOrigin::RackConsumer,
         read_committed,
-    };
-    let (read, bytes) = replication::read(partition, read_request, LeaderEpoch::NONE)?;
+    }
+}
+
+/// Fetches from any replica, and filters as Kafka's consumers do.
+pub fn consume(
+    partition: &Partition,
+    from: Offset,
+    max_bytes: usize,
+    read_committed: bool,
+) -> Result<Consumed, ErrorCode> {
+    let (read, bytes) =
+        replication::read(partition, read_request(from, max_bytes, read_committed), LeaderEpoch::NONE)?;
     Ok(filter(bytes, read.aborted, from))
 }
 
@@ -349,7 +353,8 @@ impl World {
                 let is_healthy_leader = partition.leads()
                     && partition.unsettled_epoch().is_none()
                     && self.faults.corrupted != Some(broker);
-                let must_serve = is_healthy_leader && !self.faults.has_had_sick_disk && from.raw() < end;
+                let is_committed = from >= partition.log_start() && from.raw() < end;
+                let must_serve = is_healthy_leader && !self.faults.has_had_sick_disk && is_committed;
                 assert!(!must_serve, "broker {broker} refuses the committed offset {from}: {code}");
             }
         }

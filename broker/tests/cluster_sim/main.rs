@@ -74,6 +74,7 @@ pub(crate) enum Bug {
     CommitsFailedUploads,
     ForgetsEvictedProducers,
     ExpiresEarly,
+    ServesColdAborted,
     DeletesOnlyLocally,
     UploadsWithoutTimeout,
 }
@@ -103,6 +104,7 @@ const TIER_BUGS: &[(Bug, Scenario)] = &[
     (Bug::CommitsUnfenced, Scenario::Storm),
     (Bug::CommitsFailedUploads, Scenario::Network),
     (Bug::ForgetsEvictedProducers, Scenario::Unclean),
+    (Bug::ServesColdAborted, Scenario::Network),
     (Bug::ExpiresEarly, Scenario::Network),
     (Bug::DeletesOnlyLocally, Scenario::Reconfiguration),
     (Bug::UploadsWithoutTimeout, Scenario::Network),
@@ -130,7 +132,8 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    for seed in seeds().chain(FOUND.iter().copied()).chain(COPY_SEEDS).chain(TIER_SEEDS).filter(is_chosen) {
+    let fixed = FOUND.iter().copied().chain(COPY_SEEDS).chain(TIER_SEEDS).filter(|_| seeds().start == 0);
+    for seed in seeds().chain(fixed).filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {
             Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
             Err(_) => {
@@ -141,7 +144,7 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     }
     eprintln!("{counts:?}");
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
-    if only.is_none() && seeds().count() as u64 >= SEEDS {
+    if only.is_none() && seeds().start == 0 && seeds().end >= SEEDS {
         // A simulation in which nothing happens finds nothing.
         let missing: Vec<_> = world::EXPECTED.iter().filter(|name| !counts.contains_key(*name)).collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");

@@ -128,7 +128,7 @@ impl World {
         let needed = self.min_in_sync.min(partition.role().replicas.len());
         assert!(copies >= needed, "{appended:?} is acknowledged with {copies} of {needed} copies");
         if !request.batch.header.is_control() {
-            history.tier.acknowledged(&request.batch, appended.base_offset);
+            history.tier.acknowledged(&request.batch, attempt);
             let mut batch = request.batch.clone();
             batch.header.base_offset = appended.base_offset;
             for record in records(&batch).unwrap() {

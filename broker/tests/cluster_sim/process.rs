@@ -94,6 +94,7 @@ impl World {
         let process = Process {
             address,
             corrupt: Distrusted::at_start(&dir),
+            tier: Tasks::new(&self.tier, &dir),
             table: Arc::new(Table::new(broker, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(-1))),
             session: 0,
             view: None,
@@ -101,7 +102,6 @@ impl World {
             fetchers: BTreeMap::new(),
             fetch_sessions: BTreeMap::new(),
             watchdog: Watchdog::new(),
-            tier: Tasks::new(&self.tier),
             is_registered: false,
             fenced: None,
             disowned: None,

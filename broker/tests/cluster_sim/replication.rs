@@ -101,7 +101,10 @@ pub fn read(
     read_request: ReadRequest,
     epoch: LeaderEpoch,
 ) -> Result<(Read, Bytes), ErrorCode> {
-    let mut read = partition.read(read_request, epoch)?;
+    checked(partition, partition.read(read_request, epoch)?)
+}
+
+pub fn checked(partition: &Partition, mut read: Read) -> Result<(Read, Bytes), ErrorCode> {
     let Some(slice) = &mut read.slice else { return Ok((read, Bytes::new())) };
     if !slice.is_checked() {
         partition.check(slice)?;

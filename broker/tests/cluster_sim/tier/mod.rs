@@ -3,10 +3,12 @@
 //! | file | job |
 //! |---|---|
 //! | `mod` | a broker's settling, uploads, eviction and retention; heads in the registry |
+//! | `cold` | consumers and lookups before the local start |
 //! | `store` | the object store and its faults |
 //! | `faults` | unclean elections, the loss of all disks, and changes of the topic's configs |
 //! | `oracle` | what must hold |
 
+mod cold;
 mod faults;
 mod oracle;
 mod store;
@@ -15,7 +17,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use loggos_broker::config::Configs;
+use loggos_broker::log::LogDir;
 use loggos_broker::partition::Partition;
+use loggos_broker::partition::tier::cold::ColdReads;
 use loggos_broker::partition::tier::{Settling, TieringError, Upload, UploadKind};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp};
 use loggos_registry::clock;
@@ -27,6 +31,7 @@ use rand::rngs::SmallRng;
 use crate::Bug;
 use crate::faults::Scenario;
 use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
+use cold::Cold;
 pub use oracle::Known;
 use store::FaultyStore;
 
@@ -89,14 +94,17 @@ enum Purpose {
 /// What one process has in memory.
 pub struct Tasks {
     history: Arc<History>,
+    cold: Option<Cold>,
     settling: BTreeMap<PartitionId, (LeaderEpoch, StoredHead)>,
     uploads: BTreeMap<PartitionId, Uploading>,
 }
 
 impl Tasks {
-    pub fn new(tier: &Tier) -> Self {
+    pub fn new(tier: &Tier, dir: &LogDir) -> Self {
         let history = Arc::new(History::new(tier.store.clone()));
-        Self { history, settling: BTreeMap::new(), uploads: BTreeMap::new() }
+        let cold =
+            tier.is_used.then(|| Cold { reads: ColdReads::new(Arc::clone(&history), dir), jobs: Vec::new() });
+        Self { history, cold, settling: BTreeMap::new(), uploads: BTreeMap::new() }
     }
 }
 
@@ -111,6 +119,9 @@ struct Uploading {
 impl World {
     /// One step of each task of a broker.
     pub fn run_tier_tasks(&mut self, broker: BrokerId) {
+        if !self.is_hung(broker) {
+            self.read_cold(broker);
+        }
         for partition in self.process(broker).partitions() {
             self.check_replica_start(broker, &partition);
             if !partition.has_head() {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use loggos_broker::partition::{Acks, Partition};
 use loggos_protocol::batch::{Batch, BatchHeader, scan};
-use loggos_protocol::ids::{BrokerId, Offset, PartitionId, ProducerId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::clock;
 use loggos_tier::Head;
 
-use crate::clients::{Consumed, filter};
+use crate::clients::{Attempt, Consumed, filter};
 use crate::faults::Scenario;
 use crate::world::World;
 
@@ -25,6 +25,10 @@ pub struct Known {
     erased_end: Offset,
     /// The last acknowledged batch of each idempotent producer, and its offset.
     last_batches: BTreeMap<ProducerId, (Offset, Batch)>,
+    /// The leader epoch and the time of acknowledged batches.
+    pub appended: BTreeMap<Offset, (LeaderEpoch, Timestamp)>,
+    /// The next offset of the consumer of history, and since when it waits for that.
+    pub position: Option<(Offset, i64)>,
 }
 
 impl Known {
@@ -32,8 +36,11 @@ impl Known {
         self.erased_end = self.erased_end.max(end);
     }
 
-    pub fn acknowledged(&mut self, batch: &Batch, offset: Offset) {
-        let header = batch.header;
+    pub fn acknowledged(&mut self, batch: &Batch, attempt: &Attempt) {
+        let (header, offset) = (batch.header, attempt.ticket.appended.base_offset);
+        if !attempt.ticket.appended.duplicate && header.record_count > 0 {
+            self.appended.insert(offset, (attempt.epoch, header.max_timestamp));
+        }
         let is_last = self.last_batches.get(&header.producer_id).is_none_or(|(last, _)| *last < offset);
         if header.has_producer() && !header.is_transactional() && is_last {
             self.last_batches.insert(header.producer_id, (offset, batch.clone()));
@@ -42,11 +49,12 @@ impl Known {
 
     pub fn forget_from(&mut self, end: Offset) {
         self.last_batches.retain(|_, (offset, _)| *offset < end);
+        self.appended.retain(|offset, _| *offset < end);
     }
 }
 
 impl World {
-    fn is_current_leader(&self, partition: &Partition) -> bool {
+    pub(super) fn is_current_leader(&self, partition: &Partition) -> bool {
         let is_current = partition.leader().1 == self.registry.partition(partition.id()).leader_epoch;
         is_current && partition.leads() && partition.unsettled_epoch().is_none()
     }
@@ -173,9 +181,14 @@ impl World {
         }
     }
 
-    /// 9: everything is uploaded in the end, and a replica keeps only its local retention.
+    /// 9: everything is uploaded and served in the end, and a replica keeps only its local retention.
     pub fn check_uploaded(&self, replica: &Partition) -> Result<(), String> {
         let (head, log) = (self.tier.head(replica.id()), replica.log());
+        if let Some((offset, since)) = self.histories[&replica.id()].tier.position
+            && self.now - since > 500
+        {
+            return Err(format!("a consumer of {log:?} waits for offset {offset}"));
+        }
         if !self.is_tiering_enabled() {
             return if head.root.is_none() { Ok(()) } else { Err(format!("disabling leaves {head:?}")) };
         }

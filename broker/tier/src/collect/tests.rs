@@ -204,8 +204,8 @@ impl Cluster {
     }
 }
 
-#[test]
-fn it_deletes_nothing_that_is_needed_and_in_the_end_all_else() {
+/// `mislead` plants a bug in what the collector is told.
+fn run_model(mislead: fn(&mut Roots)) {
     for seed in 0..40 {
         let (mut cluster, mut roots) = (Cluster::new(seed), None);
         for _ in 0..120 {
@@ -215,7 +215,8 @@ fn it_deletes_nothing_that_is_needed_and_in_the_end_all_else() {
                 1 if roots.is_none() => roots = Some(cluster.roots()),
                 // The collection runs long after its roots were read, and may be interrupted.
                 2 | 3 => {
-                    let Some(roots) = roots.take() else { continue };
+                    let Some(mut roots) = roots.take() else { continue };
+                    mislead(&mut roots);
                     let (history, scans) = (cluster.history(), cluster.random.random_bool(0.5));
                     let calls = std::cell::Cell::new(cluster.random.random_range(0..60));
                     cluster
@@ -230,6 +231,25 @@ fn it_deletes_nothing_that_is_needed_and_in_the_end_all_else() {
         cluster.epochs.values_mut().for_each(|epoch| *epoch = epoch.next());
         (0..3).for_each(|_| drop(cluster.collect(true)));
         assert_eq!(cluster.objects(), cluster.needed(), "seed {seed}");
+    }
+}
+
+#[test]
+fn it_deletes_nothing_that_is_needed_and_in_the_end_all_else() {
+    run_model(|_| {});
+}
+
+#[test]
+fn the_model_catches_planted_bugs() {
+    let forgets_older_snapshots: fn(&mut Roots) = |roots| {
+        let newest = roots.newest.kept.pop();
+        roots.newest.kept = newest.into_iter().collect();
+    };
+    let forgets_forks: fn(&mut Roots) = |roots| {
+        roots.heads.retain(|key, head| head.root.is_none_or(|root| root.part.topic_id == key.0));
+    };
+    for bug in [forgets_older_snapshots, forgets_forks] {
+        assert!(std::panic::catch_unwind(|| run_model(bug)).is_err());
     }
 }
 
