@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
@@ -111,22 +110,13 @@ pub struct LogSlice {
 
 /// The bytes after a slice, which its consumer will fetch next.
 #[derive(Debug)]
-pub struct ReadAhead {
-    next: LogSlice,
-    /// The bytes behind the consumer whose memory the read can reuse.
-    evicted: Option<Range<u64>>,
-}
+pub struct ReadAhead(LogSlice);
 
 impl ReadAhead {
     /// Brings them into the page cache and checks them. Waits for the disk. The fetch that reaches an error
     /// reports it.
     pub fn run(self) {
-        let LogSlice { segment, log, position, len, file, .. } = self.next;
-        // After a failed writeback, the page cache may have the only copy of unsynced bytes.
-        if let Some(range) = self.evicted.filter(|range| segment.is_synced_at(range.end - 1)) {
-            segment.unchecked.lock().invalidate(range.start, range.end);
-            file.evict(range);
-        }
+        let LogSlice { segment, log, position, len, .. } = self.0;
         let Some(log) = log.upgrade() else { return };
         let from = segment.unchecked.lock().first_from(position).unwrap_or(position);
         if let Ok(Some(last)) = segment.find_ending_at(from, log.config().index_interval_bytes) {
@@ -236,9 +226,7 @@ impl LogSlice {
         let position = self.position + self.len as u64;
         let in_segment = self.segment.len().saturating_sub(position).min(bytes as u64) as usize;
         let next = Self { position, len: in_segment, ..self.clone() };
-        let is_cold = in_segment == 0 || !next.is_checked();
-        let evicted = self.segment.eviction.lock().on_read(self.position..position, is_cold);
-        is_cold.then(|| ReadAhead { next: Self { len: bytes, ..next }, evicted })
+        (in_segment == 0 || !next.is_checked()).then(|| ReadAhead(Self { len: bytes, ..next }))
     }
 
     /// Marks these bytes to be checked before they are sent again, because the disk couldn't read them.

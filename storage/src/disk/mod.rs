@@ -5,7 +5,6 @@ mod fs;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
@@ -191,12 +190,6 @@ pub trait DiskFile: Debug + Send + Sync {
         let sink = std::fs::OpenOptions::new().write(true).open("/dev/null")?;
         rustix::fs::sendfile(sink, descriptor, Some(&mut position), len as usize)?;
         Ok(())
-    }
-    /// Removes the clean pages of a range from the page cache. This is a hint.
-    fn evict(&self, range: Range<u64>) {
-        if let Some((descriptor, len)) = self.descriptor().zip(NonZeroU64::new(range.end - range.start)) {
-            let _ = rustix::fs::fadvise(descriptor, range.start, Some(len), rustix::fs::Advice::DontNeed);
-        }
     }
     /// The descriptor, for `sendfile`; `None` on a simulated disk.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;

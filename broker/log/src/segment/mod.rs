@@ -4,7 +4,6 @@
 //! Only the log's writer writes it; any thread may read it, up to its published length.
 
 mod cleaned;
-mod eviction;
 mod holes;
 mod lookup;
 
@@ -25,7 +24,6 @@ use crate::index::Index;
 use crate::open_files::{OpenFiles, SegmentFile, Unsynced};
 use crate::policy::SegmentFacts;
 pub(super) use cleaned::EmptyPairs;
-use eviction::Eviction;
 pub(super) use holes::{Hole, Scanner};
 pub(super) use lookup::{BatchPosition, Indexed, is_corruption};
 
@@ -50,7 +48,6 @@ pub(super) struct Segment {
     /// Bytes before this were there at the start, and are checked at their first read; then up to where they
     /// were.
     pub unchecked: Mutex<Unchecked>,
-    pub eviction: Mutex<Eviction>,
     pub empty_pairs: Mutex<EmptyPairs>,
     /// What a survey has found corrupt or missing, in order. Lookups and reads skip it.
     pub holes: Mutex<Vec<Hole>>,
@@ -156,7 +153,6 @@ impl Segment {
             index: Mutex::new(Indexed::new(index_path.clone())),
             index_path,
             unchecked: Mutex::new(Unchecked::default()),
-            eviction: Mutex::default(),
             empty_pairs: Mutex::default(),
             holes: Mutex::default(),
             gaps_before: AtomicI64::new(0),
@@ -224,7 +220,6 @@ impl Segment {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
             // Readers will get it from the disk, though its first and last page are cached.
             self.unchecked.lock().end = position + len;
-            self.eviction.lock().on_direct_write(position);
         } else if let Err(error) = self.file.after_direct_write(&file, || {
             file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
         }) {

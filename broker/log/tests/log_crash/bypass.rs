@@ -181,26 +181,6 @@ fn a_read_ahead_checks_the_next_slice() {
 }
 
 #[test]
-fn what_was_evicted_behind_a_consumer_is_checked_again() {
-    const RECORDS: u64 = 2000;
-    let world = World::new();
-    assert!((0..10).all(|batch| world.produce(batch * RECORDS, RECORDS)));
-    let read = |batch: u64| {
-        let slice = world.log.read(Offset::new((batch * RECORDS) as i64), world.log.log_end(), (1, true));
-        slice.expect("read").expect("a slice")
-    };
-    read(0).check().expect("intact");
-    for batch in 0..9 {
-        let slice = read(batch);
-        assert!(slice.is_checked(), "batch {batch}");
-        slice.read_ahead(slice.len()).expect("it is unchecked").run();
-    }
-    let file = world.disk.open(Path::new(SEGMENT), OpenMode::default()).expect("opens");
-    file.write_all_at(&[std::io::IoSlice::new(b"corrupt")], 200).expect("written");
-    assert!(!read(0).trim() && matches!(read(0).check(), Err(LogError::Corrupt { .. })));
-}
-
-#[test]
 fn a_failed_sync_acknowledges_nothing_and_takes_the_directory_offline() {
     let world = World::new();
     world.log.note_fetch();
