@@ -42,12 +42,13 @@ impl Target {
         let (admin, file) = (Admin::new(cluster), options.coordinator_config.as_deref());
         let secret = access.server.as_ref().map(|server| server.secret().clone());
         let is_user = secret.is_none() && access.file.security.settings().tls.is_some();
-        let described = admin.describe_cluster().await?;
+        let described = admin.cluster().refresh_all().await?;
+        let cluster_id = described.cluster_id.clone().unwrap_or_default();
         let address = match options.coordinator.clone().or_else(|| access.local_address("coordinator")) {
             Some(address) => address,
             None if is_user => return Err(RestoreError::NotAdministrator.into()),
             None => {
-                let broker = described.brokers.first().ok_or(RestoreError::NoBroker)?;
+                let broker = described.brokers.values().next().ok_or(RestoreError::NoBroker)?;
                 let configs = admin.describe_configs(&ConfigOwner::Broker(broker.id)).await?;
                 let address = configs.into_iter().find(|config| config.name == "zookeeper.connect");
                 address
@@ -61,7 +62,7 @@ impl Target {
             node => node.map_err(Failure::failed)?,
         };
         let record = node.and_then(|node| ClusterIdRecord::from_bytes(&node.data).ok());
-        if record.is_none_or(|record| record.id != described.cluster_id) {
+        if record.is_none_or(|record| record.id != cluster_id) {
             return Err(RestoreError::OtherCoordinator(address).into());
         }
         let policy = registry.policy().await.map_err(Failure::failed)?;
@@ -69,7 +70,7 @@ impl Target {
         if is_secured && secret.is_none() {
             return Err(RestoreError::NotAdministrator.into());
         }
-        Ok(Self { admin, registry, cluster_id: described.cluster_id, secret, is_secured })
+        Ok(Self { admin, registry, cluster_id, secret, is_secured })
     }
 
     /// The live brokers, if all have the store at `url`.
@@ -91,6 +92,9 @@ impl Target {
     }
 
     async fn store_url(&self, broker: BrokerId) -> Result<Option<String>, RestoreError> {
+        if !self.admin.cluster().known().brokers.contains_key(&broker) {
+            self.admin.cluster().refresh_all().await?;
+        }
         let query = TierQuery::default().to_bytes();
         let request = DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query);
         let response = self.admin.broker(broker).call(&request).await?;
