@@ -108,7 +108,10 @@ impl Partition {
                 self.log.restart_at(self.log.log_start())?;
             }
             FollowerAction::RestartAt(offset) => {
-                tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
+                // That is how each new replica of a tiered partition begins.
+                if !self.has_head() || end > self.log.log_start() {
+                    tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
+                }
                 self.put_aside(offset)?;
                 self.log.restart_at(offset)?;
             }
@@ -150,6 +153,8 @@ impl Partition {
         self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         let mut replication = self.progress.replication.lock();
         replication.truncated(end);
+        // A log that restarts at a later offset is flushed up to it, and may get no record to say so.
+        replication.flushed(self.log.flushed_end());
         self.progress.high_watermark.store(replication.high_watermark().raw(), Ordering::Release);
     }
 
