@@ -1,5 +1,5 @@
-//! `loggos topic`: create, list, describe, alter, delete, fork; the rest is in `reassign`, `topic_records` and
-//! `topic_tier`.
+//! `loggos topic`: create, list, describe, alter, delete, fork; the rest is in `reassign`, `topic_records`
+//! and `topic_tier`.
 
 use std::io::Write;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Forks: a new topic whose heads are copies of another's, so that both share the parts so far. Its leaders
 //! begin like any new leader on an empty log.
 //!
-//! Garbage collection spares what any head reaches, also one whose topic is yet to be created. So each copy is
-//! written only while its original is unchanged, or its snapshot is kept.
+//! Garbage collection spares what any head reaches, also one whose topic is yet to be created. So each copy
+//! is written only while its original is unchanged, or its snapshot is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
