@@ -1,7 +1,6 @@
 //! Decodes JSON's escapes in text that need not be valid JSON, for searches and for display. Pure.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
 /// The character that the escape at the start of `bytes` stands for, and the escape's length.
 fn escape(bytes: &[u8]) -> Option<(char, usize)> {
@@ -69,19 +68,32 @@ pub fn legible(json: &str) -> Cow<'_, str> {
     replace_in_text(json, |character| character == '\'' || character.escape_debug().len() == 1)
 }
 
-/// A pattern for every escape that may stand for a character of `text`, in either case.
-pub(super) fn pattern_for(text: &str) -> String {
-    let mut patterns = BTreeSet::new();
-    for character in text.chars().flat_map(|one| [one.to_ascii_lowercase(), one.to_ascii_uppercase()]) {
-        patterns.insert(match character.is_ascii() {
-            true => format!("u00(?i:{:02x})", u32::from(character)),
-            false => "u".to_owned(),
-        });
-        let is_short = |letter: &u8| escape(&[b'\\', *letter]).is_some_and(|(own, _)| own == character);
-        patterns
-            .extend(b"bfnrt\"\\/".iter().copied().find(is_short).map(|letter| format!(r"\x{letter:02x}")));
+/// The escapes that may stand for a character of some text, in either case.
+#[derive(Debug)]
+pub(super) struct Escapes {
+    /// A bit for each ASCII character.
+    ascii: u128,
+    /// Whether any `\u` may.
+    has_unicode: bool,
+}
+
+impl Escapes {
+    pub(super) fn of(text: &str) -> Self {
+        let cases = text.bytes().flat_map(|one| [one.to_ascii_lowercase(), one.to_ascii_uppercase()]);
+        let ascii = cases.filter(u8::is_ascii).fold(0, |bits, byte| bits | 1 << byte);
+        Self { ascii, has_unicode: !text.is_ascii() }
     }
-    format!(r"\\(?:{})", Vec::from_iter(patterns).join("|"))
+
+    /// Every backslash counts as a start, because JSON within a JSON string doubles them.
+    pub(super) fn occur_in(&self, bytes: &[u8]) -> bool {
+        memchr::memchr_iter(b'\\', bytes).any(|at| match &bytes[at + 1..] {
+            [b'u', ..] if self.has_unicode => true,
+            [b'u', b'0', b'0', b'0'..=b'7', ..] | [..b'u' | b'v'.., ..] => {
+                escape(&bytes[at..]).is_some_and(|(character, _)| self.ascii >> u32::from(character) & 1 == 1)
+            }
+            _ => false,
+        })
+    }
 }
 
 /// Whether `is_match` accepts `bytes` as they are, or decoded. JSON within a JSON string is decoded again.
@@ -121,6 +133,16 @@ mod tests {
             }
             let hides_nothing = !legible(&ascii).contains(['\u{202e}', '\n']);
             prop_assert!(hides_nothing);
+        }
+
+        #[test]
+        fn a_decoded_character_has_its_escape(
+            wanted in r#"[aZ/\\"\n\x7fö😀]"#,
+            text in r#"(\\|\\u00|\\ud83d\\ude00|61|5A|7f|f6|5c|n|/|"){0,8}"#,
+        ) {
+            let is_new = decode(&text).contains(&wanted) && !text.contains(&wanted);
+            prop_assert!(Escapes::of(&wanted).occur_in(text.as_bytes()) || !is_new);
+            prop_assert!(!Escapes::of("x").occur_in(text.as_bytes()));
         }
 
         #[test]

@@ -6,7 +6,8 @@ use loggos_protocol::ids::Timestamp;
 use regex::bytes::Regex;
 
 use super::condition::{Condition, SyntaxError};
-use super::{encoding, escapes};
+use super::encoding;
+use super::escapes::{self, Escapes};
 
 /// Conditions that a record must all meet.
 #[derive(Debug, Default)]
@@ -108,8 +109,8 @@ impl Header {
 #[derive(Debug)]
 pub struct Text {
     pattern: Regex,
-    /// An escape of one of its characters. Without one, decoding can't add a match.
-    escaped: Regex,
+    /// Without one of these, decoding can't add a match.
+    escapes: Escapes,
     is_number: bool,
 }
 
@@ -120,16 +121,16 @@ impl Text {
         if text.contains("\\\"") || text.contains("\\u") || (text.contains('\\') && !text.is_ascii()) {
             pattern = format!("{pattern}|{}", regex::escape(&decoded));
         }
-        let compile = |pattern: &str| Regex::new(pattern).map_err(|_| SyntaxError::TooLong);
-        let escaped = compile(&escapes::pattern_for(&format!("{text}{decoded}")))?;
-        Ok(Self { pattern: compile(&pattern)?, escaped, is_number: text.parse::<i64>().is_ok() })
+        let pattern = Regex::new(&pattern).map_err(|_| SyntaxError::TooLong)?;
+        let escapes = Escapes::of(&format!("{text}{decoded}"));
+        Ok(Self { pattern, escapes, is_number: text.parse::<i64>().is_ok() })
     }
 
     fn is_in(&self, bytes: &[u8]) -> bool {
         let integer =
             || encoding::integer(bytes).is_some_and(|own| self.pattern.is_match(own.to_string().as_bytes()));
         self.pattern.is_match(bytes)
-            || (memchr::memchr(b'\\', bytes).is_some_and(|at| self.escaped.is_match(&bytes[at..]))
+            || (self.escapes.occur_in(bytes)
                 && escapes::any_reading(bytes, |bytes| self.pattern.is_match(bytes)))
             || (self.is_number && integer())
     }
