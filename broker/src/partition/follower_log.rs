@@ -107,6 +107,10 @@ impl Partition {
                 tracing::warn!(%topic, %partition, %end, "the leader has removed tombstones or markers that this replica lacks; copying the log anew");
                 self.log.restart_at(self.log.log_start())?;
             }
+            FollowerAction::RestartAt(offset) if offset > end && self.is_tiered() => {
+                tracing::debug!(%topic, %partition, %offset, %end, "copying only the leader's local records");
+                self.log.restart_at(offset)?;
+            }
             FollowerAction::RestartAt(offset) => {
                 // That is how each new replica of a tiered partition begins.
                 if !self.has_head() || end > self.log.log_start() {

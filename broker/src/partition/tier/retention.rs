@@ -21,7 +21,17 @@ impl Partition {
         }
         let mut retention = LocalRetention::of(&config);
         retention.bytes = if is_short { Some(0) } else { retention.bytes };
-        self.log.evict(self.evictable_end(), retention, now)
+        self.move_local_start(|| self.log.evict(self.evictable_end(), retention, now))
+    }
+
+    /// Tells the followers of a new local start, since their fetches skip an idle partition.
+    fn move_local_start<T>(&self, change: impl FnOnce() -> T) -> T {
+        let before = self.log.log_start();
+        let outcome = change();
+        if self.log.log_start() != before {
+            self.progress.waiters.moved();
+        }
+        outcome
     }
 
     /// Evicts the corrupt offsets that the tier has, since other replicas may have evicted them too; returns
@@ -30,7 +40,7 @@ impl Partition {
         let upto = self.evictable_end();
         let hole = self.log.holes().into_iter().rfind(|hole| hole.start < upto);
         let Some(hole) = hole.filter(|_| !self.log.is_compacted()) else { return Ok(false) };
-        self.log.delete_records_before(hole.end.min(upto)).map(|_| true)
+        self.move_local_start(|| self.log.delete_records_before(hole.end.min(upto))).map(|_| true)
     }
 
     fn evictable_end(&self) -> Offset {
@@ -45,7 +55,11 @@ impl Partition {
     /// The log's.
     pub fn follow_head_start(&self) -> Result<(), LogError> {
         let start = self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.high_watermark()));
-        if start > self.log.log_start() { self.log.delete_records_before(start).map(drop) } else { Ok(()) }
+        if start > self.log.log_start() {
+            self.move_local_start(|| self.log.delete_records_before(start)).map(drop)
+        } else {
+            Ok(())
+        }
     }
 
     /// The head after disabling has deleted the history, or after retention by the local segments alone;
