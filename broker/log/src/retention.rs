@@ -73,7 +73,8 @@ impl Log {
         writer.changes += u64::from(self.producers.lock().expire(oldest));
     }
 
-    /// The end of the segments that [`Log::expire`] would delete under `config`, if there are any. Waits for the disk.
+    /// The end of the segments that [`Log::expire`] would delete under `config`, if there are any. Waits for
+    /// the disk.
     ///
     /// # Errors
     /// An error that takes the directory offline.

@@ -38,7 +38,7 @@ impl Scenario {
             Self::Unclean,
             Self::Reconfiguration,
         ];
-        all[(seed % if seed < crate::TIER_SEEDS.start { 4 } else { 6 }) as usize]
+        all[(seed % if seed < crate::FIRST_TIERED { 4 } else { 6 }) as usize]
     }
 
     /// Whether only one broker is ever faulty.

@@ -44,8 +44,8 @@ const SEEDS: u64 = 80;
 const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316, 32499, 39139, 4_294_967_325];
 /// From this seed on, the topic is a mirror's copy. `make test` runs a few of them.
 const COPY_SEEDS: Range<u64> = 1 << 32..(1 << 32) + 12;
-/// From this seed on, the topic is tiered.
-const TIER_SEEDS: Range<u64> = 10_000_000_000..10_000_000_030;
+/// From this seed on, the topic is tiered. A run from seed 0 has three of these for every eight others.
+const FIRST_TIERED: u64 = 10_000_000_000;
 /// A deliberate bug that so many seeds of its scenario don't find counts as missed.
 const BUG_SEEDS: usize = 400;
 
@@ -132,7 +132,8 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    let fixed = FOUND.iter().copied().chain(COPY_SEEDS).chain(TIER_SEEDS).filter(|_| seeds().start == 0);
+    let tiered = FIRST_TIERED..FIRST_TIERED + seeds().end * 3 / 8;
+    let fixed = FOUND.iter().copied().chain(COPY_SEEDS).chain(tiered).filter(|_| seeds().start == 0);
     for seed in seeds().chain(fixed).filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {
             Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
@@ -172,5 +173,5 @@ fn every_deliberate_bug_is_found() {
 
 #[test]
 fn every_deliberate_bug_of_tiering_is_found() {
-    assert_found(TIER_BUGS, TIER_SEEDS.start);
+    assert_found(TIER_BUGS, FIRST_TIERED);
 }

@@ -147,7 +147,7 @@ impl World {
         self.check_candidates();
     }
 
-    /// Every registered replica that may be elected has flushed all that was acknowledged, or the tier has it.
+    /// Every registered replica that may be elected has flushed all that was acknowledged and isn't tiered.
     pub fn check_candidates(&self) {
         for (id, history) in &self.histories {
             let state = &self.registry.states[id];

@@ -147,7 +147,7 @@ impl World {
         let assignment = |first| brokers.iter().copied().cycle().skip(first).take(factor).collect();
         let is_compacted = rng.random_bool(0.5);
         let mut configs = topic_configs(min_in_sync, is_compacted, bug);
-        let is_tiered = seed >= crate::TIER_SEEDS.start;
+        let is_tiered = seed >= crate::FIRST_TIERED;
         let is_copy = seed >= crate::COPY_SEEDS.start
             && (!is_tiered || (scenario != Scenario::Unclean && rng.random_bool(0.1)));
         if is_tiered {
