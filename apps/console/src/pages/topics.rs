@@ -147,7 +147,6 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
             (stat("Size", size(topic.bytes)))
             @if let Some(tier) = topic.tier {
                 (stat("Tiered", tier_size(tier.tiered_bytes)))
-                (stat("Local", tier_size(tier.local_bytes)))
             }
             div { dt { "Records" } dd { (estimate(topic.records)) } }
             (stat("Records/s", widgets::number(topic.rates.map(|rates| rates.records_in.ceil() as i64))))
