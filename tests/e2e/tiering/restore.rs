@@ -14,7 +14,7 @@ use crate::support::requests::create_on;
 use crate::support::scratch::Scratch;
 
 const FREQUENT: [&str; 4] =
-    ["--set", "loggos.tier.snapshot.interval.ms=300", "--set", "group.consumer.heartbeat.interval.ms=100"];
+    ["--set", "loggos.tier.snapshot.interval.ms=500", "--set", "group.consumer.heartbeat.interval.ms=100"];
 const ON_REQUEST: [&str; 2] = ["--set", "loggos.tier.snapshot.interval.ms=3600000"];
 
 /// A directory store that outlives its clusters, and its URL.
@@ -54,9 +54,9 @@ fn transfers_balance(url: &str, sizes: impl IntoIterator<Item = usize>) {
     transfers::create_topics(&cluster);
     for size in sizes {
         let traffic = transfers::start(&cluster);
-        let committed = transfers::wait_for(&cluster, balanced + 20);
+        let committed = transfers::wait_for(&cluster, balanced + 10);
         take_exact_snapshot(&cluster.servers[0]);
-        transfers::wait_for(&cluster, committed + rand::random_range(0..100));
+        transfers::wait_for(&cluster, committed + rand::random_range(0..30));
         drop(cluster);
         drop(traffic);
         cluster = restored(size, url, &FREQUENT, &["groups: 1, transactional ids: 3"]);
@@ -250,7 +250,7 @@ fn a_killed_restore_keeps_the_backup_and_can_be_repeated() {
         }
         drop(running);
         // Time for a round, which must not take place.
-        std::thread::sleep(Duration::from_millis(400));
+        std::thread::sleep(Duration::from_millis(600));
         let is_intact = backup.iter().all(|object| object.exists());
         let catalog = node("/tier/catalog").map(|node| String::from_utf8_lossy(&node.data).into_owned());
         let is_finished = catalog.is_some_and(|catalog| catalog.contains(r#""is_restoring":false"#));

@@ -81,6 +81,7 @@ fn offsets(cluster: &Tiered) -> BTreeMap<i32, i64> {
 pub fn wait_for(cluster: &Tiered, count: i64) -> i64 {
     let mut committed = 0;
     eventually("transfers are committed", || {
+        std::thread::sleep(Duration::from_millis(100));
         committed = offsets(cluster).values().sum();
         committed > count
     });
