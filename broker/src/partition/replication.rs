@@ -460,13 +460,15 @@ impl Replication {
         flushed.min().map_or(0, |flushed| (self.own_end.raw() - flushed.raw()).max(0))
     }
 
-    /// The in-sync replicas that have flushed everything before `offset`, furthest first, for follower
-    /// fetching (KIP-392).
+    /// The in-sync replicas that have flushed everything before `offset` and have not evicted it, furthest
+    /// first, for follower fetching (KIP-392).
     pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
         let mut holders: Vec<(Offset, BrokerId)> = self
             .followers
             .iter()
-            .filter(|(broker, known)| self.role.isr.contains(broker) && known.flushed >= offset)
+            .filter(|(broker, known)| {
+                self.role.isr.contains(broker) && (known.start..=known.flushed).contains(&offset)
+            })
             .map(|(broker, known)| (known.flushed, *broker))
             .collect();
         holders.sort_by(|a, b| b.cmp(a));

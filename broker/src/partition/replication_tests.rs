@@ -221,6 +221,13 @@ fn consumers_are_sent_only_to_in_sync_replicas_with_the_offset() {
     fetched(&mut replica, THREE, 10, 1100);
     assert_eq!(replica.replicas_with(Offset::new(8)), [TWO], "three isn't in sync");
     assert_eq!(replica.replicas_with(Offset::new(9)), []);
+    replica
+        .starts_at(Fetched { broker: TWO, broker_epoch: BROKER_EPOCH, end: Offset::new(8) }, Offset::new(5));
+    assert_eq!(
+        [4, 5].map(|offset| replica.replicas_with(Offset::new(offset)).len()),
+        [0, 1],
+        "two has evicted 4"
+    );
 }
 
 #[test]
