@@ -121,6 +121,10 @@ impl Partition {
                 state.head.replace(stored).is_none_or(|known| known.head.start != stored.head.start);
             drop(state);
             if has_moved {
+                // The lost records may be deleted now; if not, the next read reports them again.
+                if self.lost_object().is_some() {
+                    self.set_tier_obstacle(None);
+                }
                 self.progress.waiters.moved();
             }
         }

@@ -372,7 +372,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         (std::mem::take(&mut self.evicted), starts)
     }
 
-    /// Times downloads out, and drops what is no longer wanted. On a full disk, that is all that is not in use.
+    /// Times downloads out, and drops what is no longer wanted: on a full disk, all that is not in use.
     fn expire(&mut self, in_memory: bool, now: Moment) {
         let (mut expired, mut timed_out) = (Vec::new(), Vec::new());
         for (key, slot) in &self.slots {

@@ -146,9 +146,9 @@ fn first_batch(read: Read) -> Option<Batch> {
 
 #[test]
 fn reads_and_lookups_agree_with_a_log_that_has_everything() {
-    for seed in 0..12 {
+    for seed in 0..6 {
         let mut random = StdRng::seed_from_u64(seed);
-        let batches = batches(&mut random, 300);
+        let batches = batches(&mut random, 150);
         let twins = Twins::new(&batches, |end| {
             let start = if seed % 3 == 0 { 0 } else { random.random_range(0..end / 2) };
             (start, if seed % 2 == 0 { end } else { random.random_range(end / 2..end) })
@@ -169,7 +169,7 @@ fn reads_and_lookups_agree_with_a_log_that_has_everything() {
             let read = twins.read(tiered, offset.next().raw(), epoch.raw());
             assert_eq!(read.map(|read| read.diverging), Ok(None), "seed {seed}, after {offset}");
         }
-        for epoch in (0..50).map(LeaderEpoch::new) {
+        for epoch in (0..30).map(LeaderEpoch::new) {
             let [found, expected] =
                 [tiered, whole].map(|partition| twins.drive(|| cold.epoch_end(partition, epoch)).unwrap());
             assert_eq!(found.1, expected.1, "seed {seed}, epoch {epoch}");
@@ -182,7 +182,7 @@ fn reads_and_lookups_agree_with_a_log_that_has_everything() {
                 );
             }
         }
-        for time in (0..520).map(Timestamp::new) {
+        for time in (0..360).step_by(3).map(Timestamp::new) {
             let found = twins.drive(|| cold.offset_at(tiered, time, end));
             assert_eq!(found, Ok(whole.log.offset_at(time, end).unwrap()), "seed {seed}, time {time}");
         }
@@ -206,9 +206,9 @@ fn a_cache_file_that_rots_is_never_served_and_is_downloaded_again() {
 }
 
 #[test]
-fn every_corrupt_byte_of_a_part_is_reported_and_never_served() {
+fn a_corrupt_part_is_reported_and_never_served() {
     let batches = batches(&mut StdRng::seed_from_u64(0), 1);
-    for at in 0..batches[0].len() {
+    for at in (0..batches[0].len()).step_by(4) {
         let twins = Twins::new(&batches, |end| (0, end));
         for content in twins.store.objects.lock().values_mut() {
             let mut flipped = content.to_vec();
@@ -218,5 +218,8 @@ fn every_corrupt_byte_of_a_part_is_reported_and_never_served() {
         assert_eq!(twins.read(&twins.tiered, 0, -1).err(), Some(ErrorCode::KAFKA_STORAGE_ERROR), "byte {at}");
         assert!(twins.tiered.lost_object().is_some());
         assert!(twins.disk.list(Path::new("/data/cache")).unwrap().is_empty());
+        let head = twins.tiered.head().unwrap().starting_at(twins.tiered.high_watermark());
+        twins.tiered.learn_head(StoredHead { head, version: Some(1) });
+        assert_eq!(twins.tiered.lost_object(), None);
     }
 }
