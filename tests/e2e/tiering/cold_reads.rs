@@ -22,6 +22,7 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_registry::clock;
 use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::message::BorrowedMessage;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message, TopicPartitionList};
 use tempfile::TempDir;
@@ -120,7 +121,12 @@ pub fn librdkafka(
     more: &[(&str, &str)],
 ) -> BaseConsumer {
     let mut config = ClientConfig::new();
-    let usual = [("group.id", "cold"), ("auto.offset.reset", "error"), ("check.crcs", "true")];
+    let usual = [
+        ("group.id", "cold"),
+        ("enable.auto.commit", "false"),
+        ("auto.offset.reset", "error"),
+        ("check.crcs", "true"),
+    ];
     for (key, value) in usual.iter().chain(more) {
         config.set(*key, *value);
     }
@@ -131,6 +137,16 @@ pub fn librdkafka(
     }
     consumer.assign(&assignment).expect("an assignment");
     consumer
+}
+
+/// A poll can end early without a record.
+pub fn next_message(consumer: &BaseConsumer) -> BorrowedMessage<'_> {
+    let mut polled = None;
+    eventually("a record arrives", || {
+        polled = consumer.poll(Duration::from_secs(1));
+        polled.is_some()
+    });
+    polled.expect("just polled").expect("a record")
 }
 
 /// Polls for exactly these offsets. Lost connections are no failure.
@@ -284,7 +300,7 @@ fn aborted_records_stay_hidden_across_parts_and_at_the_seam_after_a_restart() {
     assert!(tiered.offset("t", EARLIEST_LOCAL) < 122);
     for (isolation, count) in [("read_committed", 2), ("read_uncommitted", 122)] {
         let consumer = librdkafka(&tiered.bootstrap(), "t", 0..1, &[("isolation.level", isolation)]);
-        let polled = std::iter::repeat_with(|| consumer.poll(TIMEOUT).expect("in time").expect("a record"));
+        let polled = std::iter::repeat_with(|| next_message(&consumer));
         let before_last = polled.take_while(|message| message.payload() != Some(b"last")).count();
         assert_eq!(before_last + 1, count, "{isolation}");
     }

@@ -4,20 +4,22 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use loggos_harness::{DEADLINE, Java, Minio, eventually};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{ClientConfig, Message};
 use serde_json::Value;
 
-use super::cold_reads::{librdkafka, metric};
+use super::cold_reads::{librdkafka, metric, next_message};
 use super::fixture::{EVICTING, Tiered, VALUE_BYTES, local_bytes, value};
 
 const PARTITIONS: i32 = 4;
 const TOPIC: &str = "history";
 /// The producer waits while so many bytes are not evicted, so that the disk holds the history only once.
 const LOCAL_BYTES_MAX: u64 = 512 << 20;
+
+type Replay<'a> = &'a dyn Fn(&str);
 
 /// `LOGGOS_REPLAY_GB` sets the size.
 #[test]
@@ -32,7 +34,7 @@ fn interop_java_and_librdkafka_replay_gigabytes_from_minio() {
     produce(&tiered, count);
     eventually("the segments are gone", || local_bytes(&tiered.servers[0], TOPIC) == 0);
 
-    let clients: [(&str, &dyn Fn(&str)); 2] = [
+    let clients: [(&str, Replay<'_>); 2] = [
         ("librdkafka", &|bootstrap| replay_with_librdkafka(bootstrap, count)),
         ("Java", &|bootstrap| replay_with_java(&java, bootstrap, count)),
     ];
@@ -76,7 +78,7 @@ fn replay_with_librdkafka(bootstrap: &str, count: i64) {
     let consumer = librdkafka(bootstrap, TOPIC, 0..PARTITIONS, &[("fetch.queue.backoff.ms", "10")]);
     let mut next = [0; PARTITIONS as usize];
     while next != [count; PARTITIONS as usize] {
-        let message = consumer.poll(Duration::from_secs(60)).expect("in time").expect("a record");
+        let message = next_message(&consumer);
         let next = &mut next[message.partition() as usize];
         assert!(message.offset() == *next && message.payload() == Some(value(*next).as_bytes()), "at {next}");
         *next += 1;
