@@ -1,5 +1,5 @@
-//! How long a cluster that has lost all disks takes to serve again: from the start of three empty servers until
-//! `loggos restore` has ended, which waits for every partition. Prints a Markdown table.
+//! How long a cluster that has lost all disks takes to serve again: from the start of three empty servers
+//! until `loggos restore` has ended, which waits for every partition. Prints a Markdown table.
 //!
 //! `cargo bench -p loggos-benches --bench tier_restore`
 

@@ -1,5 +1,5 @@
-//! Transfers between accounts: pipelines turn each order into a debit and a credit, and commit its offset with
-//! them.
+//! Transfers between accounts: pipelines turn each order into a debit and a credit, and commit its offset
+//! with them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -88,7 +88,8 @@ pub fn wait_for(cluster: &Tiered, count: i64) -> i64 {
     committed
 }
 
-/// Checks that exactly the orders before the group's offsets have both of their entries. Returns their number.
+/// Checks that exactly the orders before the group's offsets have both of their entries. Returns their
+/// number.
 pub fn assert_balanced(cluster: &Tiered) -> i64 {
     let offsets = offsets(cluster);
     let orders = offsets.iter().flat_map(|(partition, end)| (0..*end).map(move |offset| (partition, offset)));

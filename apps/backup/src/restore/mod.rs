@@ -59,8 +59,8 @@ pub struct Options {
     #[arg(value_name = "URL")]
     url: String,
 
-    /// Take the last snapshot up to this time, such as 2h or 2024-01-31 12:00, even if it is inexact [default:
-    /// the newest exact one]
+    /// Take the last snapshot up to this time, such as 2h or 2024-01-31 12:00, even if it is inexact
+    /// [default: the newest exact one]
     #[arg(long, value_name = "TIME", value_parser = options::time)]
     at: Option<Timestamp>,
 
@@ -247,7 +247,8 @@ impl Restore {
         Ok(plan)
     }
 
-    /// Makes the cluster the store's owner. While `is_restoring`, it neither takes snapshots nor deletes objects.
+    /// Makes the cluster the store's owner. While `is_restoring`, it neither takes snapshots nor deletes
+    /// objects.
     async fn hand_over(&self, claim: &Header, is_restoring: bool) -> Result<(), RegistryError> {
         let registry = &self.target.registry;
         writer::retry(async || {

@@ -187,8 +187,8 @@ impl Plan {
         Ok(())
     }
 
-    /// The new cluster has an audit topic of its own. The old one gets another name, and an ACL in place of the
-    /// brokers' rule for that topic.
+    /// The new cluster has an audit topic of its own. The old one gets another name, and an ACL in place of
+    /// the brokers' rule for that topic.
     fn protect_old_audit_topic(&mut self) -> TopicName {
         let name = format!("{}_{}", audit::TOPIC, self.generation);
         let (principal, host) = (ANY_USER.to_owned(), WILDCARD.to_owned());
@@ -285,14 +285,14 @@ impl Plan {
     }
 }
 
-/// The node of a group until its topics exist. Brokers leave a member-run group alone; of any other they would
-/// remove the offsets of unknown topics, and let a consumer start without them.
+/// The node of a group until its topics exist. Brokers leave a member-run group alone; of any other they
+/// would remove the offsets of unknown topics, and let a consumer start without them.
 pub fn held_group() -> Vec<u8> {
     GroupMark::new(RunBy::Members).to_bytes()
 }
 
-/// What a node of [`Plan::settings`] becomes if the new cluster has it too. ACLs add up, and of other values the
-/// new cluster's stay.
+/// What a node of [`Plan::settings`] becomes if the new cluster has it too. ACLs add up, and of other values
+/// the new cluster's stay.
 pub fn merge(path: &str, old: &[u8], new: &[u8]) -> Vec<u8> {
     if access::pattern_at(path).is_some()
         && let (Ok(old), Ok(new)) = (AclRecord::from_bytes(old), AclRecord::from_bytes(new))

@@ -1,8 +1,8 @@
 //! Makes the tails of a snapshot agree with its transactions, for a restore. Pure.
 //!
 //! The tails were read after the registry, each at another moment. So they have every record of the
-//! transactions that the registry has committed, and parts of later ones. A tail is truncated before the first
-//! commit that the registry doesn't know, and its open transactions end as the registry says.
+//! transactions that the registry has committed, and parts of later ones. A tail is truncated before the
+//! first commit that the registry doesn't know, and its open transactions end as the registry says.
 
 #[cfg(test)]
 mod tests;
