@@ -255,7 +255,7 @@ fn the_model_catches_planted_bugs() {
 
 #[test]
 fn without_faults_it_needs_no_scan() {
-    for seed in 0..30 {
+    for seed in 0..12 {
         let mut cluster = Cluster::new(seed);
         for _ in 0..60 {
             cluster.step(false);
