@@ -137,7 +137,8 @@ fn upload(store: Store, options: &Options, half_rate: &mut Option<u64>, figures:
         wait("the parts are uploaded", || setup.puts("parts") >= full_parts)?;
         std::thread::sleep(Duration::from_secs(2));
         let puts = ["parts", "packs", "snapshots"].map(|below| setup.puts(below)).iter().sum::<usize>();
-        figures.note("PUTs per GiB", puts as f64 * 1024.0 / options.mib as f64);
+        let puts = puts + setup.shape.partitions as usize;
+        figures.note("PUTs per GiB, with the parts that wait", puts as f64 * 1024.0 / options.mib as f64);
     }
     figures.note("Peak memory, MiB", setup.cluster.peak_memory_mib());
     figures.note(

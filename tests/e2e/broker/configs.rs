@@ -60,15 +60,7 @@ const REMOVED: &[&str] = &["message.format.version", "message.downconversion.ena
 
 /// Topic configs, by the values that they accept.
 const VALUES: &[(&[&str], &[&str])] = &[
-    (
-        &[
-            "preallocate",
-            "unclean.leader.election.enable",
-            "remote.log.copy.disable",
-            "remote.storage.enable",
-        ],
-        BOOLEANS,
-    ),
+    (&["preallocate", "unclean.leader.election.enable", "remote.log.copy.disable"], BOOLEANS),
     (
         &[
             "index.interval.bytes",
@@ -568,7 +560,6 @@ fn responses(transcript: &str) -> BTreeMap<&str, &str> {
 /// Where ours differs on purpose: the request's prefix, and why.
 const DIFFERENT: &[(&str, &str)] = &[
     ("topic segment.bytes=", "small segments are taken, as by Kafka before 4.0"),
-    ("topic remote.storage.enable=", "a lone server has a store of its own"),
     ("topic message.format.version=", "old tools send it still"),
     ("topic message.downconversion.enable=", "old tools send it still"),
     ("a topic's flush.messages", "what is acknowledged is on disk"),

@@ -1,5 +1,5 @@
-//! Servers on one store that evict within seconds, and partition 0 of a tiered topic as tests fill and inspect
-//! it.
+//! Servers on one store that evict within seconds, and partition 0 of a tiered topic as tests fill and
+//! inspect it.
 
 use std::ops::Range;
 use std::path::PathBuf;

@@ -111,7 +111,7 @@ pub trait Store: Debug + Send + Sync {
     /// As `put`, unless the name is taken. Finding the same content there is a success.
     fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError>;
 
-    /// Streams an object, or a range of it, until `sink` breaks. A range beyond the object's end is shortened.
+    /// Streams an object, or a range of it, until `sink` breaks. A range beyond its end is shortened.
     fn read(
         &self,
         name: &str,
