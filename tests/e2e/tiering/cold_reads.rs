@@ -396,6 +396,26 @@ fn a_slow_store_is_read_once_and_an_outage_resets_no_consumer() {
     assert_eq!(tiered.offset("t1", 0), 0);
 }
 
+#[cfg(feature = "cloud")]
+#[test]
+#[ignore = "waits for over 30 s; make interop runs it"]
+fn interop_a_store_that_hangs_gives_a_storage_error_that_librdkafka_outlasts() {
+    use loggos_harness::{Minio, StoreFault, StoreProxy};
+
+    let Some(minio) = Minio::start() else { return };
+    let proxy = StoreProxy::start(minio.address());
+    let tiered = Tiered::start(1, Some(&proxy.url("cold")), &[]);
+    evicted_topics(&tiered, 1);
+    proxy.set_for("/parts/", StoreFault::Hang);
+    let (server, consumer) = (&tiered.servers[0], librdkafka(&tiered.bootstrap(), "t0", 0..1, &[]));
+    assert_eq!(fetch(server, "t0", 0).error_code, 0);
+    eventually("the fetch fails", || fetch(server, "t0", 0).error_code != 0);
+    assert_eq!(fetch(server, "t0", 0).error_code, ErrorCode::KAFKA_STORAGE_ERROR.raw());
+    server.logs(&["the object store", "retry"]);
+    proxy.set(StoreFault::None);
+    poll_for(&consumer, 0..300);
+}
+
 #[test]
 fn the_tools_and_the_console_read_history() {
     let (tiered, target, scratch) = (Tiered::lone(&[]), Server::start(&[]), Scratch::new());

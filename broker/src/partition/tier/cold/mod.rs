@@ -182,7 +182,14 @@ impl ColdReads {
             match self.complete(partition, request, current_epoch, &mut read) {
                 Ok(()) => TIER_CACHE_HITS_TOTAL.increment(1),
                 Err(Unready::Pending) => TIER_CACHE_MISSES_TOTAL.increment(1),
-                Err(Unready::Failed(code)) => return Err(code),
+                Err(Unready::Failed(code)) => {
+                    // A download that hangs reports nothing itself.
+                    if code == ErrorCode::KAFKA_STORAGE_ERROR && self.may_warn() {
+                        let (topic, id) = (partition.topic(), partition.id());
+                        tracing::warn!(%topic, partition = %id, "the object store doesn't deliver a part; its consumers get {code} and retry");
+                    }
+                    return Err(code);
+                }
             }
         }
         Ok(read)
