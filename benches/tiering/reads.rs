@@ -181,7 +181,12 @@ fn directory(options: &Options, kind: &Kind, partitions: i32, figures: &mut Figu
     } else {
         Vec::new()
     };
-    let broker = Broker::start_with(kind, &options.peers, Extra { settings: &settings, ..Extra::default() })?;
+    // The plug-in's jar makes Kafka create a log file below its working directory.
+    let here = std::env::current_dir()?;
+    std::env::set_current_dir(if kind.is_kafka() { store.path() } else { here.as_path() })?;
+    let broker = Broker::start_with(kind, &options.peers, Extra { settings: &settings, ..Extra::default() });
+    std::env::set_current_dir(&here)?;
+    let broker = broker?;
     let mut topic = Evicted::fill(&broker.bootstrap, partitions, options.mib)?;
     let before = kernel::cpu_time(broker.pid());
     let (mib, seconds) = topic.replay()?;
