@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::batch::{self, Compression};
 use crate::ids::{Offset, PartitionId, Timestamp, TopicName};
 
 /// The tagged field of a query and its facts, and of a [`ForkReport`] in a created topic's result.
@@ -17,21 +18,28 @@ pub const TAG: i32 = 9660;
 pub const FORK_OF: &str = "loggos.fork.of";
 /// Likewise: the fork takes the last snapshot up to this time, in milliseconds since 1970.
 pub const FORK_AT: &str = "loggos.fork.at";
+/// The most that a value may expand to.
+const JSON_BYTES_MAX: usize = 64 << 20;
 
 /// The value of the tagged field.
 pub trait Tagged: Serialize + DeserializeOwned {
+    /// A list of partitions is compressed, since a tagged field holds at most a million bytes.
+    const CODEC: Compression = Compression::Zstd;
+
     /// Encodes it.
     fn to_bytes(&self) -> Bytes {
-        serde_json::to_vec(self).unwrap_or_default().into()
+        batch::compress(Self::CODEC, None, serde_json::to_vec(self).unwrap_or_default()).into()
     }
 
     /// Decodes it; `None` if it is malformed.
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
+    fn from_bytes(bytes: &Bytes) -> Option<Self> {
+        serde_json::from_slice(&batch::decompress(Self::CODEC, bytes, JSON_BYTES_MAX).ok()?).ok()
     }
 }
 
-impl Tagged for TierQuery {}
+impl Tagged for TierQuery {
+    const CODEC: Compression = Compression::None;
+}
 impl Tagged for TierFacts {}
 impl Tagged for ForkReport {}
 
@@ -161,4 +169,29 @@ pub struct ForkedPartition {
     pub bytes: u64,
     /// The source's end at that time, if it is known.
     pub source_end: Option<Offset>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_facts_of_30_000_partitions_fit_a_tagged_field() {
+        let partition = |id: i32| {
+            let bytes = u64::from(crc_fast::crc32_iscsi(&id.to_be_bytes()));
+            let end = Offset::new(bytes as i64 / 1000);
+            let tier = PartitionTier {
+                tiered_end: end,
+                high_watermark: end,
+                tiered_bytes: bytes,
+                ..PartitionTier::default()
+            };
+            (PartitionId::new(id), tier)
+        };
+        let topic = TopicName::new("orders");
+        let topics = BTreeMap::from([(topic.clone(), (0..30_000).map(partition).collect())]);
+        let bytes = TierFacts { store: None, topics }.to_bytes();
+        assert!(bytes.len() < 1_000_000, "{} bytes", bytes.len());
+        assert_eq!(TierFacts::from_bytes(&bytes).expect("facts").topics[&topic].len(), 30_000);
+    }
 }

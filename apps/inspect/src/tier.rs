@@ -19,7 +19,7 @@ impl Inspector {
                 DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query.to_bytes());
             for (broker, response) in self.send_to_all(&request).await {
                 let tagged = response.unknown_tagged_fields.get(&tiering::TAG);
-                let Some(facts) = tagged.and_then(|bytes| TierFacts::from_bytes(bytes)) else { continue };
+                let Some(facts) = tagged.and_then(TierFacts::from_bytes) else { continue };
                 all.brokers.extend(facts.store.map(|store| (broker, store)));
                 for (topic, partitions) in facts.topics {
                     all.topics.entry(topic).or_default().extend(partitions);

@@ -20,7 +20,7 @@ const ZSTD_LEVEL: i32 = 3;
 
 /// Compresses `plain`. `level` is what `compression.gzip.level` and `compression.zstd.level` mean; codecs
 /// without levels ignore it.
-pub(super) fn compress(codec: Compression, level: Option<i32>, plain: Vec<u8>) -> Vec<u8> {
+pub(crate) fn compress(codec: Compression, level: Option<i32>, plain: Vec<u8>) -> Vec<u8> {
     const IN_MEMORY: &str = "writing to memory and compressing valid settings don't fail";
     match codec {
         Compression::None => plain,

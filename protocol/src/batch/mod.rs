@@ -29,6 +29,7 @@ use bytes::Bytes;
 
 pub use crate::error::{BatchError, InvalidBatch};
 pub use builder::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
+pub(crate) use codec::compress;
 pub use codec::decompress;
 pub use header::{
     Attributes, BatchHeader, CRC_START, Compression, HEADER_LEN, LENGTH_PREFIX, MAGIC, TimestampType,

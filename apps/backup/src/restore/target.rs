@@ -98,8 +98,7 @@ impl Target {
         let query = TierQuery::default().to_bytes();
         let request = DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query);
         let response = self.admin.broker(broker).call(&request).await?;
-        let facts =
-            response.unknown_tagged_fields.get(&tiering::TAG).and_then(|bytes| TierFacts::from_bytes(bytes));
+        let facts = response.unknown_tagged_fields.get(&tiering::TAG).and_then(TierFacts::from_bytes);
         Ok(facts.and_then(|facts| facts.store).map(|store| store.url))
     }
 

@@ -90,8 +90,7 @@ async fn store_facts(cluster: &Cluster, query: &TierQuery) -> Result<StoreFacts,
             (ErrorCode::new(response.error_code), response.error_message.map(|text| text.to_string()));
         return Err(ClientError::Refused { what: "taking a snapshot".to_owned(), code, message }.into());
     }
-    let facts =
-        response.unknown_tagged_fields.get(&tiering::TAG).and_then(|bytes| TierFacts::from_bytes(bytes));
+    let facts = response.unknown_tagged_fields.get(&tiering::TAG).and_then(TierFacts::from_bytes);
     let facts = facts
         .ok_or_else(|| Failure::failed("this broker has no tier: it is Apache Kafka, or an older Loggos"))?;
     facts.store.ok_or_else(|| Failure::failed(status::UNUSED))
