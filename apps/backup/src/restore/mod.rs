@@ -6,10 +6,12 @@
 //! | `target` | the new cluster, and whether it can take a restore |
 //! | `plan` | what a snapshot becomes there (pure) |
 //! | `tails` | turns tails into parts |
+//! | `retrying` | repeats failed requests to the store |
 //! | `writer` | writes the plan to the registry |
 
 mod error;
 mod plan;
+mod retrying;
 mod tails;
 mod target;
 mod writer;
@@ -36,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use error::RestoreError;
 use plan::{Brokers, Plan};
+use retrying::Retrying;
 use tails::{Tails, blocking};
 use target::Target;
 
@@ -101,7 +104,8 @@ struct Restore {
 }
 
 pub async fn run(options: Options) -> Result<(), Failure> {
-    let history = Arc::new(History::new(store::open(&options.url).map_err(Failure::usage)?));
+    let store = Retrying(store::open(&options.url).map_err(Failure::usage)?);
+    let history = Arc::new(History::new(Arc::new(store)));
     let target = Target::connect(&options).await?;
     Ok(Restore { options, target, history }.run().await?)
 }
