@@ -70,7 +70,8 @@ impl Backup {
         checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });
         match (&outcome, &ownership) {
             (Ok(_), Ownership::Owner { generation }) => {
-                if checked.failure.take().is_some() || ownership != known {
+                let has_recovered = checked.failure.take().is_some();
+                if has_recovered || ownership != known {
                     tracing::info!(generation, "this cluster owns the tier's store");
                 }
             }
