@@ -133,7 +133,7 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
     let tiered = FIRST_TIERED..FIRST_TIERED + seeds().end * 3 / 8;
-    let fixed = FOUND.iter().copied().chain(COPY_SEEDS).chain(tiered).filter(|_| seeds().start == 0);
+    let fixed = FOUND.iter().copied().chain(COPY_SEEDS).chain(tiered).take_while(|_| seeds().start == 0);
     for seed in seeds().chain(fixed).filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {
             Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
