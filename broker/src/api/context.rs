@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::RequestHeader;
 use loggos_registry::Registry;
@@ -22,7 +23,7 @@ use crate::offsets_topic::{self, OffsetsTopic};
 use crate::partition::{Partition, Table};
 use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
-use crate::tier::{Reporter, Tier};
+use crate::tier::{Reporter, Tier, disabling};
 use crate::transaction::Transactions;
 
 /// How long a config change waits for this broker to apply it.
@@ -100,6 +101,16 @@ impl Context {
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
+        let topic = if let Entity::Topic(name) = entity {
+            self.metadata.view().topics.get(name).cloned()
+        } else {
+            None
+        };
+        let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
+        let change = |before: Configs| {
+            let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
+            disabling::check(change(before)?, must_stay)
+        };
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
             for key in after
                 .keys()

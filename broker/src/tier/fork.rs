@@ -26,6 +26,7 @@ use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::disabling::is_set;
 use super::facts::{Reporter, snapshot_facts};
 use crate::config::Configs;
 use crate::config::keys::topic as keys;
@@ -413,10 +414,6 @@ impl Forker<'_> {
         }
         Ok((shares, checks))
     }
-}
-
-fn is_set(configs: &Configs, key: &str) -> bool {
-    configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 fn report(source: &Source, shares: &[Share]) -> ForkReport {

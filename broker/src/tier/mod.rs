@@ -7,11 +7,13 @@
 //! | `uploader` | uploads parts, in turns |
 //! | `downloader` | runs the downloads of cold reads |
 //! | `retention` | evicts and expires |
+//! | `disabling` | keeps a topic's configs until its history is deleted |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
 //! | `fork` | creates a topic with another's heads |
 //! | `facts` | what tools and the console show |
 
 mod backup;
+pub(crate) mod disabling;
 mod downloader;
 mod facts;
 mod fork;

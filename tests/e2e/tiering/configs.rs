@@ -56,6 +56,23 @@ fn new_topics_are_tiered_and_stay_so_unless_their_history_may_go() {
 }
 
 #[test]
+fn delete_on_disable_stays_until_a_leader_has_deleted_the_history() {
+    let mut tiered = Tiered::three(&[]);
+    tiered.cli("topic create events -p 1 --replication-factor 1 -c local.retention.ms=1");
+    let end = tiered.produce("events", 100);
+    tiered.wait_until_evicted("events");
+    let leader = tiered.leader("events");
+    tiered.servers[leader].stop();
+    tiered.alter("events", "remote.storage.enable=false remote.log.delete.on.disable=true");
+    let unset = "topic alter events --delete-config remote.log.delete.on.disable";
+    is_refused(&tiered, unset, "still being deleted");
+
+    tiered.servers[leader].restart();
+    eventually("the history is gone", || tiered.offset("events", EARLIEST) == end);
+    tiered.cli(unset);
+}
+
+#[test]
 fn only_a_lone_server_tiers_to_its_data_directory() {
     let mut tiered = without_store(vec![Server::start(&EAGER)]);
     let own = tiered.servers[0].data_dir().join("tier");

@@ -166,6 +166,25 @@ fn a_fork_has_no_aborted_record_and_ends_before_an_open_transaction() {
 }
 
 #[test]
+fn a_commit_whose_marker_a_fork_lacks_survives_its_producer_s_next_abort() {
+    let tiered = Tiered::lone(&[]);
+    tiered.cli("topic create a --partitions 1");
+    let [first, second] = ["first", "second"].map(|id| producer(&tiered, Some(id)));
+    for (producer, value) in [(&first, "committed"), (&second, "open")] {
+        producer.begin_transaction().expect("begun");
+        send(producer, "a", &[value]);
+    }
+    first.commit_transaction(DEADLINE).expect("committed");
+    tiered.cli("topic fork a b");
+    first.begin_transaction().expect("begun");
+    send(&first, "b", &["aborted"]);
+    first.abort_transaction(DEADLINE).expect("aborted");
+
+    tiered.cli("topic fork b c --config cleanup.policy=compact");
+    assert_eq!([read(&tiered, "b"), read(&tiered, "c")], [["committed"], ["committed"]]);
+}
+
+#[test]
 fn a_compacted_fork_is_downloaded_and_cleaned_on_its_own() {
     let tiered = Tiered::lone(&[]);
     let producer = producer(&tiered, None);

@@ -4,15 +4,15 @@
 
 use std::sync::atomic::Ordering;
 
-use loggos_protocol::batch::{self, Limits, Marker};
-use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
+use loggos_protocol::batch::{self, Attributes, Batch, Limits, Marker};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_registry::clock;
 use loggos_tier::heads::StoredHead;
 use loggos_tier::{Head, History, TierError};
 use parking_lot::RwLockWriteGuard;
 
 use super::{Partition, TieringError};
-use crate::log::{LogError, MarkerSource};
+use crate::log::{AbortedTransaction, LogError, MarkerSource};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settling {
@@ -68,11 +68,8 @@ impl Partition {
             // Only a part with a record of the transaction is certain to list it.
             let parts = history.parts_from(&head, offset, 1)?;
             let part = parts.first().ok_or(TieringError::Unreadable(offset))?;
-            let is_aborted = history.body(part)?.aborted.iter().any(|aborted| {
-                let is_same = retired(aborted.producer_id) == retired(marker.producer_id);
-                is_same && aborted.overlaps(&(offset..offset.next()))
-            });
-            markers.push(Marker { committed: !is_aborted, ..marker });
+            let committed = !is_aborted(&history.body(part)?.aborted, marker.producer_id, offset);
+            markers.push(Marker { committed, ..marker });
         }
         let _turn = self.leads_in(epoch)?;
         self.log.begin_epoch(epoch);
@@ -163,12 +160,11 @@ impl Partition {
     ) -> Result<(), TieringError> {
         let parts = history.parts_from(head, from, 1)?;
         let part = parts.first().ok_or(TieringError::Unreadable(from))?;
-        let mut batches = batch::validate(history.body(part)?.batches, &Limits::replicated())
+        let body = history.body(part)?;
+        let mut batches = batch::validate(body.batches, &Limits::replicated())
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
-        let is_foreign = part.location.part.topic_id != self.topic_id;
-        for batch in batches.iter_mut().filter(|batch| is_foreign && batch.header.has_producer()) {
-            let header = batch.header;
-            batch.restamp_producer(retired(header.producer_id), header.producer_epoch, header.base_sequence);
+        if part.location.part.topic_id != self.topic_id {
+            batches.iter_mut().for_each(|batch| remove_producer(batch, &body.aborted));
         }
         let _turn = self.leads_in(epoch)?;
         let appended = self.log.append_as_follower(&batches, now);
@@ -199,8 +195,23 @@ impl Partition {
     }
 }
 
-/// The id of a source's producer in a fork. No producer has it, or its first batches to the fork would be
-/// taken for retries.
-const fn retired(id: ProducerId) -> ProducerId {
-    ProducerId::new(id.raw() | 1 << 62)
+/// Leaves of a source's batch what a committed read shows. A fork may lack the markers of its source, and a
+/// producer's first batches to it must not be taken for retries.
+fn remove_producer(batch: &mut Batch, aborted: &[AbortedTransaction]) {
+    let header = batch.header;
+    if header.is_control()
+        || (header.is_transactional() && is_aborted(aborted, header.producer_id, header.base_offset))
+    {
+        *batch = Batch::placeholder(header.base_offset, header.last_offset_delta, header.leader_epoch);
+    } else if header.has_producer() {
+        let transactional = Attributes::default().transactional().raw();
+        batch.header.attributes = Attributes::new(header.attributes.raw() & !transactional);
+        batch.restamp_producer(ProducerId::NONE, ProducerEpoch::new(-1), Sequence::new(-1));
+    }
+}
+
+fn is_aborted(aborted: &[AbortedTransaction], producer_id: ProducerId, offset: Offset) -> bool {
+    aborted
+        .iter()
+        .any(|aborted| aborted.producer_id == producer_id && aborted.overlaps(&(offset..offset.next())))
 }

@@ -1,0 +1,55 @@
+//! Keeps `remote.log.delete.on.disable` on a topic until its leaders have emptied their heads. A new leader
+//! looks for a head only with that config, and a forgotten one would bring deleted records back.
+
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_tier::heads;
+use tokio::time::{Instant, sleep};
+
+use super::Tier;
+use crate::config::Configs;
+use crate::config::keys::topic::{remote_log_delete_on_disable, remote_storage_enable};
+use crate::controller::AdminError;
+use crate::metadata::TopicView;
+
+/// Leaders need about a second.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn is_set(configs: &Configs, name: &str) -> bool {
+    configs.get(name).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+pub(crate) fn is_under_way(configs: &Configs) -> bool {
+    is_set(configs, remote_log_delete_on_disable.name) && !is_set(configs, remote_storage_enable.name)
+}
+
+/// Refuses new configs without `remote.log.delete.on.disable` if that `must_stay`.
+pub(crate) fn check(configs: Configs, must_stay: bool) -> Result<Configs, AdminError> {
+    if must_stay && !is_set(&configs, remote_log_delete_on_disable.name) {
+        let message = "The tiered records are still being deleted; keep remote.log.delete.on.disable=true until \
+                       every partition has a leader.";
+        return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
+    }
+    Ok(configs)
+}
+
+impl Tier {
+    /// Whether a topic may have tiered records. It waits a while for those that are being deleted.
+    pub(crate) async fn has_history(&self, topic: &TopicView) -> bool {
+        if !is_under_way(&topic.configs) {
+            return is_set(&topic.configs, remote_storage_enable.name);
+        }
+        let partitions: Vec<_> = topic.partitions.keys().map(|partition| (topic.id, *partition)).collect();
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline {
+            let read = heads::read(&self.registry, &partitions).await;
+            if read.is_ok_and(|all| all.iter().all(|stored| stored.head.root.is_none())) {
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+}
