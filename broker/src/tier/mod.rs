@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mod` | [`Tier`]: what the tasks share; commits of heads |
 //! | `settling` | follows the tiered partitions, and reads their heads |
-//! | `uploader` | uploads parts, in turns |
+//! | `uploader`, `memory` | uploads parts, in turns; their buffers |
 //! | `downloader` | runs the downloads of cold reads |
 //! | `retention` | evicts and expires |
 //! | `disabling` | keeps a topic's configs until its history is deleted |
@@ -17,6 +17,7 @@ pub(crate) mod disabling;
 mod downloader;
 mod facts;
 mod fork;
+mod memory;
 mod retention;
 mod settling;
 mod uploader;

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use loggos_limits::TokenBucket;
 use loggos_registry::clock;
-use loggos_tier::part::{Built, PART_BYTES};
+use loggos_tier::part::Built;
 use loggos_tier::{Head, TierError};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
+use super::memory::{Memory, Reservation};
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::tier::{Backlog, TieringError, Upload, UploadKind};
@@ -25,8 +25,6 @@ loggos_metrics::declare! {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The memory of the parts in flight.
-const MEMORY_BYTES: usize = 4 * PART_BYTES;
 /// Partitions that upload at once, unless the store throttles.
 const PARTITIONS_MAX: usize = 16;
 /// The parts of one turn.
@@ -36,13 +34,13 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 
 struct Uploader {
     tier: Arc<Tier>,
-    memory: Arc<Semaphore>,
+    memory: Memory,
     quota: Mutex<TokenBucket>,
 }
 
 pub(super) async fn run(tier: Arc<Tier>) {
     let quota = Mutex::new(TokenBucket::paced(1.0, Instant::now()));
-    let uploader = Arc::new(Uploader { tier, memory: Arc::new(Semaphore::new(MEMORY_BYTES)), quota });
+    let uploader = Arc::new(Uploader { tier, memory: Memory::new(), quota });
     let (tier, mut turns) = (&uploader.tier, JoinSet::new());
     let (mut queue, mut queued) = (VecDeque::new(), BTreeSet::new());
     let (mut limit, mut backoff) = (PARTITIONS_MAX, BACKOFF.0);
@@ -126,19 +124,19 @@ impl Uploader {
             )
         });
         let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
-        let reserved = bytes.min(PART_BYTES as u64) as u32;
         let (mut in_flight, mut has_uploaded) = (VecDeque::new(), false);
         for _ in 0..if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS } {
-            let permit = Arc::clone(&self.memory).acquire_many_owned(reserved);
-            let permit = tokio::time::timeout(super::WORK_DEADLINE, permit).await.ok().and_then(Result::ok);
-            let permit = permit.ok_or(TaskError::Timeout)?;
-            let next =
-                blocking(move || upload.next(rand::random(), clock::now()).map(|built| (upload, built)));
+            let memory = tokio::time::timeout(super::WORK_DEADLINE, self.memory.reserve(bytes)).await;
+            let mut memory = memory.map_err(|_| TaskError::Timeout)?;
+            let next = blocking(move || {
+                let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
+                built.map(|built| (upload, built, memory))
+            });
             let built;
-            (upload, built) = next.await?;
+            (upload, built, memory) = next.await?;
             let Some(built) = built.filter(|_| self.tier.generation() == Some(generation)) else { break };
             let pause = self.pause_for(built.content.len());
-            in_flight.push_back(tokio::spawn(self.put(built, permit)));
+            in_flight.push_back(tokio::spawn(self.put(built, memory)));
             tokio::time::sleep(pause).await;
             while let Some(finished) = in_flight.pop_front_if(|put| put.is_finished()) {
                 has_uploaded |= self.commit(partition, &mut upload, finished.await).await?;
@@ -160,14 +158,15 @@ impl Uploader {
     fn put(
         &self,
         built: Built,
-        memory: OwnedSemaphorePermit,
+        memory: Reservation,
     ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
         let history = Arc::clone(&self.tier.history);
         blocking(move || {
             let Built { name, content, head, root } = built;
             let bytes = content.len() as u64;
-            history.store().put(&name.to_string(), content)?;
-            drop(memory);
+            let put = history.store().put(&name.to_string(), content.clone());
+            memory.release(content);
+            put?;
             TIER_UPLOADED_BYTES_TOTAL.increment(bytes);
             head.root.into_iter().zip([root]).for_each(|(location, root)| history.remember(location, root));
             Ok::<_, TierError>(head)

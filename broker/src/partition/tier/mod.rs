@@ -33,7 +33,7 @@ use crate::config::TopicConfig;
 use crate::log::LogError;
 
 pub use settling::Settling;
-pub use upload::{Backlog, Upload, UploadKind};
+pub use upload::{Backlog, TRAILER_BYTES, Upload, UploadKind};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TieringError {

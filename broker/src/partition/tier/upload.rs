@@ -16,7 +16,7 @@ const WAIT_MAX_MS: i64 = 6 * 3_600_000;
 /// The shortest, so that a small `local.retention.ms` doesn't make a part of each batch.
 const WAIT_MIN_MS: i64 = 1_000;
 /// Room for a part's trailer, so that appending it rarely copies the batches.
-const TRAILER_BYTES: usize = 64 << 10;
+pub const TRAILER_BYTES: usize = 64 << 10;
 
 /// What is known of the records after the tiered end.
 #[derive(Clone, Copy, Debug, Default)]
@@ -189,11 +189,17 @@ impl Upload {
         self.builder.writer.1
     }
 
-    /// Reads and checks the next part; `None` after the last. Waits for the disk.
+    /// Reads and checks the next part; `None` after the last. The part takes the memory of `batches`. Waits
+    /// for the disk.
     ///
     /// # Errors
     /// The log's, and `Unreadable` for a corrupt batch.
-    pub fn next(&mut self, random: u64, now: Timestamp) -> Result<Option<Built>, TieringError> {
+    pub fn next(
+        &mut self,
+        batches: &mut Vec<u8>,
+        random: u64,
+        now: Timestamp,
+    ) -> Result<Option<Built>, TieringError> {
         let (log, first) = (&self.partition.log, self.builder.head.end);
         if first >= self.upto {
             return Ok(None);
@@ -202,13 +208,14 @@ impl Upload {
         if self.kind == UploadKind::FullParts && bytes < PART_BYTES as u64 {
             return Ok(None);
         }
-        let mut batches = Vec::with_capacity(bytes.min(self.part_bytes as u64) as usize + TRAILER_BYTES);
+        batches.clear();
+        batches.reserve_exact(bytes.min(self.part_bytes as u64) as usize + TRAILER_BYTES);
         let mut next = first;
         while next < self.upto
             && let limit = (self.part_bytes.saturating_sub(batches.len()), batches.is_empty())
             && let Some(slice) = log.read(next, self.upto, limit)?
         {
-            next = Self::read(log, slice, next, &mut batches)?;
+            next = Self::read(log, slice, next, batches)?;
         }
         let aborted = log.aborted_transactions(first..next)?;
         // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
@@ -216,7 +223,7 @@ impl Upload {
             return Err(LogError::Closed.into());
         }
         let trailer = (aborted, log.copy_producers_before(next));
-        let built = self.builder.push_with_producers(batches, trailer, (random, now));
+        let built = self.builder.push_with_producers(std::mem::take(batches), trailer, (random, now));
         built.map(Some).ok_or(TieringError::Unreadable(first))
     }
 

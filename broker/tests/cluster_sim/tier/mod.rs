@@ -288,7 +288,7 @@ impl World {
         let mut upload = partition.begin_upload(kind, 1, &self.history_of(broker)).ok()??;
         upload.part_bytes = self.rng.random_range(if kind == UploadKind::Rewrite { 900 } else { 200 }..3_000);
         let mut parts = VecDeque::new();
-        while let Ok(Some(built)) = upload.next(self.rng.random(), clock::now()) {
+        while let Ok(Some(built)) = upload.next(&mut Vec::new(), self.rng.random(), clock::now()) {
             parts.push_back((built.head, self.put(built.name.to_string(), built.content)));
         }
         Some(Uploading { upload, parts, is_committing: false, deadline: self.now + UPLOAD_TIMEOUT_MS })
