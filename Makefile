@@ -132,7 +132,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 	$(CARGO) bench -p loggos-benches --bench moving
 	for scenario in directory minio crowd seek; do $(CARGO) bench -p loggos-benches --bench tier_reads -- $$scenario || exit; done
-	$(CARGO) bench -p loggos-benches --bench tier_uploads -- upload --stores untiered,directory,minio,down
+	$(CARGO) bench -p loggos-benches --bench tier_uploads -- upload --stores untiered,memory,directory,minio,down
 	$(CARGO) bench -p loggos-benches --bench tier_uploads -- replace
 
 # The client's public API against the released one, by a pinned cargo-semver-checks.

@@ -33,6 +33,8 @@ enum Scenario {
 enum Store {
     Untiered,
     Directory,
+    /// A directory in /dev/shm, which like a bucket doesn't share the broker's disk
+    Memory,
     Minio,
     /// MinIO that stops responding once the cluster owns it
     Down,
@@ -68,7 +70,8 @@ struct Setup {
 
 impl Setup {
     fn start(store: Store, servers: usize, partitions: i32, settings: &[(&str, &str)]) -> Outcome<Self> {
-        let directory = TempDir::with_prefix("loggos-bench-")?;
+        let parent = if store == Store::Memory { "/dev/shm".into() } else { std::env::temp_dir() };
+        let directory = TempDir::with_prefix_in("loggos-bench-", parent)?;
         let minio = matches!(store, Store::Minio | Store::Down).then(|| Minio::start().ok_or("no MinIO"));
         let bucket = minio.transpose()?.map(|minio| (StoreProxy::start(minio.address()), minio));
         let url =
@@ -131,7 +134,7 @@ fn upload(store: Store, options: &Options, half_rate: &mut Option<u64>, figures:
     }
     let mib_per_second = options.mib as f64 / setup.produce(options.mib)?.as_secs_f64();
     figures.note("Full load, MiB/s", mib_per_second);
-    if matches!(store, Store::Directory | Store::Minio) {
+    if matches!(store, Store::Directory | Store::Memory | Store::Minio) {
         // Up to one part of each partition waits for more records.
         let full_parts = (options.mib as usize / 8).saturating_sub(setup.shape.partitions as usize);
         wait("the parts are uploaded", || setup.puts("parts") >= full_parts)?;
@@ -178,6 +181,7 @@ fn main() {
     let name = |store: &Store| match store {
         Store::Untiered => "Untiered",
         Store::Directory => "Directory",
+        Store::Memory => "Directory in memory",
         Store::Minio => "MinIO",
         Store::Down => "Store down",
     };

@@ -208,6 +208,8 @@ impl Upload {
         if self.kind == UploadKind::FullParts && bytes < PART_BYTES as u64 {
             return Ok(None);
         }
+        // Reading the next appends back from the disk would take its bandwidth from producers.
+        log.note_fetch();
         batches.clear();
         batches.reserve_exact(bytes.min(self.part_bytes as u64) as usize + TRAILER_BYTES);
         let mut next = first;
