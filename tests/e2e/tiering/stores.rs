@@ -24,6 +24,16 @@ fn errors(store: &dyn Store) -> [StoreError; 5] {
     outcomes.map(|outcome| outcome.expect_err("it fails"))
 }
 
+/// MinIO closes the connection after a refused PUT, and the next request may already be on it.
+fn create(store: &dyn Store, name: &str, content: &Bytes) -> Result<(), StoreError> {
+    let mut outcome = Ok(());
+    eventually("the store responds", || {
+        outcome = store.create(name, content.clone());
+        !matches!(outcome, Err(StoreError::Unavailable(_)))
+    });
+    outcome
+}
+
 #[test]
 fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
     let Some(minio) = Minio::start() else { return };
@@ -37,8 +47,11 @@ fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
         for (range, expected) in [(1..3, "on"), (3..99, "tent"), (3..u64::MAX, "tent"), (7..9, "")] {
             assert_eq!(store.get(&name, Some(range)).expect("a range"), expected);
         }
-        assert_eq!(store.create(&name, content.clone()), Ok(()));
-        assert_eq!(store.create(&name, Bytes::from_static(b"other")), Err(StoreError::Exists(name.clone())));
+        assert_eq!(create(&*store, &name, &content), Ok(()));
+        assert_eq!(
+            create(&*store, &name, &Bytes::from_static(b"other")),
+            Err(StoreError::Exists(name.clone()))
+        );
         store.delete(&[name.clone(), "parts/absent".to_owned()]).expect("a deletion");
         assert_eq!(store.get(&name, None), Err(StoreError::NotFound(name.clone())));
     }
@@ -48,7 +61,7 @@ fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
     proxy.set(StoreFault::IgnoreCondition);
     assert!(matches!(store.create("snapshots/1", content.clone()), Err(StoreError::Unconditional(_))));
     proxy.set_for("/snapshots/", StoreFault::LoseResponse);
-    assert_eq!(store.create("snapshots/1", content.clone()), Ok(()));
+    assert_eq!(create(&*store, "snapshots/1", &content), Ok(()));
 
     proxy.set(StoreFault::Throttle);
     let before = proxy.count("", "");
@@ -70,12 +83,17 @@ fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
     }
 
     proxy.set(StoreFault::None);
-    for error in errors(&*open(&url.replace(Minio::PASSWORD, "wrong+secret")).expect("a store")) {
-        assert!(matches!(&error, StoreError::Denied(text) if !text.contains("secret")), "{error}");
-    }
-    for error in errors(&*open(&url.replace(Minio::BUCKET, "absent")).expect("a store")) {
-        assert_eq!(error, StoreError::NoBucket("s3://absent/faults".to_owned()));
-    }
+    let denied = open(&url.replace(Minio::PASSWORD, "wrong+secret")).expect("a store");
+    eventually("every operation is denied", || {
+        errors(&*denied)
+            .iter()
+            .all(|error| matches!(error, StoreError::Denied(text) if !text.contains("secret")))
+    });
+    let absent = open(&url.replace(Minio::BUCKET, "absent")).expect("a store");
+    let no_bucket = StoreError::NoBucket("s3://absent/faults".to_owned());
+    eventually("every operation names the bucket", || {
+        errors(&*absent).iter().all(|error| *error == no_bucket)
+    });
 }
 
 #[test]
