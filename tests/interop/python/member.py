@@ -46,6 +46,8 @@ def kafka_python():
 
     consumer = KafkaConsumer(topic, bootstrap_servers=bootstrap, group_id=group, enable_auto_commit=False,
                              auto_offset_reset="earliest", session_timeout_ms=30_000, heartbeat_interval_ms=300)
+    # Without metadata it assigns itself nothing, and loses the next assignment if a poll times out during that join.
+    consumer.partitions_for_topic(topic)
     while not over.is_set():
         records = consumer.poll(timeout_ms=100)
         for batch in records.values():
