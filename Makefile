@@ -55,7 +55,7 @@ build:
 
 # The binary for packages and images, with link-time optimisation: target/dist/loggos.
 dist:
-	$(CARGO) build --profile dist --locked --bin loggos
+	$(CARGO) build --profile dist --locked --features json-validation --bin loggos
 
 # The Debian package, in target/debian.
 .PHONY: deb packages
