@@ -97,6 +97,9 @@ pub struct ExtraFacts {
     pub lacks_rates: bool,
     /// How the requested groups commit, in the partitions where it has seen an offset move.
     pub paces: BTreeMap<GroupId, Vec<(TopicPartition, Pace)>>,
+    /// The partitions of the requested share groups that this broker delivers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub shares: BTreeMap<GroupId, Vec<(TopicPartition, ShareFacts)>>,
 }
 
 impl ExtraFacts {
@@ -109,6 +112,48 @@ impl ExtraFacts {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }
+}
+
+/// The delivery of a partition to a share group, as its leader sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ShareFacts {
+    /// The first unfinished offset.
+    pub start_offset: Offset,
+    /// The first offset that was never delivered.
+    pub delivery_end: Offset,
+    /// The unfinished records, up to the high watermark.
+    pub lag: u64,
+    /// The records that members hold.
+    pub acquired: u64,
+    /// The records that wait for another attempt.
+    pub waiting: u64,
+    /// The records whose dead letter is not written yet.
+    pub archiving: u64,
+    /// The first record that was delivered and is not finished.
+    pub oldest: Option<OpenRecord>,
+    /// Whether members hold as many records as `share.partition.max.record.locks` allows.
+    pub is_window_full: bool,
+    /// Whether so many records wait that no new ones are delivered.
+    pub is_waiting_full: bool,
+    /// Why the last write to the dead-letter topic failed, until one succeeds.
+    pub dead_letter_error: Option<String>,
+}
+
+/// A record of a share group that was delivered and is not finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct OpenRecord {
+    /// Its offset.
+    pub offset: Offset,
+    /// The id of the member that holds it; `None` while it waits.
+    pub holder: Option<String>,
+    /// How often it was delivered.
+    pub delivery_count: u16,
+    /// Its time, from which its age follows; `None` if it couldn't be read.
+    pub timestamp: Option<Timestamp>,
 }
 
 /// How a group has been committing in a partition.

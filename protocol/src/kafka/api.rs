@@ -124,9 +124,9 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DescribeTopicPartitions, "DescribeTopicPartitions", 0, 0, 0),
     api(ApiKey::ShareGroupHeartbeat, "ShareGroupHeartbeat", 1, 1, 0),
     api(ApiKey::ShareGroupDescribe, "ShareGroupDescribe", 1, 1, 0),
-    api(ApiKey::ShareFetch, "ShareFetch", 1, 1, 0),
-    api(ApiKey::ShareAcknowledge, "ShareAcknowledge", 1, 1, 0),
-    api(ApiKey::DescribeShareGroupOffsets, "DescribeShareGroupOffsets", 0, 0, 0),
+    api(ApiKey::ShareFetch, "ShareFetch", 1, 2, 0),
+    api(ApiKey::ShareAcknowledge, "ShareAcknowledge", 1, 2, 0),
+    api(ApiKey::DescribeShareGroupOffsets, "DescribeShareGroupOffsets", 0, 1, 0),
     api(ApiKey::AlterShareGroupOffsets, "AlterShareGroupOffsets", 0, 0, 0),
     api(ApiKey::DeleteShareGroupOffsets, "DeleteShareGroupOffsets", 0, 0, 0),
 ];
@@ -163,6 +163,11 @@ mod tests {
     fn ranges_and_headers_are_those_of_the_message_structs() {
         for api in APIS {
             let known = match api.key {
+                ApiKey::DescribeShareGroupOffsets => {
+                    crate::kafka::messages::DescribeShareGroupOffsetsRequest::VERSIONS
+                }
+                ApiKey::ShareAcknowledge => crate::kafka::messages::ShareAcknowledgeRequest::VERSIONS,
+                ApiKey::ShareFetch => crate::kafka::messages::ShareFetchRequest::VERSIONS,
                 ApiKey::WriteTxnMarkers => WriteTxnMarkersRequest::VERSIONS,
                 key => key.valid_versions(),
             };

@@ -53,6 +53,26 @@ impl Format {
     }
 }
 
+/// Where a message is written: a buffer, or a [`Size`].
+pub(super) trait Output {
+    fn append(&mut self, bytes: &[u8]);
+}
+
+impl<B: BufMut> Output for B {
+    fn append(&mut self, bytes: &[u8]) {
+        self.put_slice(bytes);
+    }
+}
+
+/// Counts bytes without copying them.
+pub(super) struct Size(pub usize);
+
+impl Output for Size {
+    fn append(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len();
+    }
+}
+
 /// Writes a struct's fields in order, and its tagged fields after them.
 pub(super) struct StructWriter<'a, B> {
     pub out: &'a mut B,
@@ -60,7 +80,7 @@ pub(super) struct StructWriter<'a, B> {
     pub tagged: BTreeMap<i32, Bytes>,
 }
 
-impl<B: BufMut> StructWriter<'_, B> {
+impl<B: Output> StructWriter<'_, B> {
     pub(super) fn field(&mut self, value: &impl Field, tag: Option<i32>, is_default: bool) -> Result<()> {
         let Some(tag) = tag else { return value.write(self.out, self.format) };
         if !is_default {
@@ -82,19 +102,19 @@ impl<B: BufMut> StructWriter<'_, B> {
             for (tag, value) in self.tagged {
                 write_varint(self.out, tag.try_into()?);
                 write_varint(self.out, value.len().try_into()?);
-                self.out.put(value);
+                self.out.append(&value);
             }
         }
         Ok(())
     }
 }
 
-fn write_varint(out: &mut impl BufMut, mut value: u32) {
+fn write_varint(out: &mut impl Output, mut value: u32) {
     while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
+        out.append(&[value as u8 | 0x80]);
         value >>= 7;
     }
-    out.put_u8(value as u8);
+    out.append(&[value as u8]);
 }
 
 /// Reads byte by byte, which is how `GuardedBytes` sees lengths.
@@ -112,7 +132,7 @@ fn read_varint(input: &mut impl ByteBuf) -> Result<u32> {
 
 /// A type that a field can have.
 pub(super) trait Field: Sized {
-    fn write(&self, out: &mut impl BufMut, format: Format) -> Result<()>;
+    fn write(&self, out: &mut impl Output, format: Format) -> Result<()>;
     fn read(input: &mut impl ByteBuf, format: Format) -> Result<Self>;
 }
 
@@ -120,7 +140,7 @@ pub(super) trait Field: Sized {
 macro_rules! scalars {
     ($($type:ty: |$value:ident, $out:ident| $write:expr, |$input:ident| $read:expr;)+) => {$(
         impl Field for $type {
-            fn write(&self, $out: &mut impl BufMut, _: Format) -> Result<()> {
+            fn write(&self, $out: &mut impl Output, _: Format) -> Result<()> {
                 let $value = *self;
                 $write;
                 Ok(())
@@ -134,14 +154,14 @@ macro_rules! scalars {
 }
 
 scalars! {
-    bool: |value, out| out.put_u8(value.into()), |input| input.try_get_u8()? != 0;
-    i8: |value, out| out.put_i8(value), |input| input.try_get_i8()?;
-    i16: |value, out| out.put_i16(value), |input| input.try_get_i16()?;
-    i32: |value, out| out.put_i32(value), |input| input.try_get_i32()?;
-    i64: |value, out| out.put_i64(value), |input| input.try_get_i64()?;
-    BrokerId: |id, out| out.put_i32(id.0), |input| Self(input.try_get_i32()?);
-    ProducerId: |id, out| out.put_i64(id.0), |input| Self(input.try_get_i64()?);
-    Uuid: |id, out| out.put_u128(id.as_u128()), |input| Self::from_u128(input.try_get_u128()?);
+    bool: |value, out| out.append(&[value.into()]), |input| input.try_get_u8()? != 0;
+    i8: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i8()?;
+    i16: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i16()?;
+    i32: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i32()?;
+    i64: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i64()?;
+    BrokerId: |id, out| out.append(&id.0.to_be_bytes()), |input| Self(input.try_get_i32()?);
+    ProducerId: |id, out| out.append(&id.0.to_be_bytes()), |input| Self(input.try_get_i64()?);
+    Uuid: |id, out| out.append(id.as_bytes()), |input| Self::from_u128(input.try_get_u128()?);
 }
 
 /// A type that follows its length on the wire, and so can be null.
@@ -150,24 +170,24 @@ pub(super) trait Sequence: Sized {
     const IS_STRING: bool = false;
 
     fn length(&self) -> usize;
-    fn write_content(&self, out: &mut impl BufMut, format: Format) -> Result<()>;
+    fn write_content(&self, out: &mut impl Output, format: Format) -> Result<()>;
     fn read_content(input: &mut impl ByteBuf, length: usize, format: Format) -> Result<Self>;
 }
 
-fn write_nullable<T: Sequence>(value: Option<&T>, out: &mut impl BufMut, format: Format) -> Result<()> {
+fn write_nullable<T: Sequence>(value: Option<&T>, out: &mut impl Output, format: Format) -> Result<()> {
     let length = value.map_or(Ok(-1), |value| i32::try_from(value.length()))?;
     if format.is_flexible {
         write_varint(out, length.cast_unsigned().wrapping_add(1));
     } else if T::IS_STRING {
-        out.put_i16(length.try_into()?);
+        out.append(&i16::try_from(length)?.to_be_bytes());
     } else {
-        out.put_i32(length);
+        out.append(&length.to_be_bytes());
     }
     value.map_or(Ok(()), |value| value.write_content(out, format))
 }
 
 impl<T: Sequence> Field for Option<T> {
-    fn write(&self, out: &mut impl BufMut, format: Format) -> Result<()> {
+    fn write(&self, out: &mut impl Output, format: Format) -> Result<()> {
         write_nullable(self.as_ref(), out, format)
     }
 
@@ -184,7 +204,7 @@ impl<T: Sequence> Field for Option<T> {
 }
 
 impl<T: Sequence> Field for T {
-    fn write(&self, out: &mut impl BufMut, format: Format) -> Result<()> {
+    fn write(&self, out: &mut impl Output, format: Format) -> Result<()> {
         write_nullable(Some(self), out, format)
     }
 
@@ -198,7 +218,7 @@ impl<T: Field> Sequence for Vec<T> {
         self.len()
     }
 
-    fn write_content(&self, out: &mut impl BufMut, format: Format) -> Result<()> {
+    fn write_content(&self, out: &mut impl Output, format: Format) -> Result<()> {
         self.iter().try_for_each(|element| element.write(out, format))
     }
 
@@ -219,8 +239,8 @@ macro_rules! byte_strings {
                 self.len()
             }
 
-            fn write_content(&self, out: &mut impl BufMut, _: Format) -> Result<()> {
-                out.put_slice(AsRef::<[u8]>::as_ref(&self[..]));
+            fn write_content(&self, out: &mut impl Output, _: Format) -> Result<()> {
+                out.append(AsRef::<[u8]>::as_ref(&self[..]));
                 Ok(())
             }
 

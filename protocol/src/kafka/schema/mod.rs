@@ -3,7 +3,13 @@
 //! The generated structs implement that crate's traits and have the same shape as its own, so `messages` can
 //! export them in their place.
 
+pub mod describe_share_group_offsets_request;
+pub mod describe_share_group_offsets_response;
 mod field;
+pub mod share_acknowledge_request;
+pub mod share_acknowledge_response;
+pub mod share_fetch_request;
+pub mod share_fetch_response;
 pub mod write_txn_markers_request;
 pub mod write_txn_markers_response;
 
@@ -39,11 +45,11 @@ macro_rules! message {
             use std::collections::BTreeMap;
 
             use anyhow::Result;
-            use bytes::{BufMut, Bytes};
+            use bytes::Bytes;
             use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
             use kafka_protocol::protocol::{Decodable, Encodable, Message, VersionRange};
 
-            use $crate::kafka::schema::field::{Field, Format, StructWriter, or_default};
+            use $crate::kafka::schema::field::{Field, Format, Output, Size, StructWriter, or_default};
 
             impl $name {
                 $(
@@ -72,7 +78,7 @@ macro_rules! message {
             }
 
             impl Field for $name {
-                fn write(&self, out: &mut impl BufMut, format: Format) -> Result<()> {
+                fn write(&self, out: &mut impl Output, format: Format) -> Result<()> {
                     let default = Self::default();
                     let mut writer = StructWriter { out, format, tagged: self.unknown_tagged_fields.clone() };
                     $(
@@ -114,8 +120,8 @@ macro_rules! message {
                 }
 
                 fn compute_size(&self, version: i16) -> Result<usize> {
-                    let mut out = Vec::new();
-                    self.encode(&mut out, version).map(|()| out.len())
+                    let mut size = Size(0);
+                    self.write(&mut size, Format::new(version, Self::VERSIONS, $flexible)?).map(|()| size.0)
                 }
             }
 
@@ -153,6 +159,12 @@ macro_rules! requests {
 use message;
 
 requests! {
+    DescribeShareGroupOffsets: describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest
+        => describe_share_group_offsets_response::DescribeShareGroupOffsetsResponse;
+    ShareAcknowledge: share_acknowledge_request::ShareAcknowledgeRequest
+        => share_acknowledge_response::ShareAcknowledgeResponse;
+    ShareFetch: share_fetch_request::ShareFetchRequest
+        => share_fetch_response::ShareFetchResponse;
     WriteTxnMarkers: write_txn_markers_request::WriteTxnMarkersRequest
         => write_txn_markers_response::WriteTxnMarkersResponse;
 }
