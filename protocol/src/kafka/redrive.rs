@@ -2,4 +2,4 @@
 
 /// An empty tagged field of a ShareAcknowledge request, which then belongs to no session: its acknowledgement
 /// batches name the offsets to reopen. A broker that did so repeats the tag in its response.
-pub const TAG: i32 = 10_040;
+pub const TAG: i32 = 10_052;
