@@ -26,6 +26,7 @@ const CONNECTIONS_MAX: usize = 512;
 /// Under a low descriptor limit, each kind gets one descriptor in so many, but not less than the minimum.
 const DESCRIPTORS_PER_CONNECTION: usize = 32;
 const CONNECTIONS_MIN: usize = 8;
+const APPLICATIONS_FACTOR: usize = 4;
 
 pub struct Listener {
     socket: TcpListener,
@@ -41,6 +42,11 @@ impl Listener {
         let limit = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |limit| limit as usize);
         let most = (limit / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         Self { socket, guard, most, opening: JoinSet::new(), newest: VecDeque::new(), open: VecDeque::new() }
+    }
+
+    /// Raises the limits, since each of many applications keeps a connection.
+    pub fn for_applications(self) -> Self {
+        Self { most: self.most * APPLICATIONS_FACTOR, ..self }
     }
 
     fn open(&mut self, tcp: tokio::net::TcpStream, address: SocketAddr) {

@@ -158,6 +158,8 @@ struct Shared {
     guard: Arc<dyn Guard>,
     role: Slot<Role>,
     console: Slot<ConsoleRoutes>,
+    /// The routes for applications: schemas and records.
+    api: Slot<Router>,
     more_metrics: Slot<MetricsText>,
     /// Where the role's routes run.
     runtime: Handle,
@@ -173,6 +175,7 @@ impl Shared {
             guard: guard::unauthenticated(),
             role: Slot::default(),
             console: Slot::default(),
+            api: Slot::default(),
             more_metrics: Slot::default(),
             runtime: Handle::current(),
             data_dir,
@@ -191,6 +194,12 @@ impl Shared {
         if let Some(ConsoleRoutes { pages, exporter }) = self.console.get().as_deref() {
             role.routes = role.routes.merge(exporter.clone()).merge(pages.clone().unwrap_or_default());
         }
+        if let Some(api) = self.api.get() {
+            role.routes = role.routes.merge(Router::clone(&api));
+        }
+        let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
+        // Without `with_state`, each request would build its route again.
+        role.routes = role.routes.fallback(unknown).with_state(());
         self.role.set(role);
         self.ready.wait("");
     }
@@ -249,6 +258,26 @@ impl Port {
     /// Serves a console from [`start`](Self::start) on.
     pub fn add_console(&self, routes: ConsoleRoutes) {
         self.shared.add_console(routes, Arc::clone(&self.names));
+    }
+
+    /// Serves the routes for applications from [`start`](Self::start) on, behind the origin check.
+    pub fn add_api(&self, routes: Router) {
+        let guard = from_fn_with_state(Arc::clone(&self.names), origin_check::guard);
+        self.shared.api.set(routes.route_layer(guard).with_state(()));
+    }
+
+    /// Serves only those routes and the probes on a second listener, until the runtime ends.
+    pub fn serve_api(&self, listener: TcpListener) {
+        let guard = Arc::clone(&self.shared.guard);
+        let listener = Listener::new(listener, Arc::clone(&guard)).for_applications();
+        let app = Router::new()
+            .route("/healthz", get(|| async { "ok\n" }))
+            .route("/readyz", get(show_readiness))
+            .fallback(route_of_api)
+            .layer(from_fn_with_state(guard, check))
+            .with_state(self.shared.clone())
+            .into_make_service_with_connect_info::<Peer>();
+        tokio::spawn(axum::serve(listener, app).into_future());
     }
 
     /// Appends `render`'s text to `/metrics`.
@@ -350,14 +379,19 @@ async fn check(
 
 async fn route_of_role(State(shared): State<Shared>, request: Request) -> Response {
     let Some(role) = shared.role.get() else { return not_ready(shared.ready.get()).into_response() };
-    let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
     // The set cancels the request when its client leaves.
     let mut task = JoinSet::new();
-    task.spawn_on(role.routes.clone().fallback(unknown).call(request), &shared.runtime);
+    task.spawn_on(role.routes.clone().call(request), &shared.runtime);
     match task.join_next().await {
         Some(Ok(response)) => response.into_response(),
         _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
+}
+
+async fn route_of_api(State(shared): State<Shared>, request: Request) -> Response {
+    let Some(api) = shared.api.get() else { return not_ready(shared.ready.get()).into_response() };
+    let responding = Router::clone(&api).call(request);
+    responding.await.into_response()
 }
 
 fn not_ready(why: &str) -> (StatusCode, String) {
@@ -374,6 +408,9 @@ async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
             .get()
             .map(|_| ("/metrics/kafka", "the cluster's numbers under kafka_exporter's names")),
     );
+    if shared.api.get().is_some() {
+        pages.extend([("/subjects", "the schema registry"), ("/topics", "records over HTTP")]);
+    }
     if shared.console.get().is_some_and(|console| console.pages.is_some()) {
         let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
         if accepted.is_some_and(|types| types.contains("text/html")) {
