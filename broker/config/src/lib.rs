@@ -27,7 +27,9 @@ pub use change::ChangeError;
 pub use key::{Key, UpdateMode};
 pub use keys::broker::{AuditLevel, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER};
 pub use keys::listener::{ClientAuth, ListenerConfig};
-pub use keys::topic::{AppendOffsets, CleanupPolicy, Expose, TimestampType, TopicConfig};
+pub use keys::topic::{
+    AppendOffsets, CleanupPolicy, Expose, SchemaValidation, SubjectNameStrategy, TimestampType, TopicConfig,
+};
 pub use keys::{
     BROKER_KEYS, IGNORED_KEYS, LISTENER, LISTENER_KEYS, OPTION_KEYS, TOPIC_KEYS, broker_key, is_sensitive,
     topic_key,

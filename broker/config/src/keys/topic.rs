@@ -25,6 +25,22 @@ configs! {
         /// Stored only; batches stay as they were produced.
         compression_zstd_level: i64 = ("compression.zstd.level", Int(between(-131_072, 22)), "3")
             broker("compression.zstd.level").mirrored();
+        /// Whether each key must carry the id of a schema of its subject.
+        confluent_key_schema_validation: bool = ("confluent.key.schema.validation", Boolean, "false");
+        /// The subject of keys, for validation.
+        confluent_key_subject_name_strategy: SubjectNameStrategy = (
+            "confluent.key.subject.name.strategy",
+            OneOf(SubjectNameStrategy::NAMES),
+            "io.confluent.kafka.serializers.subject.TopicNameStrategy"
+        );
+        /// Whether each value must carry the id of a schema of its subject.
+        confluent_value_schema_validation: bool = ("confluent.value.schema.validation", Boolean, "false");
+        /// The subject of values, for validation.
+        confluent_value_subject_name_strategy: SubjectNameStrategy = (
+            "confluent.value.subject.name.strategy",
+            OneOf(SubjectNameStrategy::NAMES),
+            "io.confluent.kafka.serializers.subject.TopicNameStrategy"
+        );
         /// How long a compacted topic keeps tombstones.
         delete_retention_ms: i64 = ("delete.retention.ms", Long(at_least(0)), "86400000")
             broker("log.cleaner.delete.retention.ms").mirrored();
@@ -61,6 +77,12 @@ configs! {
         /// Set on a topic created while brokers were absent. It gets three replicas when three brokers are
         /// live.
         loggos_replicas_grow: bool = ("loggos.replicas.grow", Boolean, "false");
+        /// Whether schema validation checks only the id, or also decodes the payload.
+        loggos_schema_validation: SchemaValidation =
+            ("loggos.schema.validation", OneOf(SchemaValidation::NAMES), "id");
+        /// On `_schemas`: the schema registry writes the topic, and it can't be deleted, truncated or
+        /// expired.
+        loggos_schemas_writable: bool = ("loggos.schemas.writable", Boolean, "false");
         /// The age at which a record is compacted whatever the dirty ratio.
         max_compaction_lag_ms: i64 = ("max.compaction.lag.ms", Long(at_least(1)), "9223372036854775807")
             broker("log.cleaner.max.compaction.lag.ms").mirrored();
@@ -188,6 +210,22 @@ choice! {
         Flushed = "flushed",
         /// Once it is in the page cache.
         Appended = "appended",
+    }
+    /// How much of a record the broker validates.
+    pub enum SchemaValidation {
+        /// The schema id.
+        Id = "id",
+        /// Also the payload.
+        Payload = "payload",
+    }
+    /// The subject that a record's schema must belong to.
+    pub enum SubjectNameStrategy {
+        /// `TOPIC-key` or `TOPIC-value`.
+        TopicName = "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+        /// The full name of the record's type.
+        RecordName = "io.confluent.kafka.serializers.subject.RecordNameStrategy",
+        /// The topic, a hyphen and that name.
+        TopicRecordName = "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
     }
     /// Who sets a record's timestamp.
     pub enum TimestampType {
