@@ -9,7 +9,7 @@
 //! | `standalone` | `loggos console`; `loggos serve` mounts the same routes |
 //! | `exporter` | `/metrics/kafka`: the whole cluster under kafka_exporter's names |
 //! | `coordinator_routes` | `/commands/*`: the coordinator's status and membership |
-//! | `options`, `state`, `slots` | what it allows; its connections for each user; a user's share of searches and tails |
+//! | `options`, `state` | what it allows; its connections for each user, and its limits |
 //! | `routes`, `request`, `link` | URLs to handlers; parameters and errors; relative links |
 //! | `pages` | the handlers of GET |
 //! | `actions` | the handlers of POST |
@@ -27,7 +27,6 @@ mod pages;
 mod record_query;
 mod request;
 mod routes;
-mod slots;
 pub mod standalone;
 mod state;
 mod widgets;

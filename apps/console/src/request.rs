@@ -12,10 +12,10 @@ use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Session, clock};
 use loggos_runtime::exit::Failure;
+use loggos_runtime::http::{Slot, Slots};
 use loggos_runtime::instant;
 
 use crate::link::Link;
-use crate::slots::{Slot, Slots};
 use crate::state::{Console, User};
 
 /// How long a page waits for a broker, once another has responded.

@@ -9,10 +9,22 @@ use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{PartitionId, Timestamp};
 use serde::Serialize;
 use serde::ser::SerializeTuple;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// Fields that say where a record was, and are no part of a copy.
-const IGNORED: [&str; 3] = ["offset", "tstype", "broker"];
+/// Fields that say where a record was or why it is not decoded, and are no part of a copy.
+const IGNORED: [&str; 5] = ["offset", "tstype", "broker", "key_error", "value_error"];
+
+/// The outcome of decoding a key or a value by its schema.
+#[derive(Debug)]
+pub enum Decoded {
+    Json {
+        schema_id: i32,
+        json: Box<RawValue>,
+    },
+    /// The reason.
+    Failed(String),
+}
 
 /// A record as a JSON object. New fields come last, for scripts that match the start of a line.
 #[derive(Serialize)]
@@ -20,12 +32,20 @@ pub struct Line<'a> {
     partition: i32,
     offset: i64,
     timestamp: i64,
-    key: Option<Text<'a>>,
-    value: Option<Text<'a>>,
+    key: Option<Data<'a>>,
+    value: Option<Data<'a>>,
     headers: Vec<Header<'a>>,
     topic: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_schema_id: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_error: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_schema_id: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_error: Option<&'a str>,
 }
 
 impl<'a> Line<'a> {
@@ -39,13 +59,42 @@ impl<'a> Line<'a> {
             partition: partition.raw(),
             offset: record.offset.raw(),
             timestamp: record.timestamp.raw(),
-            key: record.key.as_ref().map(Text),
-            value: record.value.as_ref().map(Text),
+            key: record.key.as_ref().map(Text).map(Data::Text),
+            value: record.value.as_ref().map(Text).map(Data::Text),
             headers: record.headers.iter().map(Header).collect(),
             topic,
             transaction: transaction.map(|mark| mark.name()),
+            key_schema_id: None,
+            key_error: None,
+            value_schema_id: None,
+            value_error: None,
         }
     }
+
+    /// Replaces the key and the value by their JSON. One that failed stays as it is, beside the reason.
+    #[must_use]
+    pub fn with_decoded(mut self, key: Option<&'a Decoded>, value: Option<&'a Decoded>) -> Self {
+        let key = (key, &mut self.key, &mut self.key_schema_id, &mut self.key_error);
+        let value = (value, &mut self.value, &mut self.value_schema_id, &mut self.value_error);
+        for (decoded, data, id, error) in [key, value] {
+            match decoded {
+                Some(Decoded::Json { schema_id, json }) => {
+                    *data = Some(Data::Json(json));
+                    *id = Some(*schema_id);
+                }
+                Some(Decoded::Failed(reason)) => *error = Some(reason.as_str()),
+                None => {}
+            }
+        }
+        self
+    }
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Data<'a> {
+    Text(Text<'a>),
+    Json(&'a RawValue),
 }
 
 /// Bytes as a string, or as `{"hex": "..."}` where they are no UTF-8.

@@ -14,6 +14,7 @@ use loggos_client::{Reader, SimpleConsumer, Uncommitted};
 use loggos_inspect::model::humanize::count;
 use loggos_inspect::records::encoding;
 use loggos_inspect::records::search::{Found, Query, Search, Step};
+use loggos_runtime::http::Slot;
 use loggos_runtime::record_json::Line;
 use maud::html;
 use serde_json::{Value, json};
@@ -25,7 +26,6 @@ use crate::layout;
 use crate::link::Link;
 use crate::record_query::{self, After};
 use crate::request::Request;
-use crate::slots::Slot;
 use crate::state::{Console, User};
 
 /// Output is sent when it reaches this size.

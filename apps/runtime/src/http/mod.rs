@@ -5,6 +5,7 @@
 //! | `routes` | the server; `/`, `/metrics`, `/healthz` (liveness), `/readyz` (readiness), `/status` |
 //! | `listener`, `guard` | connections; the hooks for TLS, authentication and authorization |
 //! | `origin_check` | protection from cross-site requests |
+//! | `users`, `slots` | the Kafka clients that act as a request's user; a user's share of long requests |
 //! | `metrics` | the body of `/metrics` |
 
 mod error;
@@ -13,8 +14,12 @@ mod listener;
 pub mod metrics;
 mod origin_check;
 mod routes;
+mod slots;
+mod users;
 
 pub use error::HttpError;
 pub use guard::{Guard, Peer};
 pub use origin_check::Names;
 pub use routes::{ConsoleRoutes, NotReady, Port, Readiness, bind, serve_console, serve_status};
+pub use slots::{Slot, Slots};
+pub use users::{Backend, BrokerStopping, SharedClusters, User};

@@ -1,4 +1,4 @@
-//! Limits the searches or tails that run at a time, so that no user can occupy them all.
+//! Limits the searches, tails or streams that run at a time, so that no user can occupy them all.
 
 use std::sync::{Arc, Weak};
 
