@@ -21,7 +21,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     let offered = super::served().filter(|api| super::telemetry::is_offered(context, &request, api.key));
     let keys = offered.map(|api| {
         ApiVersion::default()
-            .with_api_key(api.key as i16)
+            .with_api_key(loggos_protocol::kafka::api::number(api.key))
             .with_min_version(api.advertised_min)
             .with_max_version(api.versions.max)
     });

@@ -143,7 +143,7 @@ impl Connection {
     /// The highest version of `key` that both sides support.
     pub fn version_of(&self, key: ApiKey) -> Option<i16> {
         let ours = api::of(key)?.versions;
-        let theirs = self.versions.get(&(key as i16))?;
+        let theirs = self.versions.get(&api::number(key))?;
         let limit =
             if matches!(key, ApiKey::Produce | ApiKey::Fetch) { LAST_VERSION_WITH_NAMES } else { i16::MAX };
         let version = ours.max.min(theirs.max).min(limit);

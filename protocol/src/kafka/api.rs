@@ -5,6 +5,21 @@
 
 pub use kafka_protocol::messages::ApiKey;
 
+/// Stands for StreamsGroupHeartbeat. [`ApiKey`] lacks that key and can't grow without breaking its users, so
+/// we borrow one of KRaft's, which Loggos never serves. Convert keys with [`number`], not with `as`.
+pub const STREAMS_GROUP_HEARTBEAT: ApiKey = ApiKey::Vote;
+/// Stands for StreamsGroupDescribe, like [`STREAMS_GROUP_HEARTBEAT`].
+pub const STREAMS_GROUP_DESCRIBE: ApiKey = ApiKey::BeginQuorumEpoch;
+
+/// A key's number on the wire.
+pub const fn number(key: ApiKey) -> i16 {
+    match key {
+        STREAMS_GROUP_HEARTBEAT => 88,
+        STREAMS_GROUP_DESCRIBE => 89,
+        key => key as i16,
+    }
+}
+
 /// The first and the last version of something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
@@ -126,6 +141,8 @@ pub const APIS: &[Api] = &[
     api(ApiKey::ShareGroupDescribe, "ShareGroupDescribe", 1, 1, 0),
     api(ApiKey::ShareFetch, "ShareFetch", 1, 2, 0),
     api(ApiKey::ShareAcknowledge, "ShareAcknowledge", 1, 2, 0),
+    api(STREAMS_GROUP_HEARTBEAT, "StreamsGroupHeartbeat", 0, 0, 0),
+    api(STREAMS_GROUP_DESCRIBE, "StreamsGroupDescribe", 0, 0, 0),
     api(ApiKey::DescribeShareGroupOffsets, "DescribeShareGroupOffsets", 0, 1, 0),
     api(ApiKey::AlterShareGroupOffsets, "AlterShareGroupOffsets", 0, 0, 0),
     api(ApiKey::DeleteShareGroupOffsets, "DeleteShareGroupOffsets", 0, 0, 0),
@@ -133,13 +150,13 @@ pub const APIS: &[Api] = &[
 
 /// Looks a key up by its number.
 pub fn find(key: i16) -> Option<&'static Api> {
-    let index = APIS.binary_search_by_key(&key, |api| api.key as i16).ok()?;
+    let index = APIS.binary_search_by_key(&key, |api| number(api.key)).ok()?;
     Some(&APIS[index])
 }
 
 /// Looks a key up; `None` for the keys that Loggos doesn't know.
 pub fn of(key: ApiKey) -> Option<&'static Api> {
-    find(key as i16)
+    find(number(key))
 }
 
 #[cfg(test)]
@@ -150,18 +167,19 @@ mod tests {
 
     #[test]
     fn the_table_is_sorted_and_found_by_number() {
-        assert!(APIS.is_sorted_by(|a, b| (a.key as i16) < (b.key as i16)));
+        assert!(APIS.is_sorted_by(|a, b| number(a.key) < number(b.key)));
         for api in APIS {
-            assert_eq!(find(api.key as i16), Some(api));
+            assert_eq!(find(number(api.key)), Some(api));
             assert!(api.versions.min <= api.versions.max);
         }
         assert_eq!(find(4), None);
+        assert_eq!(find(STREAMS_GROUP_HEARTBEAT as i16), None);
         assert_eq!(find(-1), None);
     }
 
     #[test]
     fn ranges_and_headers_are_those_of_the_message_structs() {
-        for api in APIS {
+        for api in APIS.iter().filter(|api| number(api.key) == api.key as i16) {
             let known = match api.key {
                 ApiKey::DescribeShareGroupOffsets => {
                     crate::kafka::messages::DescribeShareGroupOffsetsRequest::VERSIONS

@@ -57,7 +57,7 @@ impl Request {
     /// # Panics
     /// When `T` is another key's request: a wrong line in the caller's table.
     pub fn decode<T: KafkaRequest>(&self) -> Result<T, WireError> {
-        assert_eq!(T::KEY, self.header.key() as i16, "the handler is for another API key");
+        assert_eq!(T::KEY, api::number(self.header.key()), "the handler is for another API key");
         let RequestHeader { api, version, .. } = self.header;
         decode_guarded(api.name, &self.body, version, api.is_flexible(version), REQUEST_FIELDS)
     }

@@ -16,6 +16,7 @@
 //! /consumers/<group>/ids/<member>                             a member; ephemeral where members run the group
 //! /consumers/<group>/owners/<topic>/<p>                       who holds a partition; ephemeral likewise
 //! /consumers/<group>/offsets/<topic>/<p>                      what was committed
+//! /consumers/<group>/topology                                 a streams group's topology (ours)
 //! /transactions/<bucket>/<transactional id>                   a producer and its latest transaction (ours)
 //! ```
 
@@ -179,6 +180,11 @@ pub fn member(id: &GroupId, member: &MemberId) -> String {
 /// The member that a node of that name is of.
 pub fn member_of(name: &str) -> Option<MemberId> {
     decoded(name).map(MemberId::new)
+}
+
+/// A streams group's topology.
+pub fn topology(id: &GroupId) -> String {
+    format!("{}/topology", group(id))
 }
 
 /// The parent of a group's partition owners.

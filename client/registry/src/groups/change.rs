@@ -40,8 +40,9 @@ impl GroupStore {
         let group = nodes.group.clone();
         let path = path::group(&group);
         let rest = child_ops(nodes, change);
-        let bytes: usize = change.head.len() + rest.iter().map(weight).sum::<usize>();
-        let fits = rest.len() + 4 <= OPS_MAX && bytes <= BYTES_MAX;
+        let topology = nodes.topology.take_op(&group);
+        let bytes: usize = change.head.len() + rest.iter().chain(&topology).map(weight).sum::<usize>();
+        let fits = rest.len() + 5 <= OPS_MAX && bytes <= BYTES_MAX;
         let mut ops = match nodes.fence.version() {
             Some(version) => {
                 vec![Op::Set { path: path.clone(), data: change.head.clone(), version: Some(version) }]
@@ -53,6 +54,7 @@ impl GroupStore {
                 Op::create(path::offsets(&group), Vec::new()),
             ],
         };
+        ops.extend(topology);
         let version = nodes.fence.version().map_or(0, |version| version + 1);
         if fits {
             ops.extend(rest);
@@ -61,6 +63,7 @@ impl GroupStore {
             if nodes.fence.version().is_none() {
                 self.session().multi(&ops).await?;
                 nodes.fence.set(version);
+                ops = vec![Op::Set { path: path.clone(), data: change.head.clone(), version: Some(version) }];
             }
             let version = nodes.fence.version().unwrap_or_default();
             for chunk in chunks(&rest) {
@@ -68,8 +71,7 @@ impl GroupStore {
                 let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
                 self.session().multi(&fenced).await?;
             }
-            let head = Op::Set { path, data: change.head.clone(), version: Some(version) };
-            self.session().multi(&[head]).await?;
+            self.session().multi(&ops).await?;
             nodes.fence.set(version + 1);
             apply_to_cache(nodes, change);
             return Ok(());
@@ -95,7 +97,10 @@ impl GroupStore {
             let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
             self.session().multi(&fenced).await?;
         }
-        self.session().multi(&[Op::Delete { path: path::group(&group), version: Some(version) }]).await?;
+        nodes.stage_topology(None);
+        let mut last = Vec::from_iter(nodes.topology.take_op(&group));
+        last.push(Op::Delete { path: path::group(&group), version: Some(version) });
+        self.session().multi(&last).await?;
         nodes.fence.set(ABSENT);
         Ok(())
     }

@@ -21,6 +21,7 @@ mod member_run;
 mod round;
 mod shortcuts;
 mod store;
+mod topology;
 
 pub use change::GroupChange;
 pub use round::{CommitPart, RoundFailure};
@@ -65,6 +66,7 @@ pub struct GroupNodes {
     owner_topics: BTreeSet<TopicName>,
     /// The same by owner, once all are known.
     held: Option<BTreeMap<MemberId, BTreeSet<Place>>>,
+    topology: topology::TopologyNode,
 }
 
 impl GroupNodes {
@@ -279,6 +281,7 @@ fn nodes(group: &GroupId, version: i32) -> GroupNodes {
         owners: BTreeMap::new(),
         owner_topics: BTreeSet::new(),
         held: (version == ABSENT).then(BTreeMap::new),
+        topology: topology::TopologyNode::default(),
     }
 }
 

@@ -10,8 +10,12 @@ pub mod share_acknowledge_request;
 pub mod share_acknowledge_response;
 pub mod share_fetch_request;
 pub mod share_fetch_response;
+pub mod streams_group;
 pub mod write_txn_markers_request;
 pub mod write_txn_markers_response;
+
+use super::ApiKey::*;
+use super::api::{self, STREAMS_GROUP_DESCRIBE, STREAMS_GROUP_HEARTBEAT};
 
 /// Declares the structs of one message. A field's line is
 ///
@@ -138,19 +142,19 @@ macro_rules! message {
 macro_rules! requests {
     ($($key:ident: $request:ty => $response:ty;)+) => {$(
         impl super::KafkaRequest for $request {
-            const KEY: i16 = super::ApiKey::$key as i16;
+            const KEY: i16 = api::number($key);
             type Response = $response;
         }
 
         impl super::HeaderVersion for $request {
             fn header_version(version: i16) -> i16 {
-                super::ApiKey::$key.request_header_version(version)
+                api::of($key).expect("the key is in the table").request_header_version(version)
             }
         }
 
         impl super::HeaderVersion for $response {
             fn header_version(version: i16) -> i16 {
-                super::ApiKey::$key.response_header_version(version)
+                api::of($key).expect("the key is in the table").response_header_version(version)
             }
         }
     )+};
@@ -167,6 +171,10 @@ requests! {
         => share_fetch_response::ShareFetchResponse;
     WriteTxnMarkers: write_txn_markers_request::WriteTxnMarkersRequest
         => write_txn_markers_response::WriteTxnMarkersResponse;
+    STREAMS_GROUP_HEARTBEAT: streams_group::StreamsGroupHeartbeatRequest
+        => streams_group::StreamsGroupHeartbeatResponse;
+    STREAMS_GROUP_DESCRIBE: streams_group::StreamsGroupDescribeRequest
+        => streams_group::StreamsGroupDescribeResponse;
 }
 
 #[cfg(test)]

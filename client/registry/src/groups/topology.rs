@@ -1,0 +1,46 @@
+//! The node with a streams group's topology. It changes atomically with the group's own node, so it exists
+//! exactly while that one says that the group is a streams group.
+
+use loggos_protocol::ids::GroupId;
+use loggos_protocol::registry::path;
+
+use super::change::delete_op;
+use super::{GroupNodes, GroupStore};
+use crate::{Op, RegistryError};
+
+#[derive(Debug, Default)]
+pub(super) struct TopologyNode {
+    exists: bool,
+    /// The value for the next write.
+    staged: Option<Vec<u8>>,
+    is_obsolete: bool,
+}
+
+impl TopologyNode {
+    /// The operation for the group's next write, which is taken to succeed: after a failure the group is reread.
+    pub(super) fn take_op(&mut self, group: &GroupId) -> Option<Op> {
+        if std::mem::take(&mut self.is_obsolete) {
+            return std::mem::take(&mut self.exists).then(|| delete_op(path::topology(group)));
+        }
+        let (data, path) = (self.staged.take()?, path::topology(group));
+        let exists = std::mem::replace(&mut self.exists, true);
+        Some(if exists { Op::Set { path, data, version: None } } else { Op::create(path, data) })
+    }
+}
+
+impl GroupNodes {
+    /// Makes the next [`GroupStore::keep_group`] store a topology, or delete it.
+    pub fn stage_topology(&mut self, topology: Option<Vec<u8>>) {
+        self.topology.is_obsolete = topology.is_none();
+        self.topology.staged = topology;
+    }
+}
+
+impl GroupStore {
+    /// Reads the topology of a streams group. Call this after claiming one, before any write.
+    pub async fn load_topology(&self, nodes: &mut GroupNodes) -> Result<Option<Vec<u8>>, RegistryError> {
+        let node = self.session().get(&path::topology(&nodes.group)).await?;
+        nodes.topology.exists = node.is_some();
+        Ok(node.map(|node| node.data))
+    }
+}
