@@ -199,13 +199,7 @@ pub(crate) fn serve_command(
 /// Formats a Kafka node with the JVM and the settings of all benchmarks, and returns the command that starts
 /// it.
 pub(crate) fn kafka_command(node: &kafka::Config<'_>, peers: &Path) -> io::Result<Command> {
-    let properties = format!(
-        "share.coordinator.state.topic.replication.factor={}\nshare.coordinator.state.topic.min.isr={}\n\
-         group.initial.rebalance.delay.ms=0\n{}\n",
-        node.replication_factor,
-        node.replication_factor.min(2),
-        node.properties
-    );
+    let properties = format!("group.initial.rebalance.delay.ms=0\n{}\n", node.properties);
     let java = peer_java(peers, kafka::PEER).heap("1g").option("-Xms1g").option("-XX:+UseG1GC");
     kafka::Config { properties: &properties, ..*node }.format(&java)
 }

@@ -14,6 +14,7 @@ mod ensemble;
 mod groups;
 mod moving;
 mod partition_transactions;
+mod queues;
 mod replication;
 mod secured_clients;
 mod shipping;

@@ -48,7 +48,9 @@ impl Config<'_> {
              controller.listener.names=CONTROLLER\ncontroller.quorum.voters={voters}\nlog.dirs={}\n\
              offsets.topic.replication.factor={replication_factor}\n\
              transaction.state.log.replication.factor={replication_factor}\n\
-             transaction.state.log.min.isr={min_isr}\n{properties}",
+             transaction.state.log.min.isr={min_isr}\n\
+             share.coordinator.state.topic.replication.factor={replication_factor}\n\
+             share.coordinator.state.topic.min.isr={min_isr}\n{properties}",
             data.display()
         );
         let file = dir.join("server.properties");
@@ -76,6 +78,11 @@ pub struct Kafka {
 impl Kafka {
     /// Starts one. Without its jars, the test is skipped.
     pub fn start() -> Option<Self> {
+        Self::start_with("")
+    }
+
+    /// The same, with more lines for its properties file.
+    pub fn start_with(properties: &str) -> Option<Self> {
         let java = Java::fetched(PEER)?.heap("512m");
         let dir = TempDir::with_prefix("loggos-kafka-").expect("a temporary directory");
         let address = free_address();
@@ -85,7 +92,7 @@ impl Kafka {
             index: 0,
             listeners: &format!("PLAINTEXT://{address}"),
             replication_factor: 1,
-            properties: "",
+            properties,
             // Without this feature, `min.insync.replicas` is a config like any other.
             format_flags: &["--feature", "eligible.leader.replicas.version=0"],
         };

@@ -11,12 +11,14 @@
 //! | `java`, `kafka`, `zookeeper` | JVMs, and the servers that Loggos is compared with |
 //! | `minio`, `store_proxy` | an object store, and faults in front of it |
 //! | `wire`, `probes` | bare clients: Kafka's protocol, HTTP, four-letter words |
+//! | `brokers`, `share` | on top of `wire`: topics and group configs, and members of share groups |
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
 
 #![expect(clippy::print_stderr, reason = "skips and servers' logs belong in a test's output")]
 
 mod binary;
+pub mod brokers;
 pub mod cluster;
 pub mod combined;
 mod coordinator;
@@ -32,6 +34,7 @@ mod process;
 pub mod register;
 mod secured;
 mod server;
+pub mod share;
 mod skip;
 mod store_proxy;
 mod wait;
@@ -51,4 +54,4 @@ pub use process::{Process, child_log};
 pub use server::{Addresses, STEADY, Server};
 pub use skip::{have, is_root, report_skip};
 pub use store_proxy::{StoreFault, StoreProxy};
-pub use wait::{DEADLINE, eventually};
+pub use wait::{DEADLINE, eventually, until};

@@ -13,3 +13,13 @@ pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
         std::thread::sleep(Duration::from_millis(20));
     }
 }
+
+/// Waits until `attempt` gives a value, and panics with `what` after the deadline.
+pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let mut found = None;
+    eventually(what, || {
+        found = attempt();
+        found.is_some()
+    });
+    found.expect("just found")
+}

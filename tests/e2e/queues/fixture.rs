@@ -1,0 +1,104 @@
+//! A server that the tests share, and a topic with a share group of the same name.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::share::{Member, Progress, progress};
+use loggos_harness::{STEADY, Server, eventually, loggos_ok};
+
+/// Options of a broker that allows locks of a second, and whose cleaner and retention start at once.
+pub const EAGER: [&str; 6] = [
+    "--set",
+    "group.share.min.record.lock.duration.ms=1000",
+    "--set",
+    "log.cleaner.backoff.ms=100",
+    "--set",
+    "log.retention.check.interval.ms=200",
+];
+
+/// The server of all tests that run at the moment. They must not stop it.
+pub fn shared_server() -> Arc<Server> {
+    static SHARED: Mutex<Weak<Server>> = Mutex::new(Weak::new());
+    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+    shared.upgrade().unwrap_or_else(|| {
+        let server = Arc::new(Server::start(&[&STEADY[..], &EAGER].concat()));
+        *shared = Arc::downgrade(&server);
+        server
+    })
+}
+
+/// A topic, and a share group of the same name that starts at the earliest offset and has locks of a minute.
+pub struct Queue {
+    pub name: String,
+    pub bootstrap: String,
+    pub brokers: Brokers,
+    /// The shared server, if the queue is on it.
+    pub server: Option<Arc<Server>>,
+}
+
+impl Queue {
+    /// One partition on the shared server. `name` must be unique among the tests.
+    pub fn new(name: &str, group_configs: &[(&str, &str)]) -> Self {
+        Self::with_topic(name, 1, &[], group_configs)
+    }
+
+    pub fn with_topic(
+        name: &str,
+        partitions: i32,
+        topic_configs: &[(&str, &str)],
+        group_configs: &[(&str, &str)],
+    ) -> Self {
+        let server = shared_server();
+        let queue = Self::on(&server.bootstrap(), name, partitions, topic_configs, group_configs);
+        Self { server: Some(server), ..queue }
+    }
+
+    /// On any cluster, with its default replication factor.
+    pub fn on(
+        bootstrap: &str,
+        name: &str,
+        partitions: i32,
+        topic_configs: &[(&str, &str)],
+        group_configs: &[(&str, &str)],
+    ) -> Self {
+        let brokers = Brokers::new(bootstrap);
+        brokers.create(name, partitions, -1, topic_configs);
+        let mut configs =
+            vec![("share.auto.offset.reset", "earliest"), ("share.record.lock.duration.ms", "60000")];
+        configs.retain(|(key, _)| group_configs.iter().all(|(own, _)| own != key));
+        brokers.configure_group(name, &[&configs, group_configs].concat());
+        Self { name: name.to_owned(), bootstrap: bootstrap.to_owned(), brokers, server: None }
+    }
+
+    /// Produces one batch to partition 0, with the numbers as its values.
+    pub fn produce(&self, numbers: Range<i64>) {
+        self.brokers.produce(&self.name, 0, &batch_of(numbers.map(|number| number.to_string())));
+    }
+
+    /// A new member, which reads partition 0 in strict mode.
+    pub fn join(&self) -> Member {
+        Member::join(&self.brokers, &self.name, &self.name)
+    }
+
+    /// The start offset and the lag of partition 0.
+    pub fn progress(&self) -> (i64, i64) {
+        let Progress { start, lag } = progress(&self.brokers, &self.name, &self.name, 0);
+        (start, lag)
+    }
+
+    /// Waits until nothing in partition 0 is unfinished below its end, `end`.
+    pub fn wait_until_finished(&self, end: i64) {
+        eventually("all records are finished", || self.progress() == (end, 0));
+    }
+
+    /// Runs `loggos` with the words of `line` against the cluster; it must succeed.
+    pub fn cli(&self, line: &str) -> String {
+        loggos_ok(&line.split_whitespace().chain(["--bootstrap", &self.bootstrap]).collect::<Vec<_>>())
+    }
+}
+
+/// Each of `offsets` with the same delivery count.
+pub fn attempt(offsets: impl IntoIterator<Item = i64>, count: i16) -> Vec<(i64, i16)> {
+    offsets.into_iter().map(|offset| (offset, count)).collect()
+}
