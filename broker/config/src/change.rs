@@ -1,10 +1,10 @@
-//! Alters a topic's or a broker's configs: set, delete, append and subtract (KIP-339). The error codes and
-//! messages are Kafka's.
+//! Alters a topic's, group's or broker's configs: set, delete, append and subtract (KIP-339). The error codes
+//! and messages are Kafka's.
 
 use loggos_protocol::kafka::ErrorCode;
 
 use crate::keys::topic::{max_compaction_lag_ms, min_compaction_lag_ms};
-use crate::keys::{REMOVED_TOPIC_CONFIGS, UNSAFE_TO_IGNORE, broker_key, ignored_key, topic_key};
+use crate::keys::{REMOVED_TOPIC_CONFIGS, UNSAFE_TO_IGNORE, broker_key, group_key, ignored_key, topic_key};
 use crate::value::{InvalidValue, list_items};
 use crate::{Configs, Key, UpdateMode, scope};
 
@@ -15,6 +15,8 @@ pub enum ConfigResourceType {
     Topic,
     /// One broker, or the cluster default.
     Broker,
+    /// A group, whose new configs must also pass [`GroupConfig::check`](crate::GroupConfig::check).
+    Group,
 }
 
 /// An operation on one config.
@@ -36,6 +38,19 @@ pub enum ChangeError {
     /// No topic config has this name.
     #[error("Unknown topic config name: {0}")]
     UnknownTopicConfig(String),
+    /// No group config has this name.
+    #[error("Unknown group config name: {0}")]
+    UnknownGroupConfig(String),
+    /// A config is not in the required relation to another.
+    #[error("{name} must be {relation} {other}")]
+    OutOfBounds {
+        /// The config.
+        name: &'static str,
+        /// Such as `greater than`.
+        relation: &'static str,
+        /// The config that limits it.
+        other: &'static str,
+    },
     /// No broker config has this name.
     #[error("Unknown broker config name: {0}")]
     UnknownBrokerConfig(String),
@@ -113,6 +128,7 @@ impl ConfigResourceType {
         }
         match self {
             Self::Topic => topic_key(name).ok_or_else(|| ChangeError::UnknownTopicConfig(name.to_owned())),
+            Self::Group => group_key(name).ok_or_else(|| ChangeError::UnknownGroupConfig(name.to_owned())),
             Self::Broker => match scope::any_broker_key(name) {
                 Some(key) if key.update_mode == UpdateMode::Dynamic && key.name == name => Ok(key),
                 Some(_) => Err(ChangeError::ReadOnly(name.to_owned())),
@@ -134,6 +150,7 @@ impl ConfigResourceType {
         let key = match self {
             Self::Topic => topic_key(name),
             Self::Broker => broker_key(name),
+            Self::Group => group_key(name),
         };
         let Some(key) = key.filter(|key| key.kind.is_list()) else {
             let operation = if appends { "APPEND" } else { "SUBTRACT" };

@@ -1,19 +1,22 @@
-//! Kafka's topic, broker and listener configs, each declared once and read as a typed field. Pure.
+//! Kafka's topic, group, broker and listener configs, each declared once and read as a typed field. Pure.
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`keys`] | the declarations, which yield [`TopicConfig`], [`BrokerConfig`] and [`ListenerConfig`] |
+//! | [`keys`] | the declarations, which yield [`TopicConfig`], [`GroupConfig`], [`BrokerConfig`] and so on |
 //! | `key` | one config's definition |
 //! | [`value`] | validates text, with Kafka's rules and messages |
-//! | `typed`, `throttled` | convert valid text to a field's type |
+//! | `typed`, `throttled`, `offset_reset` | convert valid text to a field's type |
 //! | `sources` | precedence: topic, broker, cluster default, startup, built-in default |
 //! | `resolve` | builds the typed configs from the sources |
+//! | `group` | a group's overrides, within the broker's bounds |
 //! | [`scope`] | overrides for one listener |
 //! | [`change`] | set, delete, append and subtract |
 
 pub mod change;
+mod group;
 mod key;
 pub mod keys;
+mod offset_reset;
 mod resolve;
 pub mod scope;
 mod sources;
@@ -26,14 +29,16 @@ use std::collections::BTreeMap;
 pub use change::ChangeError;
 pub use key::{Key, UpdateMode};
 pub use keys::broker::{AuditLevel, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER};
+pub use keys::group::{GroupConfig, IsolationLevel};
 pub use keys::listener::{ClientAuth, ListenerConfig};
 pub use keys::topic::{
     AppendOffsets, CleanupPolicy, Expose, SchemaValidation, SubjectNameStrategy, TimestampType, TopicConfig,
 };
 pub use keys::{
-    BROKER_KEYS, IGNORED_KEYS, LISTENER, LISTENER_KEYS, OPTION_KEYS, TOPIC_KEYS, broker_key, is_sensitive,
-    topic_key,
+    BROKER_KEYS, GROUP_KEYS, IGNORED_KEYS, LISTENER, LISTENER_KEYS, OPTION_KEYS, TOPIC_KEYS, broker_key,
+    group_key, is_sensitive, topic_key,
 };
+pub use offset_reset::OffsetReset;
 pub use resolve::StartupConfigError;
 pub use sources::{ConfigSources, Source, Synonym};
 pub use throttled::ThrottledReplicas;

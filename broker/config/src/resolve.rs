@@ -1,12 +1,14 @@
 //! Builds the typed broker and topic configs from their sources.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::keys::topic::{flush_messages, flush_ms};
 use crate::value::InvalidValue;
 use crate::{
-    BrokerConfig, ConfigSources, Configs, Key, LISTENER, TopicConfig, UpdateMode, is_sensitive, scope,
+    BrokerConfig, ConfigSources, Configs, GroupConfig, Key, LISTENER, TopicConfig, UpdateMode, is_sensitive,
+    scope,
 };
 
 /// An invalid static broker config.
@@ -38,13 +40,15 @@ fn validate_startup(name: &str, value: &str) -> Result<String, StartupProblem> {
 }
 
 impl BrokerConfig {
-    /// Resolves all broker configs and topic defaults.
+    /// Resolves all broker configs, and the defaults of topics and groups.
     pub fn new(sources: ConfigSources) -> Self {
         let mut config =
             Self::default().overridden(&|key| Some(sources.first_set(std::slice::from_ref(key))?.value));
         config.topic_defaults =
             config.topic_defaults.overridden(&|key| Some(sources.first_set(key.synonyms)?.converted()));
         config.topic_defaults.producer_id_expiration_ms = config.producer_id_expiration_ms;
+        let of_groups = |key: &'static Key| Some(sources.first_set(key.synonyms)?.value);
+        config.group_defaults = Arc::new(GroupConfig::default().overridden(&of_groups));
         Self { sources, ..config }
     }
 

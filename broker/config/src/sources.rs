@@ -17,6 +17,8 @@ pub enum Source {
     Default = 5,
     /// A client metrics subscription.
     Subscription = 7,
+    /// A group's override.
+    Group = 8,
 }
 
 impl Source {
@@ -70,7 +72,16 @@ impl ConfigSources {
 
     /// The values of a topic config, the effective one first.
     pub fn topic_synonyms(&self, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
-        let mut all: Vec<_> = stored(Source::Topic, overrides, key).into_iter().collect();
+        self.with_override(Source::Topic, overrides, key)
+    }
+
+    /// The values of a group config, the effective one first.
+    pub fn group_synonyms(&self, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
+        self.with_override(Source::Group, overrides, key)
+    }
+
+    fn with_override(&self, source: Source, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
+        let mut all: Vec<_> = stored(source, overrides, key).into_iter().collect();
         all.extend(self.synonyms(key.synonyms));
         if key.synonyms.iter().all(|synonym| synonym.default.is_none()) {
             let value = key.default.unwrap_or_default().to_owned();

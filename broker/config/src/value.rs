@@ -1,6 +1,8 @@
 //! Validates values as Kafka's `ConfigDef` does, with its messages. Values are stored in canonical form
 //! (trimmed, booleans in lower case, numbers without a plus), so that later readers parse that form only.
 
+use crate::{ConfigValue, OffsetReset};
+
 /// The values that a config takes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
@@ -26,6 +28,8 @@ pub enum Kind {
     Replicas,
     /// `HOST:COUNT`, separated by commas.
     HostCounts,
+    /// `earliest`, `latest` or `by_duration:` with an ISO 8601 duration.
+    OffsetReset,
 }
 
 /// The valid range of an integer.
@@ -89,6 +93,7 @@ enum Expected {
     NonEmptyItems,
     Replicas,
     HostCounts,
+    OffsetReset,
 }
 
 impl std::error::Error for InvalidValue {}
@@ -114,6 +119,10 @@ impl std::fmt::Display for InvalidValue {
                  [partitionId]:[brokerId],[partitionId]:[brokerId],..."
             ),
             Expected::HostCounts => "Expected HOST:COUNT,…".to_owned(),
+            Expected::OffsetReset => {
+                "The value must be either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS.>'."
+                    .to_owned()
+            }
         };
         write!(f, "Invalid value {value} for configuration {name}: {reason}")
     }
@@ -124,7 +133,9 @@ impl Kind {
     pub const fn wire(self) -> i8 {
         match self {
             Self::Boolean => 1,
-            Self::Text | Self::OneOf(_) | Self::OneOfIgnoreCase(_) | Self::HostCounts => 2,
+            Self::Text | Self::OneOf(_) | Self::OneOfIgnoreCase(_) | Self::HostCounts | Self::OffsetReset => {
+                2
+            }
             Self::Int(_) => 3,
             Self::Long(_) => 5,
             Self::Ratio | Self::Double => 6,
@@ -158,6 +169,8 @@ impl Kind {
             Self::OneOfIgnoreCase(valid) => invalid(trimmed, Expected::OneOfIgnoreCase(valid)),
             Self::HostCounts if host_counts(value).is_some() => Ok(trimmed.to_owned()),
             Self::HostCounts => invalid(value, Expected::HostCounts),
+            Self::OffsetReset if OffsetReset::parse(trimmed).is_some() => Ok(trimmed.to_owned()),
+            Self::OffsetReset => invalid(trimmed, Expected::OffsetReset),
             Self::Int(bounds) => bounds.check(trimmed.parse::<i32>().map_err(|_| not_a("INT"))?.into()),
             Self::Long(bounds) => bounds.check(trimmed.parse().map_err(|_| not_a("LONG"))?),
             Self::Ratio | Self::Double => {

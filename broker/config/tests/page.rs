@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use loggos_config::keys::{
-    BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS,
+    BROKER_KEYS, GROUP_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS,
 };
 use loggos_config::{Key, UpdateMode};
 
@@ -21,13 +21,13 @@ fn listed(names: impl Iterator<Item = &'static str>) -> String {
     names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
-fn topics() -> String {
+fn overridable(head: &str, keys: &[Key]) -> String {
     let row = |key: &Key| {
         let broker = listed(key.synonyms.iter().map(|synonym| synonym.name));
         format!("| `{}` | {} | {broker} | {} |", key.name, default(key), key.doc)
     };
-    let head = ["| config | default | broker-wide names | meaning |", "|---|---|---|---|"].map(str::to_owned);
-    head.into_iter().chain(TOPIC_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
+    let head = [head, "|---|---|---|---|"].map(str::to_owned);
+    head.into_iter().chain(keys.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 
 fn brokers() -> String {
@@ -78,7 +78,9 @@ fn with_table(page: &str, table: &str) -> String {
 fn the_page_matches_the_declarations() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
     let page = std::fs::read_to_string(&path).expect("the page");
-    let tables = [topics(), brokers(), listeners(), ignored(), options()];
+    let topics = overridable("| config | default | broker-wide names | meaning |", TOPIC_KEYS);
+    let groups = overridable("| group config | default | broker-wide name | meaning |", GROUP_KEYS);
+    let tables = [topics, groups, brokers(), listeners(), ignored(), options()];
     let expected = tables.iter().fold(page.clone(), |page, table| with_table(&page, table));
     if std::env::var("LOGGOS_CONFIGURATION_PAGE").is_ok_and(|mode| mode == "write") {
         std::fs::write(&path, &expected).expect("a page");

@@ -8,6 +8,10 @@ pub const COMPACTION: &str = "loggos.compaction";
 pub const ELR: &str = "loggos.elr";
 /// Serving a follower that keeps several fetches in flight.
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
+/// Share groups; level 2 has dead-letter topics (KIP-1191).
+pub const SHARE_VERSION: &str = "share.version";
+/// Streams groups (KIP-1071).
+pub const STREAMS_VERSION: &str = "streams.version";
 /// Tiered topics, whose logs start later than their partitions.
 pub const TIER: &str = "loggos.tier";
 /// Named only by a broker that was started with `--tier`.
@@ -16,5 +20,12 @@ pub const TIER_STORE: &str = "loggos.tier.store";
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The features of this broker, each with its highest level.
-pub const SUPPORTED: &[(&str, i16)] =
-    &[(COMPACTION, 1), (ELR, 1), (PIPELINED_FETCH, 1), (TIER, 1), (TRANSACTION_VERSION, 2)];
+pub const SUPPORTED: &[(&str, i16)] = &[
+    (COMPACTION, 1),
+    (ELR, 1),
+    (PIPELINED_FETCH, 1),
+    (SHARE_VERSION, 2),
+    (STREAMS_VERSION, 1),
+    (TIER, 1),
+    (TRANSACTION_VERSION, 2),
+];

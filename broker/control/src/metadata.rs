@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 use imbl::ordmap::DiffItem;
-use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
+use loggos_protocol::ids::{
+    BrokerEpoch, BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid,
+};
 use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::path::{self, Subject};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
-use loggos_config::{BrokerConfig, ConfigSources, Configs};
+use loggos_config::{BrokerConfig, ConfigSources, Configs, GroupConfig};
 
 const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 /// The capacity of the queue of changes; a watcher waits when it is full.
@@ -27,6 +29,8 @@ const BURST_CHANGES: usize = 100;
 const BURST_PARTITIONS_PER_MS: usize = 5000;
 /// Topics that are read at the same time.
 const TOPIC_READS: usize = 4;
+/// Groups whose configs are read at the same time.
+const GROUP_READS: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A live broker.
@@ -99,6 +103,8 @@ pub struct View {
     pub names: BTreeMap<TopicId, TopicName>,
     /// Dynamic broker configs; the cluster default is under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
+    /// The overrides of the groups that have any.
+    pub group_configs: imbl::OrdMap<GroupId, Configs>,
     /// The `min.insync.replicas` that this broker was started with.
     pub static_min_in_sync: Option<usize>,
     /// Topics that are marked for deletion.
@@ -179,6 +185,14 @@ impl View {
     pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
         let (broker, cluster_default) = (self.dynamic_configs(Some(broker)), self.dynamic_configs(None));
         BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default })
+    }
+
+    /// A group's effective configs; without overrides they are shared with `broker`.
+    pub fn group_config(&self, group: &GroupId, broker: &BrokerConfig) -> Arc<GroupConfig> {
+        match self.group_configs.get(group) {
+            Some(overrides) => Arc::new(GroupConfig::new(overrides, broker)),
+            None => Arc::clone(&broker.group_defaults),
+        }
     }
 
     /// A topic's `min.insync.replicas`, unless its leader is configured unlike the other brokers.
@@ -328,7 +342,36 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
         BTreeSet::from([Subject::BrokerConfigs, Subject::Controller, Subject::Deletions]),
     )
     .await?;
+    let groups = registry.session().children(path::GROUP_CONFIGS).await?;
+    read_group_configs(registry, &mut view, groups.iter().filter_map(|name| path::group_of(name)).collect())
+        .await?;
     Ok(view)
+}
+
+async fn read_group_configs(
+    registry: &Registry,
+    view: &mut View,
+    groups: BTreeSet<GroupId>,
+) -> Result<(), RegistryError> {
+    let reads = groups.into_iter().map(|group| async move {
+        match registry.configs_at(&path::group_config(&group)).await {
+            // One group's corrupt node must not stop the metadata of the cluster.
+            Err(RegistryError::Malformed(error)) => {
+                tracing::error!(%group, %error, "a group's configs in the registry are corrupt and ignored");
+                Ok((group, Configs::new()))
+            }
+            read => read.map(|(configs, _)| (group, configs)),
+        }
+    });
+    let mut reads = futures::stream::iter(reads).buffer_unordered(GROUP_READS);
+    while let Some((group, configs)) = reads.try_next().await? {
+        if configs.is_empty() {
+            view.group_configs.remove(&group);
+        } else {
+            view.group_configs.insert(group, configs);
+        }
+    }
+    Ok(())
 }
 
 /// Reads the changed subjects again.
@@ -414,11 +457,15 @@ impl Watcher {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
         loop {
-            let mut subjects = BTreeSet::new();
+            let (mut subjects, mut groups) = (BTreeSet::new(), BTreeSet::new());
+            let mut note = |path: String| match path::group_of_config(&path) {
+                Some(group) => groups.insert(group),
+                None => subjects.insert(path::subject(&path)),
+            };
             tokio::select! {
                 change = changes.recv() => {
                     match change {
-                        Some(path) => subjects.insert(path::subject(&path)),
+                        Some(path) => note(path),
                         // All watches have ended, with their connection or their session.
                         None => {
                             generation.mark_unchanged();
@@ -439,12 +486,12 @@ impl Watcher {
                 () = self.publish.closed() => return,
             }
             while let Ok(path) = changes.try_recv() {
-                subjects.insert(path::subject(&path));
+                note(path);
             }
             subjects.remove(&Subject::Other);
             let is_burst = subjects.len() >= BURST_CHANGES;
-            if !subjects.is_empty() {
-                self.refresh(subjects).await;
+            if !subjects.is_empty() || !groups.is_empty() {
+                self.refresh(subjects, groups).await;
             }
             if is_burst {
                 self.let_changes_collect().await;
@@ -461,13 +508,17 @@ impl Watcher {
     }
 
     /// Reads what changed until it succeeds, and publishes it.
-    async fn refresh(&self, subjects: BTreeSet<Subject>) {
+    async fn refresh(&self, subjects: BTreeSet<Subject>, groups: BTreeSet<GroupId>) {
         let began = Instant::now();
         let mut failures = Failures::default();
         loop {
             let mut view = View::clone(&self.publish.borrow());
             let known: Vec<BrokerId> = view.brokers.keys().copied().collect();
-            match read(&self.registry, &mut view, subjects.clone()).await {
+            let reading = async {
+                read_group_configs(&self.registry, &mut view, groups.clone()).await?;
+                read(&self.registry, &mut view, subjects.clone()).await
+            };
+            match reading.await {
                 Ok(()) => {
                     view.version += 1;
                     let (changes, elapsed_ms) = (subjects.len(), began.elapsed().as_millis() as u64);

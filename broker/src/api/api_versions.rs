@@ -8,7 +8,7 @@ use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
 pub(super) use super::guard::allow;
 use super::{RequestContext, names};
-use crate::features::TRANSACTION_VERSION;
+use crate::features::{SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
 
 /// The first version with features.
 const FEATURES: i16 = 3;
@@ -33,7 +33,13 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
         return response.with_finalized_features_epoch(-1);
     }
     let transactions = context.transactions.is_enabled();
-    let features = [(GROUP_VERSION, 1, true), (TRANSACTION_VERSION, 2, transactions)];
+    let groups = context.admin.has_group_features();
+    let features = [
+        (GROUP_VERSION, 1, true),
+        (SHARE_VERSION, 2, groups),
+        (STREAMS_VERSION, 1, groups),
+        (TRANSACTION_VERSION, 2, transactions),
+    ];
     let supported = features.iter().map(|(name, level, _)| {
         SupportedFeatureKey::default()
             .with_name(names::text(name))
@@ -49,5 +55,5 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     response
         .with_supported_features(supported.collect())
         .with_finalized_features(finalized.collect())
-        .with_finalized_features_epoch(i64::from(transactions))
+        .with_finalized_features_epoch(i64::from(transactions) + i64::from(groups))
 }

@@ -2,7 +2,7 @@
 
 use loggos_protocol::acl::Operation::DescribeConfigs;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::describe_configs_response::{
@@ -13,8 +13,9 @@ use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsRe
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{LocalEndpoint, RequestContext, names, no_topic};
 use crate::config::{
-    BROKER_KEYS, BrokerConfig, ConfigSources, Configs, IGNORED_KEYS, Key, LISTENER_KEYS, OPTION_KEYS,
-    STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive, keys, scope,
+    BROKER_KEYS, BrokerConfig, ConfigSources, Configs, GROUP_KEYS, IGNORED_KEYS, Key, LISTENER_KEYS,
+    OPTION_KEYS, STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive,
+    keys, scope,
 };
 use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
@@ -30,12 +31,6 @@ pub(super) const GROUP: i8 = 32;
 
 /// The config type of a secret.
 const PASSWORD: i8 = 9;
-
-/// A group's configs, each with the broker config that supplies its value.
-const GROUP_CONFIGS: [(&str, &Key); 2] = [
-    ("consumer.heartbeat.interval.ms", keys::broker::group_consumer_heartbeat_interval),
-    ("consumer.session.timeout.ms", keys::broker::group_consumer_session_timeout),
-];
 
 pub(super) fn guard(
     request: &mut DescribeConfigsRequest,
@@ -136,10 +131,12 @@ fn describe(
         }
         GROUP if name.is_empty() => invalid("Group name must not be empty".to_owned()),
         GROUP => {
-            let entries = GROUP_CONFIGS.iter().map(|&(name, key)| ConfigEntry {
-                name: name.to_owned(),
-                read_only: true,
-                ..ConfigEntry::of_broker(key, brokers.sources().broker_synonyms(key))
+            let own =
+                context.metadata.view().group_configs.get(&GroupId::new(name)).cloned().unwrap_or_default();
+            let entries = GROUP_KEYS.iter().map(|key| {
+                let mut entry = ConfigEntry::of_broker(key, brokers.sources().group_synonyms(&own, key));
+                entry.synonyms.retain(|synonym| synonym.name.is_some());
+                entry
             });
             Ok(entries.collect())
         }
@@ -152,8 +149,6 @@ pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
         BROKER_LOGGER => "A broker's log levels are set by its option --log.".to_owned(),
         CLIENT_METRICS => "Use IncrementalAlterConfigs for client metrics subscriptions.".to_owned(),
-        GROUP => "Groups have no configs of their own here: group.consumer.* of the brokers apply to all."
-            .to_owned(),
         other => format!("Unsupported resource type: {other}"),
     }
 }

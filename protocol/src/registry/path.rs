@@ -9,7 +9,7 @@
 //! /brokers/lives/<id>                                         its version counts a broker's registrations (ours)
 //! /controller, /controller_epoch                  ephemeral, persistent
 //! /cluster/id
-//! /config/{topics,brokers}/<name>, /config/changes/config_change_<n>
+//! /config/{topics,brokers,groups}/<name>, /config/changes/config_change_<n>
 //! /admin/delete_topics/<topic>
 //! /latest_producer_id_block
 //! /consumers/<group>                                          who coordinates a group; a broker-run group's state
@@ -17,6 +17,7 @@
 //! /consumers/<group>/owners/<topic>/<p>                       who holds a partition; ephemeral likewise
 //! /consumers/<group>/offsets/<topic>/<p>                      what was committed
 //! /consumers/<group>/topology                                 a streams group's topology (ours)
+//! /consumers/<group>/shares/<topic id>.<random>/<p>[/base]    a share group's unfinished records (ours)
 //! /transactions/<bucket>/<transactional id>                   a producer and its latest transaction (ours)
 //! ```
 
@@ -42,6 +43,8 @@ pub const CLUSTER_ID: &str = "/cluster/id";
 pub const TOPIC_CONFIGS: &str = "/config/topics";
 /// Brokers' configs.
 pub const BROKER_CONFIGS: &str = "/config/brokers";
+/// Groups' configs. It exists once `share.version` and `streams.version` are finalized.
+pub const GROUP_CONFIGS: &str = "/config/groups";
 /// Subscriptions to clients' metrics.
 pub const CLIENT_METRICS_CONFIGS: &str = "/config/client-metrics";
 /// Where changes of configs are announced.
@@ -124,6 +127,16 @@ pub fn broker_config(id: Option<BrokerId>) -> String {
         Some(id) => format!("{BROKER_CONFIGS}/{id}"),
         None => format!("{BROKER_CONFIGS}/{ALL_BROKERS}"),
     }
+}
+
+/// A group's configs.
+pub fn group_config(group: &GroupId) -> String {
+    format!("{GROUP_CONFIGS}/{}", encoded(group.as_str()))
+}
+
+/// The group whose configs are at this path.
+pub fn group_of_config(path: &str) -> Option<GroupId> {
+    group_of(path.strip_prefix(GROUP_CONFIGS)?.strip_prefix('/')?)
 }
 
 /// A subscription to clients' metrics; the name is encoded like a group's.
@@ -215,6 +228,36 @@ pub fn topic_offsets(id: &GroupId, topic: &TopicName) -> String {
 /// A group's offset of a partition.
 pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String {
     format!("{}/offsets/{topic}/{partition}", group(id))
+}
+
+/// The parent of a share group's topics.
+pub fn shares(id: &GroupId) -> String {
+    format!("{}/shares", group(id))
+}
+
+/// A name for a child of [`shares`]. The random part keeps a stale writer out of a recreated node.
+pub fn share_topic_name(topic: TopicId, random: u32) -> String {
+    format!("{topic}.{random:08x}")
+}
+
+/// The topic that a child of [`shares`] with this name is of.
+pub fn share_topic_of(name: &str) -> Option<TopicId> {
+    TopicId::parse(name.split_once('.')?.0)
+}
+
+/// The parent of a share group's partitions of one topic; `name` is a child of [`shares`].
+pub fn share_topic(id: &GroupId, name: &str) -> String {
+    format!("{}/shares/{name}", group(id))
+}
+
+/// The state of a share partition.
+pub fn share_partition(id: &GroupId, name: &str, partition: PartitionId) -> String {
+    format!("{}/shares/{name}/{partition}", group(id))
+}
+
+/// The child of a [`share_partition`] that holds a large state, to which the parent holds the changes.
+pub fn share_base(share_partition: &str) -> String {
+    format!("{share_partition}/base")
 }
 
 /// The bucket of a transactional id, `00` to `ff`. Buckets keep child lists short, and are the unit that

@@ -1,8 +1,10 @@
-//! The broker configs. Those that only give a topic config its default are declared in `topic`.
+//! The broker configs. Those that only serve a topic or group config are declared in `topic` and `group`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::configs;
+use super::group::GroupConfig;
 use super::topic::TopicConfig;
 use crate::sources::ConfigSources;
 use crate::typed::choice;
@@ -12,7 +14,7 @@ use crate::value::{ANY, at_least, between};
 configs! {
     /// A broker's effective configs. A change of its sources yields a new one.
     #[derive(Clone)]
-    pub struct BrokerConfig in KEYS {
+    pub struct BrokerConfig in KEYS of "brokers" {
         /// Whether a resource without any ACL is open to every principal.
         allow_everyone_if_no_acl_found: bool = ("allow.everyone.if.no.acl.found", Boolean, "false")
             .read_only();
@@ -29,22 +31,22 @@ configs! {
         default_replication_factor: i32 = ("default.replication.factor", Int(at_least(1)), "1");
         /// Whether topics can be deleted.
         delete_topic_enable: bool = ("delete.topic.enable", Boolean, "true");
+        /// Whether a share group's dead-letter topic is created if it doesn't exist.
+        errors_deadletterqueue_auto_create_topics_enable: bool =
+            ("errors.deadletterqueue.auto.create.topics.enable", Boolean, "false");
+        /// The prefix that the name of a dead-letter topic must have.
+        errors_deadletterqueue_topic_name_prefix: String =
+            ("errors.deadletterqueue.topic.name.prefix", Text, "dlq.");
         /// The largest fetch response, in bytes.
         fetch_max_bytes: usize = ("fetch.max.bytes", Int(at_least(1024)), "57671680");
         /// Bytes per second that this broker fetches for throttled replicas.
         follower_replication_throttled_rate: i64 =
             ("follower.replication.throttled.rate", Long(at_least(0)), "9223372036854775807");
-        /// Heartbeat interval in KIP-848 groups.
-        group_consumer_heartbeat_interval: Duration =
-            ("group.consumer.heartbeat.interval.ms", Int(at_least(1)), "5000");
         /// Maximum members of a KIP-848 group.
         group_consumer_max_size: usize = ("group.consumer.max.size", Int(at_least(1)), "2147483647");
         /// Which groups change their protocol while they are in use.
         group_consumer_migration_policy: MigrationPolicy =
             ("group.consumer.migration.policy", OneOfIgnoreCase(MigrationPolicy::NAMES), "bidirectional");
-        /// Session timeout in KIP-848 groups.
-        group_consumer_session_timeout: Duration =
-            ("group.consumer.session.timeout.ms", Int(at_least(1)), "45000");
         /// How long an empty group waits for more members.
         group_initial_rebalance_delay: Duration = ("group.initial.rebalance.delay.ms", Int(at_least(0)), "0");
         /// The longest session timeout that a member may request.
@@ -53,6 +55,12 @@ configs! {
         group_max_size: usize = ("group.max.size", Int(at_least(1)), "2147483647");
         /// The shortest session timeout that a member may request.
         group_min_session_timeout: Duration = ("group.min.session.timeout.ms", Int(at_least(1)), "6000");
+        /// Maximum share sessions on this broker.
+        group_share_max_share_sessions: usize = ("group.share.max.share.sessions", Int(at_least(1)), "2000");
+        /// Maximum members of a share group.
+        group_share_max_size: usize = ("group.share.max.size", Int(between(1, 1000)), "200");
+        /// Maximum members of a streams group.
+        group_streams_max_size: usize = ("group.streams.max.size", Int(at_least(1)), "2147483647");
         /// Interval of the preferred leader check.
         leader_imbalance_check_interval_seconds: u64 =
             ("leader.imbalance.check.interval.seconds", Long(at_least(1)), "300");
@@ -87,7 +95,7 @@ configs! {
         loggos_facts_clients_enable: bool = ("loggos.facts.clients.enable", Boolean, "true");
         /// How often lag and traffic are sampled for metrics and charts; the same on all brokers.
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
-        /// Committed offsets that all groups may have; each broker has its share.
+        /// Committed offsets and share partitions that all groups may have; each broker has its share.
         loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "200000");
         /// How long records may wait without a commit before their group counts as stuck.
         loggos_group_stall_ms: i64 = ("loggos.group.stall.ms", Int(at_least(1)), "20000");
@@ -163,6 +171,8 @@ configs! {
         pub(crate) sources: ConfigSources = ConfigSources::default();
         /// The configs of a topic without overrides.
         pub(crate) topic_defaults: TopicConfig = TopicConfig::default();
+        /// The configs of a group without overrides.
+        pub group_defaults: Arc<GroupConfig> = Arc::default();
     }
 }
 

@@ -11,7 +11,7 @@ const COMPACTION: &str = "Stored only; the cleaner has one thread and sizes its 
 const OFFSETS: &str = "Stored only; committed offsets are in the registry, not in a topic.";
 const TRANSACTIONS: &str =
     "Stored only; transactions are in the registry, always verified, and aborted on time.";
-const SHARES: &str = "Stored only until share groups exist.";
+const SHARES: &str = "Stored only; the state of share groups is in the registry, not in a topic.";
 const BUFFERS: &str = "Stored only; memory is allocated on demand.";
 const REPLICATION: &str = "Stored only; followers use built-in limits.";
 const CHECKPOINTS: &str = "Stored only; the commit journal takes the place of such checkpoints.";
@@ -37,7 +37,7 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("group.coordinator.background.threads", Int(at_least(1)), THREADS),
     Key::new("group.coordinator.cached.buffer.max.bytes", Int(at_least(524_288)), BUFFERS),
     Key::new("group.coordinator.threads", Int(at_least(1)), THREADS),
-    Key::new("group.share.assignment.interval.ms", Int(at_least(0)), SHARES),
+    Key::new("group.share.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
     Key::new("group.streams.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
     Key::new("inter.broker.protocol.version", Text, VERSIONS),
     Key::new("log.cleaner.io.buffer.load.factor", Double, COMPACTION),

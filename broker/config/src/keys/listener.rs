@@ -9,7 +9,7 @@ use crate::value::at_least;
 
 configs! {
     /// One listener's effective configs. It holds passwords, so it is not `Debug`.
-    pub struct ListenerConfig in LISTENER_KEYS {
+    pub struct ListenerConfig in LISTENER_KEYS of "listeners" {
         /// The addresses that clients get, as `NAME://HOST:PORT,…`.
         advertised_listeners: Vec<String> = ("advertised.listeners", List(&[])).read_only();
         /// Delay of a failed login; doubles per address up to 1 s.

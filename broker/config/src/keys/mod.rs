@@ -3,12 +3,14 @@
 //! | module | configs |
 //! |---|---|
 //! | [`topic`] | of topics, and the broker configs that give their defaults |
+//! | [`group`] | of groups, and the broker configs that give their defaults and bounds |
 //! | [`broker`] | of brokers |
 //! | [`listener`] | of listeners, TLS and SASL |
 //! | `ignored` | of brokers, accepted for compatibility and without effect |
 //! | `option` | a broker's id and addresses, which command-line options set |
 
 pub mod broker;
+pub mod group;
 mod ignored;
 pub mod listener;
 mod option;
@@ -17,6 +19,7 @@ pub mod topic;
 use std::sync::LazyLock;
 
 use crate::key::Key;
+pub use group::GROUP_KEYS;
 pub use ignored::IGNORED_KEYS;
 pub(crate) use ignored::UNSAFE_TO_IGNORE;
 pub use listener::{LISTENER_KEYS, is_sensitive};
@@ -28,12 +31,12 @@ pub use topic::TOPIC_KEYS;
 /// optional and a modifier is a method of [`Key`]. Its doc comment is what DescribeConfigs returns.
 ///
 /// Each row yields a field of the struct, an entry of the table, and a constant with the field's name that
-/// holds its key. `broker` also declares the broker config that gives a topic config its default. `with` adds
-/// fields that are not configs.
+/// holds its key. `broker` also declares the broker config that gives a topic or group config its default.
+/// `with` adds fields that are not configs.
 macro_rules! configs {
     (
         $(#[$attribute:meta])*
-        pub struct $config:ident in $table:ident {$(
+        pub struct $config:ident in $table:ident of $owners:literal {$(
             $(#[doc = $doc:literal])+
             $field:ident: $type:ty = ($name:literal, $kind:expr $(, $default:literal)?)
                 $(broker($synonym:literal))? $(.$modifier:ident($($argument:expr)?))*;
@@ -51,7 +54,7 @@ macro_rules! configs {
                 const BASE: Key =
                     Key::new($name, $kind, concat!($($doc),+).trim_ascii())$(.with_default($default))?;
                 const KEY: Key = Key {
-                    synonyms: &[$(Key { name: $synonym, doc: concat!("Default ", $name, " of topics."), ..BASE })?],
+                    synonyms: &[$(Key { name: $synonym, doc: concat!("Default ", $name, " of ", $owners, "."), ..BASE })?],
                     ..BASE
                 }$(.$modifier($($argument)?))*;
                 &KEY
@@ -86,10 +89,11 @@ macro_rules! configs {
 }
 use configs;
 
-/// The general broker configs and the synonyms of topic configs, sorted by name.
+/// The general broker configs and those that topic and group configs depend on, sorted by name.
 pub static BROKER_KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
-    let synonyms = TOPIC_KEYS.iter().flat_map(|key| key.synonyms);
-    let mut keys: Vec<Key> = broker::KEYS.iter().chain(synonyms).copied().collect();
+    let synonyms = TOPIC_KEYS.iter().chain(GROUP_KEYS).flat_map(|key| key.synonyms);
+    let limits = group::LIMITS.iter().flat_map(|limits| limits.min.iter().chain([&limits.max]));
+    let mut keys: Vec<Key> = broker::KEYS.iter().chain(synonyms).chain(limits).copied().collect();
     keys.sort_unstable_by_key(|key| key.name);
     keys
 });
@@ -101,6 +105,11 @@ pub const REMOVED_TOPIC_CONFIGS: &[&str] =
 /// The topic config of that name.
 pub fn topic_key(name: &str) -> Option<&'static Key> {
     find(TOPIC_KEYS, name)
+}
+
+/// The group config of that name.
+pub fn group_key(name: &str) -> Option<&'static Key> {
+    find(GROUP_KEYS, name)
 }
 
 /// The broker config of that name.
@@ -127,7 +136,8 @@ mod tests {
 
     #[test]
     fn names_are_in_order_and_every_default_is_allowed() {
-        for keys in [TOPIC_KEYS, BROKER_KEYS.as_slice(), IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS] {
+        for keys in [TOPIC_KEYS, GROUP_KEYS, BROKER_KEYS.as_slice(), IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS]
+        {
             assert!(keys.is_sorted_by(|a, b| a.name < b.name));
             for key in keys {
                 let default = key.default.unwrap_or_default();

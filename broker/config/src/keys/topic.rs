@@ -9,7 +9,7 @@ use crate::value::{ANY, at_least, between, list_items};
 configs! {
     /// A topic's effective configs.
     #[derive(Clone, Debug, PartialEq)]
-    pub struct TopicConfig in TOPIC_KEYS {
+    pub struct TopicConfig in TOPIC_KEYS of "topics" {
         /// Whether old segments are deleted, compacted to the latest record of each key, or both.
         cleanup_policy: CleanupPolicy = ("cleanup.policy", List(&["compact", "delete"]), "delete")
             broker("log.cleanup.policy").mirrored();
@@ -44,6 +44,8 @@ configs! {
         /// How long a compacted topic keeps tombstones.
         delete_retention_ms: i64 = ("delete.retention.ms", Long(at_least(0)), "86400000")
             broker("log.cleaner.delete.retention.ms").mirrored();
+        /// Whether share groups may write their dead letters to this topic.
+        errors_deadletterqueue_group_enable: bool = ("errors.deadletterqueue.group.enable", Boolean, "false");
         /// Stored only; files are deleted at once, and reads in progress continue.
         file_delete_delay_ms: i64 = ("file.delete.delay.ms", Long(at_least(0)), "60000")
             broker("log.segment.delete.delay.ms");

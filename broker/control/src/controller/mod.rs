@@ -7,6 +7,7 @@
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
 //! | `defaults` | A new topic's defaults; replicas that are added later |
 //! | `tiering` | Which topics may be tiered, and which are by default |
+//! | `upgrade` | What waits until all brokers support it |
 //! | `active` | The controller's loop |
 //! | `states` | The partition states that elections lead to (pure) |
 //! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
@@ -21,13 +22,15 @@ pub mod placement;
 pub mod reassignment;
 pub mod states;
 mod tiering;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use loggos_protocol::ids::{
-    BrokerId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
+    BrokerId, GroupId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
 };
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -122,6 +125,7 @@ pub struct Admin {
     /// The configs that the broker was started with, and when.
     start: Arc<Configs>,
     started: Instant,
+    has_group_features: Arc<AtomicBool>,
 }
 
 impl Admin {
@@ -135,6 +139,7 @@ impl Admin {
             leader_counts: Arc::default(),
             start,
             started,
+            has_group_features: Arc::default(),
         }
     }
 
@@ -367,11 +372,14 @@ impl Admin {
     }
 }
 
+static NO_CONFIGS: Configs = Configs::new();
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entity {
     Topic(TopicName),
     /// A broker, or all of them.
     Broker(Option<BrokerId>),
+    Group(GroupId),
 }
 
 impl Entity {
@@ -379,6 +387,7 @@ impl Entity {
         match self {
             Self::Topic(name) => view.topics.get(name).map(|topic| &topic.configs),
             Self::Broker(id) => view.broker_configs.get(id),
+            Self::Group(id) => Some(view.group_configs.get(id).unwrap_or(&NO_CONFIGS)),
         }
     }
 
@@ -386,6 +395,7 @@ impl Entity {
         match self {
             Self::Topic(_) => ConfigResourceType::Topic,
             Self::Broker(_) => ConfigResourceType::Broker,
+            Self::Group(_) => ConfigResourceType::Group,
         }
     }
 
@@ -393,6 +403,7 @@ impl Entity {
         match self {
             Self::Topic(name) => path::topic_config(name),
             Self::Broker(id) => path::broker_config(*id),
+            Self::Group(id) => path::group_config(id),
         }
     }
 }

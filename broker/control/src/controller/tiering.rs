@@ -7,13 +7,10 @@ use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{Configs, TopicConfig};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::registry::path;
-use loggos_protocol::registry::record::{LifeRecord, Record};
 
 use super::{Admin, AdminError};
 use crate::features::{TIER, TIER_STORE};
 use crate::group::offsets_topic;
-use crate::metadata::View;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum TieringError {
@@ -92,20 +89,6 @@ impl Admin {
             return Err(TieringError::OffsetsTopic.into());
         }
         Ok(check_brokers(&self.broker_features(&view).await?)?)
-    }
-
-    /// The features of the live brokers, and those that the other holders of replicas had when they last ran.
-    async fn broker_features(&self, view: &View) -> Result<Vec<(BrokerId, BTreeSet<String>)>, AdminError> {
-        let partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
-        let holders = partitions.flat_map(|partition| &partition.replicas).copied();
-        let down: BTreeSet<_> = holders.filter(|id| !view.brokers.contains_key(id)).collect();
-        let mut all: Vec<_> = view.brokers.iter().map(|(id, live)| (*id, live.features.clone())).collect();
-        for id in down {
-            let node = self.registry.session().get_many(&[path::lives(id)]).await?.pop().flatten();
-            let last = node.and_then(|node| LifeRecord::from_bytes(&node.data).ok());
-            all.push((id, last.iter().flat_map(LifeRecord::features).map(str::to_owned).collect()));
-        }
-        Ok(all)
     }
 }
 

@@ -46,8 +46,12 @@ pub struct GroupConfig {
     pub topics: Arc<Topics>,
 }
 
-/// Builds the machines' config from the broker's.
-pub(super) fn config_of(configs: &BrokerConfig, topics: Arc<Topics>) -> GroupConfig {
+/// Builds the machines' config from the broker's and the group's own.
+pub(super) fn config_of(
+    configs: &BrokerConfig,
+    own: &loggos_config::GroupConfig,
+    topics: Arc<Topics>,
+) -> GroupConfig {
     let policy = configs.group_consumer_migration_policy;
     GroupConfig {
         classic: Limits {
@@ -57,8 +61,8 @@ pub(super) fn config_of(configs: &BrokerConfig, topics: Arc<Topics>) -> GroupCon
             initial_delay: configs.group_initial_rebalance_delay,
         },
         consumer: ConsumerLimits {
-            session: configs.group_consumer_session_timeout,
-            interval: configs.group_consumer_heartbeat_interval,
+            session: own.consumer_session_timeout,
+            interval: own.consumer_heartbeat_interval,
             members: configs.group_consumer_max_size,
         },
         migration: Migration {

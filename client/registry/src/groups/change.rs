@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::try_join_all;
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::registry::path;
 
-use super::{ABSENT, GroupNodes, GroupStore, Place};
+use super::{ABSENT, CLAIMS, GroupNodes, GroupStore, Place, READS};
 use crate::{Op, RegistryError};
 
 /// Operations per `multi`, because the ensemble limits the size of a request.
@@ -92,17 +93,62 @@ impl GroupStore {
             nodes.members.keys().map(|id| delete_op(path::member(&group, id))).collect();
         deletions.extend(self.delete_owners_and_offsets(&group).await?);
         deletions.push(delete_op(path::members(&group)));
-        for chunk in chunks(&deletions) {
-            let check = Op::Check { path: path::group(&group), version };
-            let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
-            self.session().multi(&fenced).await?;
+        // A group's kind may have nodes of its own.
+        let known = [path::members(&group), path::owners(&group), path::offsets(&group)];
+        for name in self.session().children(&path::group(&group)).await? {
+            let child = format!("{}/{name}", path::group(&group));
+            if !known.contains(&child) {
+                self.delete_subtree(nodes, &child).await?;
+            }
         }
+        self.write_fenced(nodes, &deletions).await?;
         nodes.stage_topology(None);
         let mut last = Vec::from_iter(nodes.topology.take_op(&group));
         last.push(Op::Delete { path: path::group(&group), version: Some(version) });
         self.session().multi(&last).await?;
         nodes.fence.set(ABSENT);
         Ok(())
+    }
+
+    /// Applies operations in as few requests as their size allows, each only while the group is still ours.
+    ///
+    /// # Errors
+    /// `Refused`, with part 0 if another broker has claimed the group; `Absent` if it has no node.
+    pub async fn write_fenced(&self, nodes: &GroupNodes, ops: &[Op]) -> Result<(), RegistryError> {
+        let version = nodes.fence.version().ok_or(RegistryError::Absent)?;
+        for chunk in chunks(ops) {
+            let check = Op::Check { path: path::group(&nodes.group), version };
+            let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
+            self.session().multi(&fenced).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes an existing node of a group with all its descendants, which other brokers may be writing.
+    ///
+    /// # Errors
+    /// As [`GroupStore::write_fenced`].
+    pub async fn delete_subtree(&self, nodes: &GroupNodes, root: &str) -> Result<(), RegistryError> {
+        for _ in 0..CLAIMS {
+            let (mut paths, mut listed) = (vec![root.to_owned()], 0);
+            while listed < paths.len() {
+                let parents = &paths[listed..paths.len().min(listed + READS)];
+                let names =
+                    try_join_all(parents.iter().map(|parent| self.session().children(parent))).await?;
+                let mut children = Vec::new();
+                for (parent, names) in parents.iter().zip(names) {
+                    children.extend(names.iter().map(|name| format!("{parent}/{name}")));
+                }
+                listed += parents.len();
+                paths.extend(children);
+            }
+            let deletions: Vec<Op> = paths.into_iter().rev().map(delete_op).collect();
+            match self.write_fenced(nodes, &deletions).await {
+                Err(RegistryError::Refused { part: 1.., .. }) => self.session().sync().await?,
+                done => return done,
+            }
+        }
+        Err(RegistryError::Conflict)
     }
 
     /// The operations that delete a group's owners and offsets, children first.

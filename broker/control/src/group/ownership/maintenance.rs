@@ -148,7 +148,7 @@ impl Groups {
             match self.lock_group(&id).await {
                 Ok(group) => {
                     let is_purged = self.purge(&id, &group, view).await;
-                    let topics = self.config().topics;
+                    let topics = self.config(&id).topics;
                     self.perform(&id, group, Event::Topics(topics)).await;
                     is_purged
                 }

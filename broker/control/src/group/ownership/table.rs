@@ -174,8 +174,13 @@ impl Groups {
         coordinator_of(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
     }
 
-    /// The current configs and topics, for the machines.
-    pub fn config(&self) -> GroupConfig {
+    /// A group's effective configs, on any broker.
+    pub fn group_config(&self, id: &GroupId) -> Arc<loggos_config::GroupConfig> {
+        self.metadata.view().group_config(id, &(self.configs)())
+    }
+
+    /// The current configs and topics, for a group's machine.
+    pub fn config(&self, id: &GroupId) -> GroupConfig {
         let view = self.metadata.view();
         let topics = {
             let mut known = self.topics.lock();
@@ -193,7 +198,8 @@ impl Groups {
             }
             Arc::clone(&known.1)
         };
-        config_of(&(self.configs)(), topics)
+        let configs = (self.configs)();
+        config_of(&configs, &view.group_config(id, &configs), topics)
     }
 
     fn session(&self) -> u64 {
@@ -233,7 +239,7 @@ impl Groups {
 
     /// Fences the previous coordinator and loads the group.
     async fn claim(&self, id: &GroupId, session: u64) -> Result<Group, ErrorCode> {
-        let config = self.config();
+        let config = self.config(id);
         let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
         let (nodes, head, offsets, topics) = match claim {
             Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
@@ -321,7 +327,7 @@ impl Groups {
     /// and the group is reloaded, so no member has an assignment that the next coordinator doesn't know.
     pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: Event) {
         let mut actions = Vec::new();
-        let config = self.config();
+        let config = self.config(id);
         let (Group { machine, activity, .. }, now) = (&mut *group, Instant::now());
         activity.before(machine, &event, now, clock::now());
         machine.step(now, &config, event, &mut actions);
@@ -379,7 +385,7 @@ impl Groups {
                 let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 return Ok(GroupSnapshot {
                     exists: true,
-                    machine: member_run::as_classic(&self.config(), &stored, Instant::now()),
+                    machine: member_run::as_classic(&self.config(id), &stored, Instant::now()),
                 });
             }
             Err(code) => return Err(code),
