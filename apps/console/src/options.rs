@@ -27,6 +27,15 @@ pub struct Policy {
     pub(super) records: Option<bool>,
 }
 
+impl Policy {
+    /// Whether records may be read, and whether they may be sent, by a user who is on loopback or logged in,
+    /// or by one who is neither.
+    pub fn allows_records(self, is_trusted: bool) -> (bool, bool) {
+        let reads = self.is_on && self.records.unwrap_or(is_trusted);
+        (reads, reads && self.writes.unwrap_or(is_trusted))
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidOption {
     #[error("--console: '{0}' is none of auto, full, read and off")]

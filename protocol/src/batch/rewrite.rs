@@ -24,7 +24,28 @@ pub struct RawRecord<'a> {
     content: &'a [u8],
 }
 
-impl RawRecord<'_> {
+impl<'a> RawRecord<'a> {
+    /// Its value.
+    pub fn value(&self) -> Option<&'a [u8]> {
+        let mut fields = self.content;
+        take_bytes(&mut fields)?;
+        take_bytes(&mut fields)?
+    }
+
+    /// The value of its last header with this name; `None` also if that is null or the headers are malformed.
+    pub fn last_header(&self, name: &str) -> Option<&'a [u8]> {
+        let (mut fields, mut found) = (self.content, None);
+        take_bytes(&mut fields)?;
+        take_bytes(&mut fields)?;
+        for _ in 0..varint::take_i32(&mut fields)? {
+            let (key, value) = (take_bytes(&mut fields)?, take_bytes(&mut fields)?);
+            if key == Some(name.as_bytes()) {
+                found = value;
+            }
+        }
+        found
+    }
+
     /// The timestamp that its producer gave it.
     pub const fn created(&self) -> Timestamp {
         self.created

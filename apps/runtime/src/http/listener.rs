@@ -22,7 +22,7 @@ use super::guard::{Guard, Peer};
 const OPENING_DEADLINE: Duration = Duration::from_secs(60);
 /// The most connections that are still opening, and the most open ones. A newer one closes the oldest, so
 /// that leaked connections neither take the logs' descriptors nor keep health checks out.
-const CONNECTIONS_MAX: usize = 2048;
+const CONNECTIONS_MAX: usize = 512;
 /// Under a low descriptor limit, each kind gets one descriptor in so many, but not less than the minimum.
 const DESCRIPTORS_PER_CONNECTION: usize = 32;
 const CONNECTIONS_MIN: usize = 8;

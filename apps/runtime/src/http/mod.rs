@@ -20,6 +20,6 @@ mod users;
 pub use error::HttpError;
 pub use guard::{Guard, Peer};
 pub use origin_check::Names;
-pub use routes::{ConsoleRoutes, NotReady, Port, Readiness, bind, serve_console, serve_status};
+pub use routes::{ConsoleRoutes, NotReady, OnApiPort, Port, Readiness, bind, serve_console, serve_status};
 pub use slots::{Slot, Slots};
 pub use users::{Backend, BrokerStopping, SharedClusters, User};

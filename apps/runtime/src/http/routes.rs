@@ -388,7 +388,12 @@ async fn route_of_role(State(shared): State<Shared>, request: Request) -> Respon
     }
 }
 
-async fn route_of_api(State(shared): State<Shared>, request: Request) -> Response {
+/// The extension of a request that came through `--api-listen`.
+#[derive(Clone, Copy)]
+pub struct OnApiPort;
+
+async fn route_of_api(State(shared): State<Shared>, mut request: Request) -> Response {
+    request.extensions_mut().insert(OnApiPort);
     let Some(api) = shared.api.get() else { return not_ready(shared.ready.get()).into_response() };
     let responding = Router::clone(&api).call(request);
     responding.await.into_response()

@@ -11,7 +11,7 @@ use loggos_trust::principal::Principal;
 use parking_lot::Mutex;
 
 /// Users whose connections are kept.
-const USERS_MAX: usize = 64;
+const USERS_MAX: usize = 256;
 /// How long a user's connections are reused. New ones follow a change of the cluster's security mode.
 const REUSE: Duration = Duration::from_secs(60);
 
