@@ -44,7 +44,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
             Options { in_sync: true, .. } => "/readyz/in-sync",
             _ => "/readyz",
         };
-        http::send(socket.into(), "GET", path, None).await.map_err(|error| match error {
+        http::send(socket.into(), http::Request::get(path)).await.map_err(|error| match error {
             http::Error::NotHttp => {
                 Failure::Failed(format!("{address} does not speak HTTP; give the address of --http-listen"))
             }

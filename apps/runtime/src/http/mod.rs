@@ -6,8 +6,10 @@
 //! | `listener`, `guard` | connections; the hooks for TLS, authentication and authorization |
 //! | `origin_check` | protection from cross-site requests |
 //! | `users`, `slots` | the Kafka clients that act as a request's user; a user's share of long requests |
+//! | `client` | the tools' requests |
 //! | `metrics` | the body of `/metrics` |
 
+pub mod client;
 mod error;
 mod guard;
 mod listener;
