@@ -1,1 +1,31 @@
 //! The delivery state of share groups: locks, retries, dead letters and their stored form. Pure.
+//!
+//! A partition's leader keeps a [`SharePartition`] for each group. Only unfinished records take space, so a
+//! slow record holds up no other (docs/decisions/0052).
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `partition` | the state machine: acquire, release, expire, dead-letter, redrive |
+//! | `acknowledgement` | what members send, and its validation |
+//! | `policy` | a group's limits, the back-off, and the size of one fetch |
+//! | `runs` | the unfinished records, indexed by what they wait for |
+//! | `stored` | the form in the registry |
+//! | `writer` | which bytes to write, and the outcome of a write without a response |
+
+mod acknowledgement;
+mod partition;
+mod policy;
+mod runs;
+mod stored;
+mod writer;
+
+pub use acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
+pub use partition::{Acquired, Letters, LogBatch, OpenRecord, SharePartition, Status, Tally};
+pub use policy::{Now, Policy, Portion, WAITING_MAX};
+pub use stored::{Cause, Next, OpenRun, Stored, StoredError};
+pub use writer::{BaseChange, Outcome, Write};
+
+/// A member's id.
+pub type MemberId = std::sync::Arc<str>;
+/// A half-open range of offsets.
+pub type Offsets = std::ops::Range<i64>;

@@ -1,0 +1,444 @@
+//! One group's delivery of one partition, for as long as one leader has claimed it.
+//!
+//! Changes apply in memory at once and are never rolled back. A method that returns a sequence may be
+//! confirmed once that is [durable](SharePartition::durable); a leader that is fenced drops the whole state.
+
+use crate::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
+use crate::policy::{Now, Policy, Portion};
+use crate::runs::{Queue, Run, Runs, State};
+use crate::stored::{Cause, Next, OpenRun, Stored};
+use crate::writer::{Write, Writer};
+use crate::{MemberId, Offsets};
+
+/// The memory of a run and its index entry, roughly.
+const RUN_BYTES: usize = 160;
+
+/// A batch of the log, or a gap between two.
+#[derive(Clone, Debug)]
+pub struct LogBatch {
+    pub offsets: Offsets,
+    pub leader_epoch: i32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acquired {
+    pub offsets: Offsets,
+    pub delivery_count: u16,
+}
+
+/// Records whose dead letters are due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Letters {
+    /// Each offset with its delivery count, in ascending order.
+    pub records: Vec<(i64, u16, Cause)>,
+    /// A record that fails again after this write needs another letter.
+    sequence: u64,
+}
+
+/// What has happened to how many records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub accepted: u64,
+    pub released: u64,
+    pub rejected: u64,
+    pub timed_out: u64,
+    pub dead_lettered: u64,
+    /// Archived at the delivery limit, without a dead letter.
+    pub dropped: u64,
+    pub last_dropped: i64,
+    /// Deleted by retention before they were finished.
+    pub expired: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenRecord {
+    pub offset: i64,
+    pub holder: Option<MemberId>,
+    pub delivery_count: u16,
+    /// The wall-clock time of its first delivery by this leader, or of the claim.
+    pub since: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The first unfinished offset.
+    pub start: i64,
+    /// The first offset that was never delivered.
+    pub end: i64,
+    pub acquired: i64,
+    /// The records that wait for another delivery.
+    pub waiting: i64,
+    pub archiving: i64,
+    pub oldest: Option<OpenRecord>,
+    /// Whether the limit of locks stops all delivery.
+    pub is_window_full: bool,
+    /// Whether the limit of waiting records stops the delivery of new ones.
+    pub is_waiting_full: bool,
+}
+
+#[derive(Debug)]
+pub struct SharePartition {
+    pub policy: Policy,
+    /// Counts until the caller takes it.
+    pub tally: Tally,
+    leader_epoch: i32,
+    end: i64,
+    end_epoch: i32,
+    runs: Runs,
+    writer: Writer,
+}
+
+const fn len(offsets: &Offsets) -> i64 {
+    offsets.end - offsets.start
+}
+
+impl SharePartition {
+    /// The state of the leader of `leader_epoch`, from a node of `version`. Its first write is the claim, and
+    /// nothing may be acquired before that is durable.
+    pub fn new(
+        stored: Stored,
+        (version, has_base): (i32, bool),
+        leader_epoch: i32,
+        policy: Policy,
+        now: Now,
+    ) -> Self {
+        let mut runs = Runs::default();
+        for OpenRun { offsets, count, next } in stored.runs {
+            let state = match next {
+                Next::Deliver { due } => State::Available { due },
+                Next::DeadLetter(cause) => State::Archiving(cause),
+            };
+            runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall });
+        }
+        let (writer, tally) = (Writer::new(stored.sequence, version, has_base), Tally::default());
+        Self { policy, tally, leader_epoch, end: stored.end, end_epoch: stored.end_epoch, runs, writer }
+    }
+
+    /// The first offset from `from` on that can be acquired, if the log has it.
+    pub fn next_offset(&self, from: i64) -> Option<i64> {
+        if self.is_window_full() {
+            return None;
+        }
+        let retry = self.runs.queue(Queue::Fetch, from.saturating_add(1)).next();
+        let new = (self.end >= from && !self.is_waiting_full()).then_some(self.end);
+        retry.map(|run| run.offsets.start.max(from)).or(new)
+    }
+
+    /// Acquires what is available in a batch, and appends it to `acquired`. Returns whether the fetch may go
+    /// on to the next batch.
+    pub fn acquire(
+        &mut self,
+        member: &MemberId,
+        batch: &LogBatch,
+        portion: &mut Portion,
+        acquired: &mut Vec<Acquired>,
+        now: Now,
+    ) -> bool {
+        let lock = State::Acquired { holder: member.clone(), deadline: now.monotonic + self.policy.lock_ms };
+        if portion.is_full() {
+            return false;
+        }
+        let mut next = self.next_offset(batch.offsets.start);
+        while let Some(start) = next.filter(|start| *start < batch.offsets.end) {
+            let free = self.policy.max_locks - self.runs.acquired;
+            let mut most =
+                if portion.is_strict { free.min(portion.left) } else { free + self.policy.max_locks };
+            let retry = self.runs.overlapping(start..start + 1).next();
+            let end = retry.map_or(batch.offsets.end, |run| run.offsets.end.min(batch.offsets.end));
+            let suspects = retry.and_then(|run| self.policy.suspects(run.count, end - start));
+            if let Some(suspects) = suspects {
+                if !portion.is_empty {
+                    return false;
+                }
+                (most, portion.left) = (most.min(suspects), 0);
+            }
+            let offsets = start..end.min(start.saturating_add(most));
+            let before = self.runs.take(offsets.clone(), |_| true).pop();
+            let (count, since) = before.map_or((1, now.wall), |run| (run.count.saturating_add(1), run.since));
+            if offsets.end > self.end {
+                (self.end, self.end_epoch) = (offsets.end, batch.leader_epoch);
+            }
+            match acquired.last_mut() {
+                Some(last) if (last.offsets.end, last.delivery_count) == (start, count) => {
+                    last.offsets.end = offsets.end;
+                }
+                _ => acquired.push(Acquired { offsets: offsets.clone(), delivery_count: count }),
+            }
+            (portion.left, portion.is_empty) = (portion.left - len(&offsets), false);
+            self.runs.insert(Run {
+                offsets: offsets.clone(),
+                count,
+                state: lock.clone(),
+                sequence: 0,
+                since,
+            });
+            if suspects.is_some() || portion.is_strict && portion.is_full() {
+                return false;
+            }
+            next = self.next_offset(offsets.end);
+        }
+        next.is_some() && !portion.is_full()
+    }
+
+    /// Finishes offsets without a record to deliver: markers, aborted batches and the gaps of compaction.
+    pub fn skip(&mut self, batch: &LogBatch) {
+        self.finish_available(batch.offsets.clone());
+        if batch.offsets.contains(&self.end) {
+            self.writer.change(self.end..batch.offsets.end);
+            (self.end, self.end_epoch) = (batch.offsets.end, batch.leader_epoch);
+        }
+    }
+
+    /// Finishes what retention has deleted. A holder may still acknowledge, and dead letters are still sent.
+    pub fn retain_from(&mut self, log_start: i64) {
+        self.tally.expired += self.finish_available(0..log_start) as u64;
+        if self.end < log_start {
+            self.tally.expired += (log_start - self.end) as u64;
+            self.writer.change(self.end..log_start);
+            self.end = log_start;
+        }
+    }
+
+    fn finish_available(&mut self, offsets: Offsets) -> i64 {
+        let finished = self.runs.take(offsets, |run| matches!(run.state, State::Available { .. }));
+        finished.iter().for_each(|run| _ = self.writer.change(run.offsets.clone()));
+        finished.iter().map(|run| len(&run.offsets)).sum()
+    }
+
+    /// Applies all acknowledgements or none. Those before the start offset are ignored.
+    pub fn acknowledge(
+        &mut self,
+        member: &MemberId,
+        Acknowledgements(ranges): &Acknowledgements,
+        now: Now,
+    ) -> Result<u64, AcknowledgeError> {
+        let start = self.start();
+        let ranges = ranges.iter().filter(|(offsets, _)| offsets.end > start);
+        let ranges = ranges.map(|(offsets, kind)| (offsets.start.max(start)..offsets.end, *kind));
+        for (offsets, kind) in ranges.clone() {
+            self.check_held(member, offsets)?;
+            if kind == AcknowledgeType::Renew && !self.policy.allows_renewal {
+                return Err(AcknowledgeError::RenewalDisabled);
+            }
+        }
+        for (offsets, kind) in ranges {
+            for run in self.runs.take(offsets, |_| true) {
+                self.apply(run, kind, member, now);
+            }
+        }
+        // An ignored offset may have been finished by a write that is still in flight.
+        Ok(self.writer.latest())
+    }
+
+    fn check_held(&self, member: &MemberId, offsets: Offsets) -> Result<(), AcknowledgeError> {
+        if offsets.end > self.end && self.runs.len() > 0 {
+            return Err(AcknowledgeError::NotDelivered(offsets.start.max(self.end)));
+        }
+        let mut next = offsets.start;
+        for run in self.runs.overlapping(offsets.clone()) {
+            if run.offsets.start > next || run.holder() != Some(member) {
+                break;
+            }
+            next = run.offsets.end;
+        }
+        if next < offsets.end { Err(AcknowledgeError::NotHeld(next)) } else { Ok(()) }
+    }
+
+    fn apply(&mut self, run: Run, kind: AcknowledgeType, member: &MemberId, now: Now) {
+        let records = len(&run.offsets) as u64;
+        match kind {
+            AcknowledgeType::Gap => _ = self.writer.change(run.offsets),
+            AcknowledgeType::Accept => {
+                self.tally.accepted += records;
+                self.writer.change(run.offsets);
+            }
+            AcknowledgeType::Release => {
+                self.tally.released += records;
+                self.release(run, now);
+            }
+            AcknowledgeType::Reject => {
+                self.tally.rejected += records;
+                self.archive(run, Cause::Rejected);
+            }
+            AcknowledgeType::Renew => {
+                let deadline = now.monotonic + self.policy.lock_ms;
+                self.runs.insert(Run { state: State::Acquired { holder: member.clone(), deadline }, ..run });
+            }
+        }
+    }
+
+    /// Releases the records of a member whose session has ended.
+    pub fn release_all(&mut self, member: &MemberId, now: Now) {
+        let held =
+            self.runs.queue(Queue::Acknowledgement, i64::MIN).filter(|run| run.holder() == Some(member));
+        for offsets in held.map(|run| run.offsets.clone()).collect::<Vec<_>>() {
+            for run in self.runs.take(offsets, |_| true) {
+                self.apply(run, AcknowledgeType::Release, member, now);
+            }
+        }
+    }
+
+    /// Expires locks and back-offs.
+    pub fn advance(&mut self, now: Now) {
+        while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic) {
+            self.tally.timed_out += len(&offsets) as u64;
+            self.runs.take(offsets, |_| true).into_iter().for_each(|run| self.release(run, now));
+        }
+        // A clock that was set back, or a lower maximum, must not keep records waiting.
+        let latest = now.wall.saturating_add(self.policy.backoff_max_ms);
+        let too_late = self.runs.queue(Queue::Retry, latest.saturating_add(1));
+        for offsets in too_late.map(|run| run.offsets.clone()).collect::<Vec<_>>() {
+            self.set_due(offsets, latest);
+        }
+        while let Some(offsets) = self.runs.due(Queue::Retry, now.wall) {
+            self.set_due(offsets, 0);
+        }
+    }
+
+    fn set_due(&mut self, offsets: Offsets, due: i64) {
+        for run in self.runs.take(offsets, |_| true) {
+            self.runs.insert(Run { state: State::Available { due }, ..run });
+        }
+    }
+
+    fn release(&mut self, run: Run, now: Now) {
+        if run.count >= self.policy.delivery_limit {
+            return self.archive(run, Cause::DeliveryLimit);
+        }
+        let state = State::Available { due: self.policy.due(run.offsets.start, run.count, now) };
+        self.store(Run { state, ..run });
+    }
+
+    fn archive(&mut self, run: Run, cause: Cause) {
+        if self.policy.has_dead_letters {
+            return self.store(Run { state: State::Archiving(cause), ..run });
+        }
+        if cause == Cause::DeliveryLimit {
+            self.tally.dropped += len(&run.offsets) as u64;
+            self.tally.last_dropped = run.offsets.end - 1;
+        }
+        self.writer.change(run.offsets);
+    }
+
+    fn store(&mut self, run: Run) {
+        let sequence = self.writer.change(run.offsets.clone());
+        self.runs.insert(Run { sequence, ..run });
+    }
+
+    /// The first `most` records that are durably archiving.
+    pub fn letters(&self, most: usize) -> Letters {
+        let records = self.runs.queue(Queue::Letter, i64::MIN).flat_map(|run| {
+            let State::Archiving(cause) = run.state else { unreachable!("the queue follows from the state") };
+            run.offsets.clone().map(move |offset| (offset, run.count, cause))
+        });
+        Letters { records: records.take(most).collect(), sequence: self.writer.durable() }
+    }
+
+    /// Archives records whose letters the target has confirmed, or whose group has no target any more.
+    pub fn archive_letters(&mut self, letters: &Letters, are_written: bool) {
+        let is_same =
+            |run: &Run| matches!(run.state, State::Archiving(_)) && run.sequence <= letters.sequence;
+        for &(offset, ..) in &letters.records {
+            if self.runs.take(offset..offset + 1, is_same).is_empty() {
+                continue;
+            }
+            self.writer.change(offset..offset + 1);
+            if are_written {
+                self.tally.dead_lettered += 1;
+            } else {
+                (self.tally.dropped, self.tally.last_dropped) = (self.tally.dropped + 1, offset);
+            }
+        }
+    }
+
+    /// Makes finished and archiving records available again, with a delivery count of 0. Others stay as they
+    /// are, so a repetition changes nothing.
+    pub fn redrive(&mut self, ranges: &Acknowledgements, now: Now) -> Result<u64, AcknowledgeError> {
+        let ranges: Vec<_> = ranges.ranges().map(|range| range.start..range.end.min(self.end)).collect();
+        let records: i64 = ranges.iter().map(|range| len(range).max(0)).sum();
+        if self.runs.available + records > self.policy.waiting_max {
+            return Err(AcknowledgeError::TooManyWaiting);
+        }
+        for range in ranges {
+            // Its letter can be read before the leader has the confirmation.
+            self.runs.take(range.clone(), |run| matches!(run.state, State::Archiving(_)));
+            let open: Vec<_> = self.runs.overlapping(range.clone()).map(|run| run.offsets.clone()).collect();
+            let mut start = range.start;
+            for open in open.into_iter().chain(std::iter::once(range.end..range.end)) {
+                if start < open.start {
+                    let (offsets, state) = (start..open.start, State::Available { due: 0 });
+                    self.store(Run { offsets, count: 0, state, sequence: 0, since: now.wall });
+                }
+                start = open.end;
+            }
+        }
+        Ok(self.writer.latest())
+    }
+
+    /// Forces a write, which fails if the node was reset or claimed meanwhile.
+    pub fn recheck(&mut self) -> u64 {
+        self.writer.change(0..0)
+    }
+
+    /// Whether there are changes, and no write in flight.
+    pub const fn can_write(&self) -> bool {
+        self.writer.can_write()
+    }
+
+    pub fn take_write(&mut self) -> Option<Write> {
+        let (leader_epoch, end_epoch) = (self.leader_epoch, self.end_epoch);
+        let head = Stored { leader_epoch, end_epoch, ..Stored::starting_at(self.end) };
+        self.can_write().then(|| self.writer.take(head, &self.runs))
+    }
+
+    pub fn written(&mut self, sequence: u64) {
+        self.writer.written(sequence);
+        self.runs.written(sequence);
+    }
+
+    /// The last sequence that is durable.
+    pub const fn durable(&self) -> u64 {
+        self.writer.durable()
+    }
+
+    /// Whether dropping this state would lose or delay nothing.
+    pub const fn is_idle(&self) -> bool {
+        self.runs.acquired + self.runs.archiving == 0 && self.writer.latest() == self.writer.durable()
+    }
+
+    /// The bytes that it takes, roughly.
+    pub fn memory(&self) -> usize {
+        self.runs.len() * RUN_BYTES
+    }
+
+    pub fn status(&self) -> Status {
+        let oldest = self.runs.first().map(|run| OpenRecord {
+            offset: run.offsets.start,
+            holder: run.holder().cloned(),
+            delivery_count: run.count,
+            since: run.since,
+        });
+        Status {
+            start: self.start(),
+            end: self.end,
+            acquired: self.runs.acquired,
+            waiting: self.runs.available,
+            archiving: self.runs.archiving,
+            oldest,
+            is_window_full: self.is_window_full(),
+            is_waiting_full: self.is_waiting_full(),
+        }
+    }
+
+    fn start(&self) -> i64 {
+        self.runs.first().map_or(self.end, |run| run.offsets.start)
+    }
+
+    const fn is_window_full(&self) -> bool {
+        self.runs.acquired >= self.policy.max_locks
+    }
+
+    const fn is_waiting_full(&self) -> bool {
+        self.runs.available + self.runs.archiving >= self.policy.waiting_max
+    }
+}

@@ -1,0 +1,192 @@
+//! The unfinished records as runs of equal state. An index by what each run waits for keeps every step
+//! logarithmic, however many records back off.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::stored::{Cause, Next, OpenRun};
+use crate::{MemberId, Offsets};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// `due` is a wall-clock time, or 0.
+    Available {
+        due: i64,
+    },
+    /// `deadline` is a monotonic time.
+    Acquired {
+        holder: MemberId,
+        deadline: i64,
+    },
+    Archiving(Cause),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Run {
+    pub offsets: Offsets,
+    /// The deliveries, with the current one.
+    pub count: u16,
+    pub state: State,
+    /// The write that stores this state. The run is not delivered or dead-lettered before that is durable.
+    pub sequence: u64,
+    /// The wall-clock time of its first delivery by this leader, or of the claim.
+    pub since: i64,
+}
+
+impl Run {
+    pub const fn holder(&self) -> Option<&MemberId> {
+        match &self.state {
+            State::Acquired { holder, .. } => Some(holder),
+            State::Available { .. } | State::Archiving(_) => None,
+        }
+    }
+}
+
+/// What a run waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Queue {
+    /// Ordered by sequence.
+    Write,
+    /// Ordered by deadline.
+    Acknowledgement,
+    /// Ordered by due time.
+    Retry,
+    /// Ordered by end offset, like the next.
+    Fetch,
+    Letter,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Runs {
+    by_start: BTreeMap<i64, Run>,
+    /// Each run's queue, its rank there, and its start.
+    index: BTreeSet<(Queue, i64, i64)>,
+    durable: u64,
+    pub available: i64,
+    pub acquired: i64,
+    pub archiving: i64,
+}
+
+impl Runs {
+    pub fn len(&self) -> usize {
+        self.by_start.len()
+    }
+
+    pub fn first(&self) -> Option<&Run> {
+        self.by_start.values().next()
+    }
+
+    /// The runs of a queue in its order, from `rank` on.
+    pub fn queue(&self, queue: Queue, rank: i64) -> impl Iterator<Item = &Run> {
+        let keys = self.index.range((queue, rank, i64::MIN)..=(queue, i64::MAX, i64::MAX));
+        keys.map(|(_, _, start)| &self.by_start[start])
+    }
+
+    /// The first run of a queue, if its rank is at most `rank`.
+    pub fn due(&self, queue: Queue, rank: i64) -> Option<Offsets> {
+        let (_, _, start) = self.index.range((queue, i64::MIN, i64::MIN)..=(queue, rank, i64::MAX)).next()?;
+        Some(self.by_start[start].offsets.clone())
+    }
+
+    /// The runs that have any of `offsets`.
+    pub fn overlapping(&self, offsets: Offsets) -> impl Iterator<Item = &Run> {
+        let before = self.by_start.range(..offsets.start).next_back();
+        let before = before.filter(|(_, run)| run.offsets.end > offsets.start && !offsets.is_empty());
+        let within = self.by_start.range(offsets.start..offsets.end.max(offsets.start));
+        before.into_iter().chain(within).map(|(_, run)| run)
+    }
+
+    /// Removes and returns the parts of the selected runs that lie within `offsets`.
+    pub fn take(&mut self, offsets: Offsets, is_selected: impl Fn(&Run) -> bool) -> Vec<Run> {
+        let selected = self.overlapping(offsets.clone()).filter(|run| is_selected(run));
+        let starts: Vec<_> = selected.map(|run| run.offsets.start).collect();
+        let parts = starts.into_iter().map(|start| {
+            let run = self.remove(start);
+            let Offsets { start, end } = run.offsets;
+            for rest in [start..offsets.start, offsets.end..end].into_iter().filter(|rest| !rest.is_empty()) {
+                self.add(Run { offsets: rest, ..run.clone() });
+            }
+            Run { offsets: start.max(offsets.start)..end.min(offsets.end), ..run }
+        });
+        parts.collect()
+    }
+
+    /// Adds a run, or extends the one before it.
+    pub fn insert(&mut self, mut run: Run) {
+        let before = self.by_start.range(..run.offsets.end).next_back().map(|(_, before)| before);
+        assert!(before.is_none_or(|before| before.offsets.end <= run.offsets.start), "runs don't overlap");
+        if let Some(before) = before.filter(|before| before.offsets.end == run.offsets.start)
+            && (before.count, &before.state, before.sequence) == (run.count, &run.state, run.sequence)
+        {
+            let before = self.remove(before.offsets.start);
+            (run.offsets.start, run.since) = (before.offsets.start, before.since);
+        }
+        self.add(run);
+    }
+
+    /// Moves the runs that waited for the write `sequence` to their next queues.
+    pub fn written(&mut self, sequence: u64) {
+        let mut runs = Vec::new();
+        while let Some(offsets) = self.due(Queue::Write, sequence as i64) {
+            runs.push(self.remove(offsets.start));
+        }
+        self.durable = sequence;
+        runs.into_iter().for_each(|run| self.add(run));
+    }
+
+    /// The stored form of these ascending ranges. It has no locks, and doesn't count their deliveries.
+    pub fn stored(&self, ranges: impl Iterator<Item = Offsets>) -> Vec<OpenRun> {
+        let mut stored: Vec<OpenRun> = Vec::new();
+        for range in ranges {
+            for run in self.overlapping(range.clone()) {
+                let offsets = run.offsets.start.max(range.start)..run.offsets.end.min(range.end);
+                let (count, next) = match run.state {
+                    State::Available { due } => (run.count, Next::Deliver { due }),
+                    State::Acquired { .. } => (run.count - 1, Next::Deliver { due: 0 }),
+                    State::Archiving(cause) => (run.count, Next::DeadLetter(cause)),
+                };
+                match stored.last_mut() {
+                    Some(last)
+                        if (last.offsets.end, last.count, last.next) == (offsets.start, count, next) =>
+                    {
+                        last.offsets.end = offsets.end;
+                    }
+                    _ => stored.push(OpenRun { offsets, count, next }),
+                }
+            }
+        }
+        stored
+    }
+
+    fn add(&mut self, run: Run) {
+        assert!(!run.offsets.is_empty(), "a run has a record");
+        *self.records_in(&run.state) += run.offsets.end - run.offsets.start;
+        self.index.insert(self.key(&run));
+        self.by_start.insert(run.offsets.start, run);
+    }
+
+    fn remove(&mut self, start: i64) -> Run {
+        let run = self.by_start.remove(&start).expect("the caller has found the run");
+        *self.records_in(&run.state) -= run.offsets.end - run.offsets.start;
+        assert!(self.index.remove(&self.key(&run)), "each run is in one queue");
+        run
+    }
+
+    const fn records_in(&mut self, state: &State) -> &mut i64 {
+        match state {
+            State::Available { .. } => &mut self.available,
+            State::Acquired { .. } => &mut self.acquired,
+            State::Archiving(_) => &mut self.archiving,
+        }
+    }
+
+    const fn key(&self, run: &Run) -> (Queue, i64, i64) {
+        let (queue, rank) = match run.state {
+            _ if run.sequence > self.durable => (Queue::Write, run.sequence as i64),
+            State::Acquired { deadline, .. } => (Queue::Acknowledgement, deadline),
+            State::Available { due: 0 } => (Queue::Fetch, run.offsets.end),
+            State::Available { due } => (Queue::Retry, due),
+            State::Archiving(_) => (Queue::Letter, run.offsets.end),
+        };
+        (queue, rank, run.offsets.start)
+    }
+}

@@ -1,0 +1,314 @@
+//! A share partition's state in the registry: how far delivery has come, and what is unfinished before that.
+//! docs/reference/formats.md has the bytes.
+
+use crate::Offsets;
+
+const FORMAT: u64 = 1;
+
+/// Why a record goes to the dead-letter topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Rejected,
+    DeliveryLimit,
+}
+
+/// What happens next to an unfinished record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// It is delivered from this wall-clock time on; 0 is at once.
+    Deliver {
+        due: i64,
+    },
+    DeadLetter(Cause),
+}
+
+/// Consecutive unfinished records in the same state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenRun {
+    pub offsets: Offsets,
+    /// The deliveries that have ended.
+    pub count: u16,
+    pub next: Next,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// The writer's leader epoch, or -1.
+    pub leader_epoch: i32,
+    /// Counts the writes of leaders.
+    pub sequence: u64,
+    /// The first offset that was never delivered.
+    pub end: i64,
+    /// The leader epoch of the batch before `end`, or -1.
+    pub end_epoch: i32,
+    /// In ascending order. All other offsets before `end` are finished.
+    pub runs: Vec<OpenRun>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoredError {
+    #[error("the share state has format {0}, which a newer version wrote")]
+    Format(u64),
+    #[error("the share state is corrupt")]
+    Corrupt,
+    /// Also after two reads with a write between them.
+    #[error("the share state doesn't match its child `base`")]
+    OtherBase,
+}
+
+/// The part of a base that a node's runs replace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Overlay {
+    pub base_sequence: u64,
+    /// In ascending order.
+    pub replaced: Vec<Offsets>,
+}
+
+impl Stored {
+    /// The state in which delivery begins at `offset`.
+    pub fn starting_at(offset: i64) -> Self {
+        Self { leader_epoch: -1, sequence: 0, end: offset.max(0), end_epoch: -1, runs: Vec::new() }
+    }
+
+    /// The first unfinished offset.
+    pub fn start(&self) -> i64 {
+        self.runs.first().map_or(self.end, |run| run.offsets.start)
+    }
+
+    /// How many offsets of a log are unfinished. Those that retention has deleted don't count.
+    pub fn lag(&self, log: Offsets) -> i64 {
+        let open = self.runs.iter().map(|run| run.offsets.clone()).chain(std::iter::once(self.end..i64::MAX));
+        open.map(|open| open.end.min(log.end).saturating_sub(open.start.max(log.start)).max(0)).sum()
+    }
+
+    /// Forgets everything from `offset` on, because the log will have other records there.
+    pub fn truncate(&mut self, offset: i64) {
+        if offset < self.end {
+            (self.end, self.end_epoch) = (offset.max(0), -1);
+            self.runs.retain_mut(|run| {
+                run.offsets.end = run.offsets.end.min(offset);
+                !run.offsets.is_empty()
+            });
+        }
+    }
+
+    /// The data of a node that needs no base.
+    pub fn encode(&self) -> Vec<u8> {
+        self.encode_over(None)
+    }
+
+    pub(crate) fn encode_over(&self, overlay: Option<&Overlay>) -> Vec<u8> {
+        let mut out = Output::default();
+        let epoch = |epoch: i32| (i64::from(epoch) + 1) as u64;
+        for number in
+            [FORMAT, epoch(self.leader_epoch), self.sequence, self.end as u64, epoch(self.end_epoch)]
+        {
+            out.number(number);
+        }
+        out.number(overlay.map_or(0, |overlay| overlay.base_sequence));
+        if let Some(overlay) = overlay {
+            out.list(&overlay.replaced, Output::offsets);
+        }
+        let mut last_due = 0i64;
+        out.list(&self.runs, |out, run| {
+            out.offsets(&run.offsets);
+            let kind = match run.next {
+                Next::Deliver { due: 0 } => 0,
+                Next::Deliver { .. } => 1,
+                Next::DeadLetter(Cause::Rejected) => 2,
+                Next::DeadLetter(Cause::DeliveryLimit) => 3,
+            };
+            out.number(u64::from(run.count) << 2 | kind);
+            if let (1, Next::Deliver { due }) = (kind, run.next) {
+                let change = due.wrapping_sub(std::mem::replace(&mut last_due, due));
+                out.number((change << 1 ^ change >> 63) as u64);
+            }
+        });
+        out.bytes
+    }
+
+    /// Decodes a node and its child `base`. `None` for an empty node, whose start is not resolved yet.
+    pub fn decode(node: &[u8], base: Option<&[u8]>) -> Result<Option<Self>, StoredError> {
+        if node.is_empty() {
+            return Ok(None);
+        }
+        let (mut stored, overlay) = Input::read(node)?;
+        if let Some(Overlay { base_sequence, replaced }) = overlay {
+            let (base, nested) = Input::read(base.ok_or(StoredError::OtherBase)?)?;
+            if nested.is_some() || base.sequence != base_sequence {
+                return Err(StoredError::OtherBase);
+            }
+            stored.runs.extend(base.runs.into_iter().flat_map(|run| without(run, &replaced)));
+            stored.runs.sort_unstable_by_key(|run| run.offsets.start);
+        }
+        let ascends = stored.runs.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start);
+        if !ascends || stored.runs.last().is_some_and(|last| last.offsets.end > stored.end) {
+            return Err(StoredError::Corrupt);
+        }
+        Ok(Some(stored))
+    }
+}
+
+/// The parts of `run` outside the ascending ranges `removed`.
+fn without(mut run: OpenRun, removed: &[Offsets]) -> Vec<OpenRun> {
+    let (mut parts, end) = (Vec::new(), run.offsets.end);
+    let first = removed.partition_point(|range| range.end <= run.offsets.start);
+    for range in removed[first..].iter().take_while(|range| range.start < end) {
+        parts.push(OpenRun { offsets: run.offsets.start..range.start, ..run });
+        run.offsets.start = range.end;
+    }
+    parts.push(run);
+    parts.retain(|part| !part.offsets.is_empty());
+    parts
+}
+
+#[derive(Default)]
+struct Output {
+    bytes: Vec<u8>,
+    /// The end of the list's previous range.
+    position: i64,
+}
+
+impl Output {
+    fn number(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.bytes.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.bytes.push(number as u8);
+    }
+
+    fn offsets(&mut self, offsets: &Offsets) {
+        assert!(self.position <= offsets.start && offsets.start < offsets.end, "ranges ascend");
+        self.number((offsets.start - self.position) as u64);
+        self.number((offsets.end - offsets.start) as u64);
+        self.position = offsets.end;
+    }
+
+    fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
+        self.position = 0;
+        self.number(items.len() as u64);
+        items.iter().for_each(|item| write(self, item));
+    }
+}
+
+struct Input<'a> {
+    bytes: &'a [u8],
+    /// The end of the list's previous range.
+    position: i64,
+}
+
+impl Input<'_> {
+    fn read(bytes: &[u8]) -> Result<(Stored, Option<Overlay>), StoredError> {
+        let mut input = Input { bytes, position: 0 };
+        match input.number()? {
+            FORMAT => {}
+            format => return Err(StoredError::Format(format)),
+        }
+        let (leader_epoch, sequence) = (input.epoch()?, input.number::<i64>()? as u64);
+        let (end, end_epoch) = (input.number()?, input.epoch()?);
+        let overlay = match input.number()? {
+            0 => None,
+            base_sequence => Some(Overlay { base_sequence, replaced: input.list(Input::offsets)? }),
+        };
+        let mut due = 0i64;
+        let runs = input.list(|input| {
+            let (offsets, state) = (input.offsets()?, input.number::<u64>()?);
+            let next = match state & 3 {
+                0 => Next::Deliver { due: 0 },
+                1 => {
+                    let change: u64 = input.number()?;
+                    due = due.wrapping_add((change >> 1) as i64 ^ -((change & 1) as i64));
+                    Next::Deliver { due }
+                }
+                2 => Next::DeadLetter(Cause::Rejected),
+                _ => Next::DeadLetter(Cause::DeliveryLimit),
+            };
+            Ok(OpenRun { offsets, count: u16::try_from(state >> 2).or(Err(StoredError::Corrupt))?, next })
+        })?;
+        if !input.bytes.is_empty() {
+            return Err(StoredError::Corrupt);
+        }
+        Ok((Stored { leader_epoch, sequence, end, end_epoch, runs }, overlay))
+    }
+
+    fn number<T: TryFrom<u64>>(&mut self) -> Result<T, StoredError> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.bytes.split_off_first().ok_or(StoredError::Corrupt)?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return T::try_from(number).or(Err(StoredError::Corrupt));
+            }
+        }
+        Err(StoredError::Corrupt)
+    }
+
+    fn epoch(&mut self) -> Result<i32, StoredError> {
+        i32::try_from(self.number::<i64>()? - 1).or(Err(StoredError::Corrupt))
+    }
+
+    fn offsets(&mut self) -> Result<Offsets, StoredError> {
+        let start = self.position.checked_add(self.number()?).ok_or(StoredError::Corrupt)?;
+        let end = start.checked_add(self.number()?).filter(|end| *end > start);
+        self.position = end.ok_or(StoredError::Corrupt)?;
+        Ok(start..self.position)
+    }
+
+    fn list<T>(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Result<T, StoredError>,
+    ) -> Result<Vec<T>, StoredError> {
+        self.position = 0;
+        (0..self.number::<usize>()?).map(|_| read(self)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::prelude::*;
+
+    use super::*;
+
+    fn random(rng: &mut StdRng) -> Stored {
+        let mut end = rng.random_range(0..1 << 40);
+        let runs = (0..rng.random_range(0..20)).map(|_| {
+            let start = end + rng.random_range(0..3);
+            end = start + rng.random_range(1..500);
+            let next = match rng.random_range(0..4) {
+                0 => Next::Deliver { due: 0 },
+                1 => Next::Deliver { due: rng.random() },
+                2 => Next::DeadLetter(Cause::Rejected),
+                _ => Next::DeadLetter(Cause::DeliveryLimit),
+            };
+            OpenRun { offsets: start..end, count: rng.random(), next }
+        });
+        let runs = runs.collect();
+        Stored { leader_epoch: rng.random_range(-1..=i32::MAX), sequence: 7, end, end_epoch: 3, runs }
+    }
+
+    #[test]
+    fn a_state_is_read_as_it_was_written_and_corrupt_bytes_never_panic() {
+        for seed in 0..2000 {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let stored = random(&mut rng);
+            let mut bytes = stored.encode();
+            assert_eq!(Stored::decode(&bytes, None), Ok(Some(stored.clone())), "seed {seed}");
+            assert!(Stored::decode(&bytes[..rng.random_range(1..bytes.len())], None).is_err());
+            let at = rng.random_range(0..bytes.len());
+            bytes[at] = rng.random();
+            if let Ok(Some(other)) = Stored::decode(&bytes, Some(&stored.encode())) {
+                assert!(other.start() <= other.end && other.lag(0..other.end) >= 0);
+            }
+        }
+    }
+
+    #[test]
+    fn lag_counts_the_open_offsets_that_the_log_has() {
+        let run = |offsets| OpenRun { offsets, count: 1, next: Next::Deliver { due: 0 } };
+        let mut stored = Stored { runs: vec![run(2..4), run(7..9)], ..Stored::starting_at(10) };
+        assert_eq!([0..10, 3..15, 12..15, 0..8].map(|log| stored.lag(log)), [4, 8, 3, 3]);
+        stored.truncate(8);
+        assert_eq!((stored.start(), stored.end, stored.lag(0..8)), (2, 8, 3));
+    }
+}
