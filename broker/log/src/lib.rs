@@ -60,6 +60,7 @@ mod restore;
 mod retention;
 mod scrub;
 mod segment;
+mod slice_batches;
 mod swap;
 mod sync_pool;
 mod times;

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::codec::{RequestHeader, begin_response};
 use super::error_code::ErrorCode;
 use super::messages::fetch_response::NodeEndpoint;
+use super::messages::{ShareFetchResponse, share_fetch_response};
 use crate::frame::PREFIX_LEN;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, TopicId, TopicName};
 
@@ -129,6 +130,29 @@ impl<R: Records> Parts<R> {
         self.buffer.put_slice(text.as_bytes());
     }
 
+    fn nullable_text(&mut self, text: Option<&str>) {
+        match text {
+            Some(text) => self.text(text),
+            None => self.buffer.put_u8(0),
+        }
+    }
+
+    fn endpoint(&mut self, id: i32, (host, port): (&str, i32), rack: Option<&str>) {
+        self.buffer.put_i32(id);
+        self.text(host);
+        self.buffer.put_i32(port);
+        self.nullable_text(rack);
+        self.no_tags();
+    }
+
+    fn finish(mut self) -> Vec<Part<R>> {
+        let total = self.len + self.buffer.len() - PREFIX_LEN;
+        let prefix = u32::try_from(total).ok().filter(|total| *total < 1 << 31).expect("a fetch is bounded");
+        self.done.push(Part::Bytes(self.buffer.freeze()));
+        set_prefix(&mut self.done, prefix);
+        self.done
+    }
+
     fn no_tags(&mut self) {
         if self.flexible {
             self.buffer.put_u8(0);
@@ -184,11 +208,73 @@ pub fn encode_fetch_with_transactions<R: Records>(
     } else {
         out.no_tags();
     }
-    let total = out.len + out.buffer.len() - PREFIX_LEN;
-    let prefix = u32::try_from(total).ok().filter(|total| *total < 1 << 31).expect("a fetch is bounded");
-    out.done.push(Part::Bytes(out.buffer.freeze()));
-    set_prefix(&mut out.done, prefix);
-    out.done
+    out.finish()
+}
+
+/// A ShareFetch response's parts. `records` has those of each partition in order, in place of its own field.
+///
+/// # Panics
+/// As [`encode_fetch`].
+pub fn encode_share_fetch<R: Records>(
+    header: &RequestHeader,
+    response: &ShareFetchResponse,
+    records: Vec<Vec<Part<R>>>,
+) -> Vec<Part<R>> {
+    let mut records = records.into_iter();
+    let mut out = Parts { done: Vec::new(), buffer: begin_response(header), len: 0, flexible: true };
+    out.buffer.put_i32(response.throttle_time_ms);
+    out.buffer.put_i16(response.error_code);
+    out.nullable_text(response.error_message.as_deref());
+    out.buffer.put_i32(response.acquisition_lock_timeout_ms);
+    out.count(response.responses.len());
+    for topic in &response.responses {
+        out.buffer.put_slice(topic.topic_id.as_bytes());
+        out.count(topic.partitions.len());
+        for partition in &topic.partitions {
+            put_share_partition(&mut out, partition, records.next().unwrap_or_default());
+        }
+        out.no_tags();
+    }
+    out.count(response.node_endpoints.len());
+    for endpoint in &response.node_endpoints {
+        out.endpoint(endpoint.node_id.0, (&endpoint.host, endpoint.port), endpoint.rack.as_deref());
+    }
+    out.no_tags();
+    out.finish()
+}
+
+fn put_share_partition<R: Records>(
+    out: &mut Parts<R>,
+    partition: &share_fetch_response::PartitionData,
+    records: Vec<Part<R>>,
+) {
+    out.buffer.put_i32(partition.partition_index);
+    out.buffer.put_i16(partition.error_code);
+    out.nullable_text(partition.error_message.as_deref());
+    out.buffer.put_i16(partition.acknowledge_error_code);
+    out.nullable_text(partition.acknowledge_error_message.as_deref());
+    out.buffer.put_i32(partition.current_leader.leader_id);
+    out.buffer.put_i32(partition.current_leader.leader_epoch);
+    out.no_tags();
+    let len = |part: &Part<R>| match part {
+        Part::Bytes(bytes) => bytes.len(),
+        Part::Records(records) => records.len(),
+    };
+    out.count(records.iter().map(len).sum());
+    for part in records {
+        match part {
+            Part::Bytes(bytes) => out.buffer.put_slice(&bytes),
+            Part::Records(records) => out.records(records),
+        }
+    }
+    out.count(partition.acquired_records.len());
+    for acquired in &partition.acquired_records {
+        out.buffer.put_i64(acquired.first_offset);
+        out.buffer.put_i64(acquired.last_offset);
+        out.buffer.put_i16(acquired.delivery_count);
+        out.no_tags();
+    }
+    out.no_tags();
 }
 
 fn set_prefix<R>(parts: &mut [Part<R>], prefix: u32) {
@@ -258,14 +344,7 @@ fn put_endpoints<R: Records>(out: &mut Parts<R>, endpoints: &[NodeEndpoint]) {
     let before = out.buffer.split();
     out.count(endpoints.len());
     for endpoint in endpoints {
-        out.buffer.put_i32(endpoint.node_id.0);
-        out.text(&endpoint.host);
-        out.buffer.put_i32(endpoint.port);
-        match &endpoint.rack {
-            Some(rack) => out.text(rack),
-            None => out.buffer.put_u8(0),
-        }
-        out.no_tags();
+        out.endpoint(endpoint.node_id.0, (&endpoint.host, endpoint.port), endpoint.rack.as_deref());
     }
     let field = std::mem::replace(&mut out.buffer, before);
     out.buffer.put_slice(&[1, 0]);
@@ -358,5 +437,29 @@ mod tests {
             }
             assert_eq!(found, expected.to_vec(), "version {version}");
         }
+    }
+
+    #[test]
+    fn a_share_fetch_is_byte_equal_to_the_message_structs_encoder() {
+        use share_fetch_response::{
+            AcquiredRecords, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
+        };
+        let partitions = vec![
+            PartitionData::default().with_error_code(6).with_acknowledge_error_message(Some("late".into())),
+            PartitionData::default()
+                .with_records(Some(Bytes::from_static(b"onetwo")))
+                .with_acquired_records(vec![AcquiredRecords::default().with_last_offset(7)]),
+        ];
+        let response = ShareFetchResponse::default()
+            .with_acquisition_lock_timeout_ms(30_000)
+            .with_responses(vec![ShareFetchableTopicResponse::default().with_partitions(partitions)])
+            .with_node_endpoints(vec![NodeEndpoint::default().with_host("broker.example".into())]);
+        let api = api::find(ApiKey::ShareFetch as i16).expect("known");
+        let header = RequestHeader { api, version: 2, correlation_id: 42, client_id: None };
+        let records =
+            vec![Part::Records(Bytes::from_static(b"one")), Part::Bytes(Bytes::from_static(b"two"))];
+        let parts = encode_share_fetch(&header, &response, vec![Vec::new(), records]);
+        let found = parts.into_iter().flat_map(|(Part::Bytes(bytes) | Part::Records(bytes))| bytes);
+        assert_eq!(found.collect::<Vec<_>>(), encode_response(&header, &response).expect("valid").to_vec());
     }
 }

@@ -1,0 +1,41 @@
+//! The batches of a slice, for readers that send only some of them.
+
+use std::io;
+use std::ops::Range;
+
+use loggos_protocol::batch::{BatchHeader, HEADER_LEN};
+
+use crate::LogSlice;
+
+/// After a batch below this size, one read fetches several headers.
+const SMALL_BATCH_BYTES: usize = 2 << 10;
+const BUFFER_BYTES: usize = 16 << 10;
+
+impl LogSlice {
+    /// The header of each whole batch, and its bytes within the slice. The slice must be checked.
+    pub fn batches(&self) -> impl Iterator<Item = io::Result<(BatchHeader, Range<usize>)>> {
+        let (mut buffer, mut buffered, mut previous) = (Vec::new(), 0..0usize, 0..0usize);
+        let mut next = move || -> io::Result<Option<(BatchHeader, Range<usize>)>> {
+            let start = previous.end;
+            if start + HEADER_LEN > self.len {
+                return Ok(None);
+            }
+            if start + HEADER_LEN > buffered.end {
+                let is_small = (1..SMALL_BATCH_BYTES).contains(&previous.len());
+                buffered = start..self.len.min(start + if is_small { BUFFER_BYTES } else { HEADER_LEN });
+                buffer.resize(buffered.len(), 0);
+                self.file.read_exact_at(&mut buffer, self.position + start as u64)?;
+            }
+            let header = BatchHeader::decode(&buffer[start - buffered.start..]).map_err(io::Error::other)?;
+            previous = start..start + header.total_len();
+            Ok((previous.end <= self.len).then(|| (header, previous.clone())))
+        };
+        std::iter::from_fn(move || next().transpose())
+    }
+
+    /// Some of its batches, to be read or sent.
+    pub fn narrow(&self, bytes: Range<usize>) -> Self {
+        assert!(bytes.end <= self.len, "the range is within the slice");
+        Self { position: self.position + bytes.start as u64, len: bytes.len(), ..self.clone() }
+    }
+}
