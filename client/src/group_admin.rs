@@ -43,7 +43,7 @@ pub type CommittedOffsets = BTreeMap<TopicPartition, OffsetAndMetadata>;
 pub struct GroupListing {
     /// The group id.
     pub id: GroupId,
-    /// `classic` or `consumer`; empty if the broker doesn't report it.
+    /// `classic`, `consumer` or `streams`; empty if the broker doesn't report it.
     pub kind: String,
     /// Kafka's name for its state, such as `Stable`.
     pub state: String,
@@ -69,7 +69,7 @@ pub struct GroupMember {
 pub struct GroupDescription {
     /// The group id.
     pub id: GroupId,
-    /// `classic` or `consumer`.
+    /// `classic`, `consumer` or `streams`.
     pub kind: String,
     /// Kafka's name for its state, such as `Stable`.
     pub state: String,
@@ -104,7 +104,15 @@ impl Admin {
                 result => return result,
             }
         }
-        self.on_coordinator(key, |at| async move { only(at.describe_classic_groups(ids).await?) }).await
+        let describe = |at| async move {
+            match only(BrokerAdmin::describe_classic_groups(at, ids).await?) {
+                Err(error) if is_other_kind(&error) => {
+                    at.describe_streams_groups(ids).await?.remove(group).unwrap_or(Err(error))
+                }
+                result => result,
+            }
+        };
+        self.on_coordinator(key, describe).await
     }
 
     /// A group's committed offsets.

@@ -34,6 +34,7 @@ pub mod metadata;
 pub mod producer;
 pub mod reader;
 pub mod simple;
+mod streams_admin;
 pub mod transaction;
 mod uncommitted;
 mod wire;

@@ -119,6 +119,12 @@ impl Inspector {
             );
         }
         results.retain(|_, result| !result.as_ref().is_err_and(is_other_kind));
+        let others: Vec<GroupId> = ids.iter().filter(|id| !results.contains_key(*id)).cloned().collect();
+        if !others.is_empty() {
+            results.extend(
+                self.call(broker, |admin| admin.describe_streams_groups(&others)).await.unwrap_or_default(),
+            );
+        }
         results.into_values().filter_map(|result| self.accept(result, "groups")).collect()
     }
 

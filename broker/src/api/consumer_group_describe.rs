@@ -61,7 +61,7 @@ pub(super) async fn handle(
         let described = match found {
             Ok(found) => match found.machine {
                 Machine::Consumer(state) => describe(group, &state, context.version()),
-                Machine::Classic(_) => {
+                _ => {
                     let message = format!("Group {} is not a consumer group.", id.0);
                     group
                         .with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw())

@@ -64,7 +64,7 @@ pub(super) async fn handle(
     }
 }
 
-fn error_message(code: ErrorCode) -> String {
+pub(super) fn error_message(code: ErrorCode) -> String {
     let text = match code {
         ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
             "The group's members coordinate it themselves, on the registry."

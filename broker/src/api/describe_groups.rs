@@ -47,9 +47,7 @@ pub(super) async fn handle(
             Ok(found) => match found.machine {
                 Machine::Classic(state) if found.exists => describe(group, &state, version),
                 Machine::Classic(_) => not_found(group, version, format!("Group {} not found.", id.0)),
-                Machine::Consumer(_) => {
-                    not_found(group, version, format!("Group {} is not a classic group.", id.0))
-                }
+                _ => not_found(group, version, format!("Group {} is not a classic group.", id.0)),
             },
             Err(code) => group.with_error_code(code.raw()),
         };

@@ -74,6 +74,8 @@ mod record_errors;
 mod replicas;
 mod request_order;
 mod stale_clients;
+mod streams_group_describe;
+mod streams_group_heartbeat;
 mod sync_group;
 mod table;
 mod telemetry;
@@ -158,6 +160,8 @@ table::api_keys! {
     PushTelemetryRequest: telemetry(allow, async push) throttled;
     ListConfigResourcesRequest: list_config_resources(guard, async handle) throttled;
     DescribeTopicPartitionsRequest: describe_topic_partitions(guard, sync handle) throttled;
+    StreamsGroupHeartbeatRequest: streams_group_heartbeat(guard, async handle) throttled;
+    StreamsGroupDescribeRequest: streams_group_describe(guard, async handle) throttled;
 }
 
 /// The served keys in ascending order, each with its versions.

@@ -35,6 +35,9 @@ impl Activity {
                 }
             }
             Event::ConsumerHeartbeat(beat, _) if beat.epoch < 0 => self.depart(machine, &beat.member, "", at),
+            Event::StreamsHeartbeat(beat, _) if beat.request.member_epoch < 0 => {
+                self.depart(machine, &beat.member, "", at);
+            }
             Event::Tick => {
                 for delay in machine.delays(now).iter().filter(|delay| delay.until <= now) {
                     let reason = match delay.omission {
@@ -51,6 +54,10 @@ impl Activity {
     fn depart(&mut self, machine: &Machine, member: &MemberId, reason: &str, at: Timestamp) {
         let client = match machine {
             Machine::Classic(state) => state
+                .members
+                .get(member)
+                .map(|one| ClientName::new(&one.info.client_id, &one.info.client_host)),
+            Machine::Streams(state) => state
                 .members
                 .get(member)
                 .map(|one| ClientName::new(&one.info.client_id, &one.info.client_host)),

@@ -28,6 +28,20 @@ pub struct ConsumerLimits {
     pub members: usize,
 }
 
+#[derive(Clone, Debug, Default)]
+pub struct StreamsLimits {
+    /// `streams.session.timeout.ms`.
+    pub session: Duration,
+    /// `streams.heartbeat.interval.ms`.
+    pub interval: Duration,
+    /// `streams.initial.rebalance.delay.ms`.
+    pub initial_delay: Duration,
+    /// `streams.num.standby.replicas`.
+    pub standbys: usize,
+    /// `group.streams.max.size`.
+    pub members: usize,
+}
+
 /// Which conversions are made: `group.consumer.migration.policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Migration {
@@ -42,6 +56,7 @@ pub struct Migration {
 pub struct GroupConfig {
     pub classic: Limits,
     pub consumer: ConsumerLimits,
+    pub streams: StreamsLimits,
     pub migration: Migration,
     pub topics: Arc<Topics>,
 }
@@ -64,6 +79,13 @@ pub(super) fn config_of(
             session: own.consumer_session_timeout,
             interval: own.consumer_heartbeat_interval,
             members: configs.group_consumer_max_size,
+        },
+        streams: StreamsLimits {
+            session: own.streams_session_timeout,
+            interval: own.streams_heartbeat_interval,
+            initial_delay: own.streams_initial_rebalance_delay,
+            standbys: own.streams_num_standby_replicas,
+            members: configs.group_streams_max_size,
         },
         migration: Migration {
             upgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Upgrade),

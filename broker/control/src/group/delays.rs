@@ -57,6 +57,20 @@ impl Machine {
                 state.members().filter_map(|member| classic(state, member, now)).collect()
             }
             Self::Consumer(state) => state.members().filter_map(|member| consumer(member, now)).collect(),
+            Self::Streams(state) => {
+                let late = state
+                    .members
+                    .iter()
+                    .filter(|(_, one)| one.deadline <= now || one.revoke_deadline.is_some());
+                late.map(|(member, one)| Delay {
+                    member,
+                    client_id: &one.info.client_id,
+                    host: &one.info.client_host,
+                    omission: if one.deadline <= now { Omission::Heartbeat } else { Omission::Revocation },
+                    until: one.first_deadline(),
+                })
+                .collect()
+            }
         }
     }
 }

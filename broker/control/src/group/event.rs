@@ -11,6 +11,7 @@ use loggos_protocol::registry::group::ConsumerRecord;
 
 use super::assignor::{PartitionSet, Topics};
 use super::record::{Change, MemberRecord, Text};
+use super::streams::{StreamsHeartbeat, StreamsReply};
 
 /// The epoch with which a member joins.
 pub const JOINING: i32 = 0;
@@ -69,6 +70,7 @@ impl MemberInfo {
             protocols: self.protocols.into_iter().map(|one| (one.name, Text(one.metadata))).collect(),
             assignment: Bytes::new(),
             reconciling: None,
+            streams: None,
         }
     }
 
@@ -148,10 +150,33 @@ pub enum Event {
     Heartbeat(Caller, RequestId),
     Leave(Vec<MemberIdentity>, RequestId),
     ConsumerHeartbeat(ConsumerHeartbeat, RequestId),
+    StreamsHeartbeat(Box<StreamsHeartbeat>, RequestId),
     /// Topics were created, deleted or given more partitions.
     Topics(Arc<Topics>),
     /// Time has passed.
     Tick,
+}
+
+impl Event {
+    /// The response to a request that a group of the type `kind` doesn't serve.
+    pub(super) fn rejected(self, kind: &str) -> Option<Action> {
+        let code = ErrorCode::UNKNOWN_MEMBER_ID;
+        let other_kind = (ErrorCode::GROUP_ID_NOT_FOUND, format!("The group is a {kind} group."));
+        let (request, reply) = match self {
+            Self::Join(_, request) => {
+                (request, Reply::NotJoined(ErrorCode::INCONSISTENT_GROUP_PROTOCOL, None))
+            }
+            Self::Sync(_, request) => (request, Reply::NotSynced(code)),
+            Self::Heartbeat(_, request) => (request, Reply::Heartbeat(code)),
+            Self::Leave(identities, request) => {
+                (request, Reply::Left(identities.into_iter().map(|identity| (identity, code)).collect()))
+            }
+            Self::ConsumerHeartbeat(_, request) => (request, Reply::ConsumerHeartbeat(Err(other_kind))),
+            Self::StreamsHeartbeat(_, request) => (request, Reply::StreamsHeartbeat(Err(other_kind))),
+            Self::Topics(_) | Self::Tick => return None,
+        };
+        Some(Action::Reply(request, reply))
+    }
 }
 
 /// An effect for the caller to perform, in order.
@@ -175,6 +200,7 @@ pub enum Reply {
     /// To LeaveGroup: an error code for each member.
     Left(Vec<(MemberIdentity, ErrorCode)>),
     ConsumerHeartbeat(Result<HeartbeatReply, Rejection>),
+    StreamsHeartbeat(Result<StreamsReply, Rejection>),
 }
 
 #[derive(Clone, Debug, PartialEq)]

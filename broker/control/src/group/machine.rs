@@ -17,6 +17,7 @@ use super::consumer::state::ConsumerState;
 use super::conversion::{by_topic_name, can_upgrade};
 use super::event::{Action, Caller, Event, Reply};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
+use super::streams::{STREAMS, StreamsState};
 use crate::group::TopicNamePartition;
 
 /// A group of either protocol.
@@ -26,6 +27,8 @@ pub enum Machine {
     Classic(State),
     /// The broker assigns.
     Consumer(ConsumerState),
+    /// The broker assigns the tasks of Kafka Streams.
+    Streams(StreamsState),
 }
 
 impl Machine {
@@ -35,7 +38,10 @@ impl Machine {
 
     pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
-            Kind::Classic => Self::Classic(State::restore(config.classic.clone(), head, members, now)),
+            // With its topology, `StreamsState::restore` restores a streams group. Without, members rejoin.
+            Kind::Classic | Kind::Streams => {
+                Self::Classic(State::restore(config.classic.clone(), head, members, now))
+            }
             Kind::Consumer => Self::Consumer(consumer::record::restore(config, &head, members, now)),
         }
     }
@@ -44,6 +50,7 @@ impl Machine {
     pub fn step(&mut self, now: Instant, config: &GroupConfig, event: Event, actions: &mut Vec<Action>) {
         self.convert(now, config, &event, actions);
         match self {
+            Self::Streams(state) => state.step(now, config, event, actions),
             Self::Classic(state) => match event {
                 Event::ConsumerHeartbeat(beat, request) if beat.epoch == 0 => {
                     let message = "The group's members follow the classic protocol.".to_owned();
@@ -89,6 +96,17 @@ impl Machine {
                 state.dirty.extend(group.dirty.iter().cloned());
                 *self = Self::Classic(state);
             }
+            (Self::Classic(state), Event::StreamsHeartbeat(beat, _)) if state.phase() == Phase::Empty => {
+                let Some(topology) = &beat.topology else { return };
+                let mut group = StreamsState::new(config, state.generation.raw(), Arc::clone(topology));
+                group.dirty.append(&mut state.dirty);
+                *self = Self::Streams(group);
+            }
+            (Self::Streams(group), Event::Join(..)) if group.members.is_empty() => {
+                let mut state = State::new(config.classic.clone());
+                state.generation = group.head().generation;
+                *self = Self::Classic(state);
+            }
             _ => {}
         }
     }
@@ -97,6 +115,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.next_deadline(),
             Self::Consumer(state) => state.next_deadline(),
+            Self::Streams(state) => state.next_deadline(),
         }
     }
 
@@ -105,6 +124,7 @@ impl Machine {
         match self {
             Self::Classic(_) => None,
             Self::Consumer(state) => state.new_members.due(),
+            Self::Streams(_) => None,
         }
     }
 
@@ -112,6 +132,7 @@ impl Machine {
         match self {
             Self::Classic(_) => Kind::Classic,
             Self::Consumer(_) => Kind::Consumer,
+            Self::Streams(_) => Kind::Streams,
         }
     }
 
@@ -120,6 +141,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.phase().name(),
             Self::Consumer(state) => state.phase(),
+            Self::Streams(state) => state.phase(),
         }
     }
 
@@ -128,6 +150,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.protocol_type(),
             Self::Consumer(_) => Some(CONSUMER),
+            Self::Streams(_) => Some(STREAMS),
         }
     }
 
@@ -135,6 +158,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.members().next().is_none(),
             Self::Consumer(state) => state.members().next().is_none(),
+            Self::Streams(state) => state.members.is_empty(),
         }
     }
 
@@ -143,6 +167,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.is_untouched(),
             Self::Consumer(state) => state.epoch() == 0 && state.members().next().is_none(),
+            Self::Streams(_) => false,
         }
     }
 
@@ -150,6 +175,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.head(),
             Self::Consumer(state) => consumer::record::head(state),
+            Self::Streams(state) => state.head(),
         }
     }
 
@@ -162,7 +188,7 @@ impl Machine {
                 });
                 by_partition(assigned)
             }
-            Self::Classic(_) => BTreeMap::new(),
+            Self::Classic(_) | Self::Streams(_) => BTreeMap::new(),
             Self::Consumer(state) => by_partition(state.members().map(|member| owned_by(state, member))),
         }
     }
@@ -173,7 +199,7 @@ impl Machine {
         ids: impl Iterator<Item = &'a MemberId>,
     ) -> BTreeMap<TopicNamePartition, MemberId> {
         match self {
-            Self::Classic(_) => {
+            Self::Classic(_) | Self::Streams(_) => {
                 let ids: BTreeSet<&MemberId> = ids.collect();
                 self.owners().into_iter().filter(|(_, id)| ids.contains(id)).collect()
             }
@@ -188,6 +214,7 @@ impl Machine {
     pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
         match self {
             Self::Classic(state) => state.subscribed_topics(),
+            Self::Streams(state) => Some(state.subscribed_topics()),
             Self::Consumer(state) => {
                 let ids = state.members().flat_map(|member| state.topics_of(member));
                 Some(ids.filter_map(|id| state.topics().name(id).cloned()).collect())
@@ -200,13 +227,18 @@ impl Machine {
         match self {
             Self::Classic(state) => state.may_commit(now, caller),
             Self::Consumer(state) => state.may_commit(now, caller),
+            Self::Streams(state) => state.may_commit(caller),
         }
     }
 
     /// Whether a caller with a stale epoch may still commit this partition: it has owned it ever since, so
     /// its commit has merely raced with a heartbeat (KIP-1251).
     pub fn has_held(&self, caller: &Caller, (topic, partition): &TopicNamePartition) -> bool {
-        let Self::Consumer(state) = self else { return false };
+        let state = match self {
+            Self::Consumer(state) => state,
+            Self::Streams(state) => return state.has_held(caller, &(topic.clone(), *partition)),
+            _ => return false,
+        };
         let found = state.members.get(&caller.member).zip(state.topics().id(topic));
         found.is_some_and(|(member, topic)| member.has_held(&(topic, *partition), caller.generation.raw()))
     }
@@ -216,6 +248,7 @@ impl Machine {
         match self {
             Self::Classic(_) => ErrorCode::NONE,
             Self::Consumer(state) => state.may_fetch(member, epoch.raw()),
+            Self::Streams(state) => state.may_fetch(member, epoch.raw()),
         }
     }
 }
@@ -266,5 +299,6 @@ fn consumer_step(
             state.tick(now);
             state.admit_new_members(now, replies);
         }
+        event => replies.extend(event.rejected(CONSUMER)),
     }
 }

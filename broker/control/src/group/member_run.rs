@@ -55,6 +55,7 @@ fn member(id: &MemberId, bytes: &[u8], owned: &Partitions) -> MemberRecord {
         protocols: Vec::new(),
         assignment: consumer_protocol::write_assignment(owned),
         reconciling: None,
+        streams: None,
     }
 }
 

@@ -7,7 +7,8 @@
 //! | `machine` | `step` for a group of either protocol |
 //! | `classic` | the machine of the classic protocol |
 //! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
-//! | `conversion` | online migration between the two |
+//! | `streams` | the machine of streams groups (KIP-1071) |
+//! | `conversion` | online migration between classic and consumer groups |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
@@ -30,6 +31,7 @@ mod offsets;
 pub mod offsets_topic;
 pub mod ownership;
 pub mod record;
+pub mod streams;
 
 pub use loggos_registry::Place as TopicNamePartition;
 pub use offsets::committed::Offsets;

@@ -17,6 +17,8 @@ pub enum Kind {
     Classic,
     /// The broker assigns: ConsumerGroupHeartbeat (KIP-848).
     Consumer,
+    /// The broker assigns tasks: StreamsGroupHeartbeat (KIP-1071).
+    Streams,
 }
 
 /// A group's record, without its members.
@@ -87,6 +89,9 @@ pub struct MemberRecord {
     /// Its reconciliation state in a consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reconciling: Option<ConsumerPart>,
+    /// Its tasks in a streams group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub streams: Option<super::streams::StreamsPart>,
 }
 
 impl Record for MemberRecord {

@@ -34,6 +34,7 @@ impl Group {
                 initial_delay: Duration::ZERO,
             },
             consumer: ConsumerLimits { session: SESSION, interval: Duration::from_secs(5), members: 3 },
+            streams: Default::default(),
             migration: Migration { upgrade: true, downgrade: true },
             topics: topics(2),
         };
@@ -130,6 +131,7 @@ fn describe_reply(reply: &Reply) -> String {
         | Reply::NotSynced(code)
         | Reply::Heartbeat(code)
         | Reply::ConsumerHeartbeat(Err((code, _))) => code.to_string(),
+        other => format!("{other:?}"),
     }
 }
 

@@ -94,7 +94,8 @@ impl GroupStore {
         deletions.extend(self.delete_owners_and_offsets(&group).await?);
         deletions.push(delete_op(path::members(&group)));
         // A group's kind may have nodes of its own.
-        let known = [path::members(&group), path::owners(&group), path::offsets(&group)];
+        let known =
+            [path::members(&group), path::owners(&group), path::offsets(&group), path::topology(&group)];
         for name in self.session().children(&path::group(&group)).await? {
             let child = format!("{}/{name}", path::group(&group));
             if !known.contains(&child) {

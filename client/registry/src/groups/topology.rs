@@ -17,7 +17,7 @@ pub(super) struct TopologyNode {
 }
 
 impl TopologyNode {
-    /// The operation for the group's next write, which is taken to succeed: after a failure the group is reread.
+    /// The operation for the next write, which is taken to succeed: after a failure the group is reread.
     pub(super) fn take_op(&mut self, group: &GroupId) -> Option<Op> {
         if std::mem::take(&mut self.is_obsolete) {
             return std::mem::take(&mut self.exists).then(|| delete_op(path::topology(group)));

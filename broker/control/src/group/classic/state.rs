@@ -92,7 +92,7 @@ impl State {
         state.protocol = head.protocol;
         state.leader = head.leader;
         for record in members {
-            if record.reconciling.is_some() {
+            if record.reconciling.is_some() || record.streams.is_some() {
                 // Left by a conversion that was too large for one write and didn't complete. The member never
                 // got a response.
                 state.dirty.insert(record.id);
@@ -135,6 +135,7 @@ impl State {
             Event::ConsumerHeartbeat(beat, request) => {
                 actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
             }
+            event => actions.extend(event.rejected("classic")),
         }
         self.assert_invariants();
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{BrokerId, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
-use loggos_protocol::registry::record::Record;
+use loggos_protocol::registry::record::{Record, RecordError};
 use loggos_registry::clock;
 use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, RegistryError};
 use parking_lot::Mutex;
@@ -31,6 +31,7 @@ use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use crate::group::streams::{StreamsState, Topology};
 use crate::metadata::Metadata;
 use loggos_config::BrokerConfig;
 
@@ -241,7 +242,7 @@ impl Groups {
     async fn claim(&self, id: &GroupId, session: u64) -> Result<Group, ErrorCode> {
         let config = self.config(id);
         let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
-        let (nodes, head, offsets, topics) = match claim {
+        let (mut nodes, head, offsets, topics) = match claim {
             Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
             Claim::Ours { nodes, head, offsets, topics } => {
                 let read = offsets.into_iter();
@@ -272,7 +273,21 @@ impl Groups {
             }
             let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
             let members = members.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
-            (Machine::restore(&config, head.clone(), members, Instant::now()), head)
+            let topology = match head.kind {
+                Kind::Streams => {
+                    self.store.load_topology(&mut nodes).await.map_err(|error| code_of(&error))?
+                }
+                _ => None,
+            };
+            let machine = match topology {
+                Some(bytes) => {
+                    let topology = Topology::from_stored(bytes.into())
+                        .map_err(|(_, reason)| malformed(RecordError { what: "a topology", reason }))?;
+                    Machine::Streams(StreamsState::restore(&config, &head, topology, members, Instant::now()))
+                }
+                None => Machine::restore(&config, head.clone(), members, Instant::now()),
+            };
+            (machine, head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
         Ok(Group {
@@ -362,6 +377,13 @@ impl Groups {
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
+        if let Machine::Streams(state) = &mut group.machine {
+            if let Some(topology) = state.take_new_topology() {
+                group.nodes.stage_topology(Some(topology.to_vec()));
+            }
+        } else if group.head.kind == Kind::Streams {
+            group.nodes.stage_topology(None);
+        }
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
         let _changing = committed.changing.lock().await;

@@ -1,0 +1,222 @@
+//! The target assignment. Active tasks differ by at most one between members, and stay where their state is.
+//! Standbys go to other processes, and even out the total load. A result that members hold doesn't change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::ParseIntError;
+
+use serde::{Deserialize, Serialize};
+
+/// A task, stored as `<index of the subtopology>_<partition>`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(crate) struct TaskId {
+    pub subtopology: usize,
+    pub partition: i32,
+}
+
+impl From<TaskId> for String {
+    fn from(task: TaskId) -> Self {
+        format!("{}_{}", task.subtopology, task.partition)
+    }
+}
+
+impl TryFrom<String> for TaskId {
+    type Error = ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, ParseIntError> {
+        let (subtopology, partition) = text.split_once('_').unwrap_or_default();
+        Ok(Self { subtopology: subtopology.parse()?, partition: partition.parse()? })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    Active,
+    Standby,
+}
+
+pub(super) type Tasks = BTreeMap<TaskId, Role>;
+
+/// A member's process, and the tasks whose state it has.
+pub(super) type Candidate<'a> = (&'a str, Tasks);
+
+/// The assignment under construction. Members are indexes.
+struct Plan<'a> {
+    members: &'a [Candidate<'a>],
+    assigned: Vec<Tasks>,
+    /// Each member's position in its process, which breaks ties so that processes take turns.
+    ranks: Vec<usize>,
+    /// Load, rank and member.
+    by_load: BTreeSet<(usize, usize, usize)>,
+    holders: BTreeMap<TaskId, Vec<usize>>,
+}
+
+impl Plan<'_> {
+    fn load(&self, member: usize) -> usize {
+        self.assigned[member].len()
+    }
+
+    /// Gives a task to a member, or takes it away.
+    fn set(&mut self, member: usize, task: TaskId, role: Option<Role>) {
+        self.by_load.remove(&(self.load(member), self.ranks[member], member));
+        let holders = self.holders.entry(task).or_default();
+        if let Some(role) = role {
+            self.assigned[member].insert(task, role);
+            holders.push(member);
+        } else {
+            self.assigned[member].remove(&task);
+            holders.retain(|holder| *holder != member);
+        }
+        self.by_load.insert((self.load(member), self.ranks[member], member));
+    }
+
+    fn holders(&self, task: TaskId) -> &[usize] {
+        self.holders.get(&task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether the member's process lacks the task.
+    fn is_eligible(&self, member: usize, task: TaskId) -> bool {
+        self.holders(task).iter().all(|holder| self.members[*holder].0 != self.members[member].0)
+    }
+
+    fn least_loaded(&self, task: TaskId) -> Option<usize> {
+        self.by_load.iter().map(|(.., member)| *member).find(|member| self.is_eligible(*member, task))
+    }
+
+    /// Moves standbys to members with fewer tasks, until no move helps.
+    fn balance_standbys(&mut self, stateful: &[TaskId]) {
+        let mut has_moved = true;
+        while std::mem::take(&mut has_moved) {
+            for &task in stateful {
+                // The first holder has the active task.
+                for from in self.holders(task).to_vec().into_iter().skip(1) {
+                    self.set(from, task, None);
+                    let to = self.least_loaded(task).filter(|to| self.load(*to) < self.load(from));
+                    has_moved |= to.is_some();
+                    self.set(to.unwrap_or(from), task, Some(Role::Standby));
+                }
+            }
+        }
+    }
+}
+
+/// Assigns `tasks`, each with whether it has state, and returns the tasks of each member.
+pub(super) fn assign(
+    members: &[Candidate<'_>],
+    tasks: &BTreeMap<TaskId, bool>,
+    standbys: usize,
+) -> Vec<Tasks> {
+    if members.is_empty() {
+        return Vec::new();
+    }
+    let mut threads: BTreeMap<&str, usize> = BTreeMap::new();
+    let ranks: Vec<usize> = members
+        .iter()
+        .map(|(process, _)| *threads.entry(*process).and_modify(|n| *n += 1).or_default())
+        .collect();
+    let by_load = ranks.iter().enumerate().map(|(member, rank)| (0, *rank, member)).collect();
+    let assigned = vec![Tasks::new(); members.len()];
+    let mut plan = Plan { members, assigned, ranks, by_load, holders: BTreeMap::new() };
+    // By partition, so that a member over its quota keeps some tasks of each subtopology.
+    let previous = |wanted: Role| {
+        let mut found: Vec<(TaskId, usize)> = Vec::new();
+        for (member, (_, held)) in members.iter().enumerate() {
+            let held = held.iter().filter(|(task, role)| **role == wanted && tasks.contains_key(*task));
+            found.extend(held.map(|(task, _)| (*task, member)));
+        }
+        found.sort_by_key(|(task, _)| task.partition);
+        found
+    };
+    let (were_active, were_standby) = (previous(Role::Active), previous(Role::Standby));
+
+    let (quota, mut extra) = (tasks.len() / members.len(), tasks.len() % members.len());
+    for &(task, member) in were_active.iter().chain(&were_standby) {
+        if plan.holders(task).is_empty() && plan.load(member) < quota + extra.min(1) {
+            extra -= usize::from(plan.load(member) == quota);
+            plan.set(member, task, Some(Role::Active));
+        }
+    }
+    let (stateful, stateless): (Vec<TaskId>, Vec<TaskId>) =
+        tasks.keys().copied().partition(|task| tasks[task]);
+    for &task in stateful.iter().chain(&stateless) {
+        if plan.holders(task).is_empty() {
+            plan.set(plan.least_loaded(task).expect("there are members"), task, Some(Role::Active));
+        }
+    }
+
+    let copies = 1 + standbys.min(threads.len() - 1);
+    for &(task, member) in were_standby.iter().chain(&were_active) {
+        if tasks[&task] && plan.holders(task).len() < copies && plan.is_eligible(member, task) {
+            plan.set(member, task, Some(Role::Standby));
+        }
+    }
+    for &task in &stateful {
+        while plan.holders(task).len() < copies {
+            plan.set(plan.least_loaded(task).expect("there are enough processes"), task, Some(Role::Standby));
+        }
+    }
+    plan.balance_standbys(&stateful);
+    plan.assigned
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PROCESSES: [&str; 4] = ["a", "b", "c", "d"];
+
+    fn tasks(stateful: i32, stateless: i32) -> BTreeMap<TaskId, bool> {
+        let of = |subtopology, count| {
+            (0..count).map(move |partition| (TaskId { subtopology, partition }, subtopology == 0))
+        };
+        of(0, stateful).chain(of(1, stateless)).collect()
+    }
+
+    fn active(tasks: &Tasks) -> BTreeSet<TaskId> {
+        tasks.iter().filter(|(_, role)| **role == Role::Active).map(|(task, _)| *task).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn assignments_are_complete_even_sticky_and_stable(
+            joins in prop::collection::vec(0..4usize, 1..9),
+            (stateful, stateless, standbys) in (0..20, 0..20, 0..3usize),
+        ) {
+            let (tasks, mut members) = (tasks(stateful, stateless), Vec::<Candidate<'_>>::new());
+            for process in joins {
+                members.push((PROCESSES[process], Tasks::new()));
+                let result = assign(&members, &tasks, standbys);
+                for ((_, held), new) in members.iter_mut().zip(result) {
+                    let (before, after) = (active(held), active(&new));
+                    prop_assert!(before.is_subset(&after) || after.is_subset(&before), "a needless swap");
+                    *held = new;
+                }
+                let loads: BTreeSet<usize> = members.iter().map(|(_, held)| active(held).len()).collect();
+                prop_assert!(loads.last().unwrap() - loads.first().unwrap() <= 1);
+                let processes: BTreeSet<&str> = members.iter().map(|(process, _)| *process).collect();
+                for (task, has_state) in &tasks {
+                    let holders: Vec<_> = members.iter().filter(|(_, held)| held.contains_key(task)).collect();
+                    let copies = if *has_state { processes.len().min(1 + standbys) } else { 1 };
+                    let apart: BTreeSet<&str> = holders.iter().map(|(process, _)| *process).collect();
+                    prop_assert_eq!((holders.len(), apart.len()), (copies, copies));
+                    prop_assert_eq!(holders.iter().filter(|(_, held)| held[task] == Role::Active).count(), 1);
+                }
+                let again = assign(&members, &tasks, standbys);
+                prop_assert!(members.iter().map(|(_, held)| held).eq(&again));
+            }
+        }
+    }
+
+    #[test]
+    fn a_lost_members_tasks_go_to_their_standbys() {
+        let (tasks, empty) = (tasks(3, 0), ["a", "b", "c"].map(|process| (process, Tasks::new())));
+        let mut members: Vec<_> = PROCESSES.into_iter().zip(assign(&empty, &tasks, 1)).collect();
+        members.pop();
+        for ((_, before), after) in members.iter().zip(assign(&members, &tasks, 1)) {
+            assert!(active(&after).iter().all(|task| before.contains_key(task)));
+        }
+    }
+}

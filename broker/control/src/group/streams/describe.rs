@@ -1,0 +1,133 @@
+//! A streams group in terms of Kafka's messages: its description, and the endpoints for interactive queries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::MemberId;
+use loggos_protocol::kafka::messages::streams_group::{
+    Assignment, DescribedGroup, DescribedSubtopology, DescribedTopology, Endpoint, EndpointToPartitions,
+    KeyValue, Member, TaskIds, TopicInfo, TopicPartition,
+};
+use loggos_protocol::kafka::{StrBytes, encode_body};
+
+use super::assignor::{Role, Tasks};
+use super::member::StreamsMember;
+use super::state::StreamsState;
+use super::topology::inputs;
+
+impl StreamsState {
+    /// The group's entry in StreamsGroupDescribe, without its id.
+    pub fn describe(&self) -> DescribedGroup {
+        let sized = |topics: &[TopicInfo]| -> Vec<TopicInfo> {
+            let count = |topic: &TopicInfo| self.partitions(topic.name.as_str()).unwrap_or(topic.partitions);
+            topics.iter().map(|topic| topic.clone().with_partitions(count(topic))).collect()
+        };
+        let subtopologies = self.topology.subtopologies.iter().map(|one| {
+            DescribedSubtopology::default()
+                .with_subtopology_id(one.subtopology_id.clone())
+                .with_source_topics(one.source_topics.clone())
+                .with_repartition_sink_topics(one.repartition_sink_topics.clone())
+                .with_state_changelog_topics(sized(&one.state_changelog_topics))
+                .with_repartition_source_topics(sized(&one.repartition_source_topics))
+        });
+        let topology = DescribedTopology::default()
+            .with_epoch(self.topology.epoch)
+            .with_subtopologies(Some(subtopologies.collect()));
+        DescribedGroup::default()
+            .with_group_state(text(self.phase()))
+            .with_group_epoch(self.epoch)
+            .with_assignment_epoch(self.epoch)
+            .with_topology(Some(topology))
+            .with_members(self.members.iter().map(|(id, member)| self.describe_member(id, member)).collect())
+    }
+
+    fn describe_member(&self, id: &MemberId, member: &StreamsMember) -> Member {
+        let StreamsMember { info, stored, target, .. } = member;
+        let tags = stored
+            .tags
+            .iter()
+            .map(|(key, value)| KeyValue::default().with_key(text(key)).with_value(text(value)));
+        Member::default()
+            .with_member_id(text(id.as_str()))
+            .with_member_epoch(stored.epoch)
+            .with_rack_id(stored.rack.as_deref().map(text))
+            .with_client_id(text(&info.client_id))
+            .with_client_host(text(&info.client_host))
+            .with_topology_epoch(stored.topology_epoch)
+            .with_process_id(text(&stored.process))
+            .with_user_endpoint(stored.endpoint.as_ref().map(endpoint))
+            .with_client_tags(tags.collect())
+            .with_assignment(self.assignment(&member.assigned()))
+            .with_target_assignment(self.assignment(target))
+    }
+
+    pub(super) fn assignment(&self, tasks: &Tasks) -> Assignment {
+        let mut assignment = Assignment::default();
+        for (task, role) in tasks {
+            let id = &self.topology.subtopologies[task.subtopology].subtopology_id;
+            let lists = match role {
+                Role::Active => &mut assignment.active_tasks,
+                Role::Standby => &mut assignment.standby_tasks,
+            };
+            match lists.last_mut() {
+                Some(last) if last.subtopology_id == *id => last.partitions.push(task.partition),
+                _ => lists.push(
+                    TaskIds::default().with_subtopology_id(id.clone()).with_partitions(vec![task.partition]),
+                ),
+            }
+        }
+        assignment
+    }
+
+    fn partitions(&self, topic: &str) -> Option<i32> {
+        self.layout.as_ref().ok()?.partitions.get(topic).copied()
+    }
+
+    /// The input partitions at each endpoint, with their epoch. Clients only compare that, so it is a
+    /// checksum, which means the same to the next coordinator.
+    pub(super) fn endpoints(&mut self) -> &(i32, Vec<EndpointToPartitions>) {
+        let cached = self.endpoints.take().unwrap_or_else(|| {
+            let mut by_endpoint: BTreeMap<&(String, u16), Tasks> = BTreeMap::new();
+            for member in self.members.values() {
+                if let Some(address) = &member.stored.endpoint {
+                    by_endpoint.entry(address).or_default().extend(member.assigned());
+                }
+            }
+            let (mut checksum, mut all) = (crc32fast::Hasher::new(), Vec::new());
+            for (address, tasks) in by_endpoint {
+                let entry = EndpointToPartitions::default()
+                    .with_user_endpoint(endpoint(address))
+                    .with_active_partitions(self.input_partitions(&tasks, Role::Active))
+                    .with_standby_partitions(self.input_partitions(&tasks, Role::Standby));
+                checksum.update(&encode_body("an endpoint", 0, &entry).expect("version 0 has all fields"));
+                all.push(entry);
+            }
+            ((checksum.finalize() >> 1).cast_signed(), all)
+        });
+        self.endpoints.insert(cached)
+    }
+
+    fn input_partitions(&self, tasks: &Tasks, wanted: Role) -> Vec<TopicPartition> {
+        let mut found: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+        for (task, _) in tasks.iter().filter(|(_, role)| **role == wanted) {
+            for topic in inputs(&self.topology.subtopologies[task.subtopology]) {
+                if self.partitions(topic) > Some(task.partition) {
+                    found.entry(topic).or_default().insert(task.partition);
+                }
+            }
+        }
+        let each = found.into_iter().map(|(topic, partitions)| {
+            TopicPartition::default()
+                .with_topic(text(topic).into())
+                .with_partitions(Vec::from_iter(partitions))
+        });
+        each.collect()
+    }
+}
+
+fn endpoint((host, port): &(String, u16)) -> Endpoint {
+    Endpoint::default().with_host(text(host)).with_port(*port)
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}

@@ -1,0 +1,299 @@
+//! StreamsGroupHeartbeat: joining, reporting tasks and leaving. Errors are those of Kafka's coordinator.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{MemberId, Timestamp};
+use loggos_protocol::kafka::messages::streams_group::{Status, TopicInfo};
+use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+
+use super::assignor::{Role, TaskId, Tasks};
+use super::layout::NotReady;
+use super::member::{StreamsMember, StreamsPart};
+use super::state::StreamsState;
+use super::topology::Topology;
+use crate::group::config::GroupConfig;
+use crate::group::event::{JOINING, LEAVING, MemberInfo, Rejection, unknown};
+
+const STALE_TOPOLOGY: i8 = 0;
+const MISSING_SOURCE_TOPICS: i8 = 1;
+const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
+/// The status of a group whose internal topics must be created.
+pub const MISSING_INTERNAL_TOPICS: i8 = 3;
+const SHUTDOWN_APPLICATION: i8 = 4;
+const ASSIGNMENT_DELAYED: i8 = 5;
+
+/// The heartbeat interval of a member that waits for tasks, which would otherwise idle for a whole interval.
+const WAITING_INTERVAL: Duration = Duration::from_millis(500);
+/// The most bytes of ids, tags and the like in one heartbeat; they are stored.
+const PROFILE_BYTES_MAX: usize = 16 << 10;
+
+/// A heartbeat whose fields fit together.
+#[derive(Clone, Debug)]
+pub struct StreamsHeartbeat {
+    pub(crate) member: MemberId,
+    pub(crate) request: StreamsGroupHeartbeatRequest,
+    /// Present exactly if the member joins.
+    pub(crate) topology: Option<Arc<Topology>>,
+    /// The `client.id` and the host.
+    client: (String, String),
+    at: Timestamp,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct StreamsReply {
+    pub response: Box<StreamsGroupHeartbeatResponse>,
+    /// The internal topics that the caller should create, with the member's permissions.
+    pub missing_topics: Vec<TopicInfo>,
+}
+
+impl StreamsHeartbeat {
+    /// Validates a request of `client`, which arrived `at` this time.
+    pub fn new(
+        mut request: StreamsGroupHeartbeatRequest,
+        client: (String, String),
+        at: Timestamp,
+    ) -> Result<Self, Rejection> {
+        if let Some(message) = violation(&request) {
+            return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
+        }
+        let topology = request.topology.take().map(Topology::new).transpose()?.map(Arc::new);
+        Ok(Self { member: MemberId::new(request.member_id.as_str()), request, topology, client, at })
+    }
+}
+
+/// The first of Kafka's rules that a request breaks.
+fn violation(request: &StreamsGroupHeartbeatRequest) -> Option<&'static str> {
+    let joins = request.member_epoch == JOINING;
+    let lists = [&request.active_tasks, &request.standby_tasks, &request.warmup_tasks];
+    let [active, standby, warmup] = lists.map(|tasks| tasks.as_ref().map(Vec::len));
+    let tags = request.client_tags.iter().flatten().flat_map(|tag| [&tag.key, &tag.value]);
+    let texts = tags.chain(&request.rack_id).chain(&request.process_id).chain([&request.member_id]);
+    let texts = texts.chain(request.user_endpoint.iter().map(|endpoint| &endpoint.host));
+    let rules = [
+        (request.member_id.trim().is_empty(), "MemberId can't be empty."),
+        (request.group_id.trim().is_empty(), "GroupId can't be empty."),
+        (request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()), "RackId can't be empty."),
+        (request.instance_id.is_some(), "Static membership is not yet supported."),
+        (request.task_offsets.is_some(), "TaskOffsets are not supported yet."),
+        (request.task_end_offsets.is_some(), "TaskEndOffsets are not supported yet."),
+        (warmup > Some(0), "WarmupTasks are not supported yet."),
+        (request.member_epoch < LEAVING, "MemberEpoch is invalid."),
+        (joins && request.rebalance_timeout_ms < 0, "RebalanceTimeoutMs must be provided in first request."),
+        (joins && (active, standby) != (Some(0), Some(0)), "Tasks must be empty when (re-)joining."),
+        (joins != request.topology.is_some(), "Topology must be provided exactly when (re-)joining."),
+        (
+            active.is_some() != standby.is_some() || active.is_some() != warmup.is_some(),
+            "If one task-type is non-null, all must be non-null.",
+        ),
+        (
+            texts.map(|text| text.len() + 1).sum::<usize>() > PROFILE_BYTES_MAX,
+            "MemberId, ProcessId, RackId, UserEndpoint and ClientTags may have at most 16 KiB together.",
+        ),
+    ];
+    rules.into_iter().find_map(|(is_broken, message)| is_broken.then_some(message))
+}
+
+impl StreamsState {
+    pub(super) fn heartbeat(
+        &mut self,
+        now: Instant,
+        config: &GroupConfig,
+        beat: StreamsHeartbeat,
+    ) -> Result<StreamsReply, Rejection> {
+        let (id, request) = (&beat.member, &beat.request);
+        let mut response = Box::new(StreamsGroupHeartbeatResponse::default());
+        response.member_id = request.member_id.clone();
+        if request.member_epoch == LEAVING {
+            if !self.remove_member(id) {
+                return Err(unknown(id));
+            }
+            self.note_shutdown(&beat);
+            response.member_epoch = LEAVING;
+            return Ok(StreamsReply { response, missing_topics: Vec::new() });
+        }
+        let owned = self.owned(request)?;
+        match &beat.topology {
+            Some(topology) => self.join(now, config, &beat, topology)?,
+            None => self.check_epoch(id, request.member_epoch, owned.as_ref())?,
+        }
+        self.note_shutdown(&beat);
+        let member = self.members.get_mut(id).expect("the sender is a member");
+        let (before, assigned_before) = ((member.info.clone(), member.stored.clone()), member.assigned());
+        update_profile(member, now, config, &beat);
+        self.reconcile(now, id, owned.as_ref());
+
+        let member = &self.members[id];
+        if member.info != before.0 || member.stored != before.1 {
+            self.dirty.insert(id.clone());
+            self.endpoints.take_if(|_| member.stored.endpoint.is_some());
+        }
+        let assigned = member.assigned();
+        // A member that reports other tasks may have missed a response.
+        if beat.topology.is_some()
+            || assigned != assigned_before
+            || owned.is_some_and(|owned| owned != assigned)
+        {
+            let assignment = self.assignment(&assigned);
+            response.active_tasks = Some(assignment.active_tasks);
+            response.standby_tasks = Some(assignment.standby_tasks);
+            response.warmup_tasks = Some(Vec::new());
+        }
+        let wait = match self.delayed_until {
+            // Java gives up on missing source topics after two intervals.
+            _ if matches!(self.layout, Err(NotReady::MissingSources(_))) => Duration::MAX,
+            Some(until) => until.saturating_duration_since(now) + Duration::from_millis(1),
+            None if member.is_reconciled() => Duration::MAX,
+            None => WAITING_INTERVAL,
+        };
+        response.heartbeat_interval_ms =
+            wait.min(config.streams.interval).as_millis().try_into().unwrap_or(i32::MAX);
+        response.member_epoch = member.stored.epoch;
+        response.status = Some(self.statuses(member));
+        let (epoch, endpoints) = self.endpoints();
+        response.endpoint_information_epoch = *epoch;
+        response.partitions_by_user_endpoint =
+            (*epoch != request.endpoint_information_epoch).then(|| endpoints.clone());
+        let missing_topics = match &self.layout {
+            Err(NotReady::MissingInternal(topics)) => topics.clone(),
+            _ => Vec::new(),
+        };
+        Ok(StreamsReply { response, missing_topics })
+    }
+
+    fn note_shutdown(&mut self, beat: &StreamsHeartbeat) {
+        if beat.request.shutdown_application && !self.members.is_empty() {
+            self.shutdown_by.get_or_insert_with(|| beat.member.clone());
+        }
+    }
+
+    /// The tasks that a request reports, if it does.
+    fn owned(&self, request: &StreamsGroupHeartbeatRequest) -> Result<Option<Tasks>, Rejection> {
+        let mut owned = Tasks::new();
+        for (lists, role) in [(&request.standby_tasks, Role::Standby), (&request.active_tasks, Role::Active)]
+        {
+            let Some(lists) = lists else { return Ok(None) };
+            for tasks in lists {
+                let id = tasks.subtopology_id.as_str();
+                let subtopology = self.topology.index_of(id).ok_or_else(|| {
+                    (
+                        ErrorCode::INVALID_REQUEST,
+                        format!("Subtopology {id:.300} does not exist in the topology."),
+                    )
+                })?;
+                owned.extend(
+                    tasks.partitions.iter().map(|&partition| (TaskId { subtopology, partition }, role)),
+                );
+            }
+        }
+        Ok(Some(owned))
+    }
+
+    /// Adds the sender, unless it rejoins from the same process: then it keeps its tasks.
+    fn join(
+        &mut self,
+        now: Instant,
+        config: &GroupConfig,
+        beat: &StreamsHeartbeat,
+        topology: &Arc<Topology>,
+    ) -> Result<(), Rejection> {
+        let id = &beat.member;
+        if *topology != self.topology {
+            if self.members.is_empty() {
+                *self = Self::new(config, self.epoch, Arc::clone(topology));
+            } else if topology.epoch >= self.topology.epoch {
+                let message = "The topology differs from the group's. Stop all instances before you start the \
+                               new version.";
+                return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
+            }
+        }
+        let process = beat.request.process_id.as_deref().unwrap_or(id.as_str()).to_owned();
+        match self.members.get(id) {
+            Some(member) if member.stored.process == process => return Ok(()),
+            Some(_) => drop(self.remove_member(id)),
+            None if self.members.len() >= config.streams.members => {
+                let message = format!("The group has {} members already.", self.members.len());
+                return Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message));
+            }
+            None => {}
+        }
+        if self.members.is_empty() && !config.streams.initial_delay.is_zero() {
+            self.delayed_until = Some(now + config.streams.initial_delay);
+        }
+        let info = MemberInfo {
+            instance: None,
+            since: beat.at,
+            client_id: beat.client.0.clone(),
+            client_host: beat.client.1.clone(),
+            session_timeout: config.streams.session,
+            rebalance_timeout: Duration::ZERO,
+            protocols: Vec::new(),
+        };
+        let stored = StreamsPart { process, ..StreamsPart::default() };
+        self.members.insert(id.clone(), StreamsMember::new(info, stored, now));
+        self.bump_epoch();
+        Ok(())
+    }
+
+    fn check_epoch(&self, id: &MemberId, epoch: i32, owned: Option<&Tasks>) -> Result<(), Rejection> {
+        let stored = &self.members.get(id).ok_or_else(|| unknown(id))?.stored;
+        let is_lost_response = epoch == stored.previous_epoch
+            && owned.is_some_and(|owned| owned.keys().all(|task| stored.held.contains_key(task)));
+        if epoch == stored.epoch || is_lost_response {
+            return Ok(());
+        }
+        let message = format!("The member is in epoch {}, not {epoch}; it must join anew.", stored.epoch);
+        Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
+    }
+
+    fn statuses(&self, member: &StreamsMember) -> Vec<Status> {
+        let (own, current) = (member.stored.topology_epoch, self.topology.epoch);
+        let stale = (own < current).then(|| {
+            (STALE_TOPOLOGY, format!("The member's topology epoch {own} is behind the group's, {current}."))
+        });
+        let delayed = self.delayed_until.map(|_| {
+            (
+                ASSIGNMENT_DELAYED,
+                "The group waits for more members: streams.initial.rebalance.delay.ms.".to_owned(),
+            )
+        });
+        let not_ready = self.layout.as_ref().err().map(|reason| {
+            let code = match reason {
+                NotReady::MissingSources(_) => MISSING_SOURCE_TOPICS,
+                NotReady::IncorrectlyPartitioned(_) => INCORRECTLY_PARTITIONED_TOPICS,
+                NotReady::MissingInternal(_) => MISSING_INTERNAL_TOPICS,
+            };
+            (code, reason.to_string())
+        });
+        let shutdown = self.shutdown_by.as_ref().map(|id| {
+            (SHUTDOWN_APPLICATION, format!("Member {id} has requested a shutdown of the entire application."))
+        });
+        let status = |(code, detail): (i8, String)| {
+            Status::default().with_status_code(code).with_status_detail(StrBytes::from_string(detail))
+        };
+        [stale, delayed, not_ready, shutdown].into_iter().flatten().map(status).collect()
+    }
+}
+
+/// Applies the fields that a heartbeat has, and renews the session.
+fn update_profile(member: &mut StreamsMember, now: Instant, config: &GroupConfig, beat: &StreamsHeartbeat) {
+    let (StreamsMember { info, stored, deadline, .. }, request) = (member, &beat.request);
+    info.session_timeout = config.streams.session;
+    *deadline = now + info.session_timeout;
+    if let Ok(ms) = u64::try_from(request.rebalance_timeout_ms) {
+        info.rebalance_timeout = Duration::from_millis(ms);
+    }
+    if let Some(topology) = &beat.topology {
+        stored.topology_epoch = topology.epoch;
+    }
+    if let Some(rack) = &request.rack_id {
+        stored.rack = Some(rack.to_string());
+    }
+    if let Some(endpoint) = &request.user_endpoint {
+        stored.endpoint = Some((endpoint.host.to_string(), endpoint.port));
+    }
+    if let Some(tags) = &request.client_tags {
+        stored.tags = tags.iter().map(|tag| (tag.key.to_string(), tag.value.to_string())).collect();
+    }
+}

@@ -1,0 +1,142 @@
+//! The partition counts of a topology's internal topics and its tasks, given the topics that exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::TopicName;
+use loggos_protocol::kafka::messages::streams_group::{Subtopology, TopicInfo};
+
+use super::assignor::TaskId;
+use super::topology::{Topology, inputs, internal_topics};
+use crate::group::assignor::Topics;
+
+/// One member's record must hold them all, and a node of the registry has at most 1 MiB.
+const TASKS_MAX: i64 = 10_000;
+/// The topics that a status names.
+const NAMES_MAX: usize = 3;
+
+type Counts<'a> = BTreeMap<&'a str, i32>;
+
+/// Why a topology can't run.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(super) enum NotReady {
+    #[error("Source topics {0} are missing.")]
+    MissingSources(String),
+    #[error("{0}")]
+    IncorrectlyPartitioned(String),
+    /// The topics to create, with their partition counts.
+    #[error("Internal topics are missing: {}", summary(.0.iter().map(|topic| topic.name.as_str())))]
+    MissingInternal(Vec<TopicInfo>),
+}
+
+/// A topology whose topics all exist.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Layout {
+    pub partitions: BTreeMap<String, i32>,
+    /// Each task, and whether it has state.
+    pub tasks: BTreeMap<TaskId, bool>,
+}
+
+impl Layout {
+    pub(super) fn new(topology: &Topology, topics: &Topics) -> Result<Self, NotReady> {
+        let existing = |name: &str| topics.id(&TopicName::new(name)).map(|id| topics.partitions(id));
+        let sources = topology.subtopologies.iter().flat_map(|one| &one.source_topics);
+        let missing: BTreeSet<&str> =
+            sources.map(|name| name.as_str()).filter(|name| existing(name).is_none()).collect();
+        if !missing.is_empty() {
+            return Err(NotReady::MissingSources(summary(missing.into_iter())));
+        }
+        let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
+        for subtopology in &topology.subtopologies {
+            copartition(subtopology, &mut counts)?;
+        }
+        let sizes: Vec<i32> = topology
+            .subtopologies
+            .iter()
+            .map(|one| largest_input(one, &counts).unwrap_or_default())
+            .collect();
+        if sizes.iter().copied().map(i64::from).sum::<i64>() > TASKS_MAX {
+            let message = format!("The topics have so many partitions that tasks exceed {TASKS_MAX}.");
+            return Err(NotReady::IncorrectlyPartitioned(message));
+        }
+        let (mut missing, mut tasks) = (BTreeMap::new(), BTreeMap::new());
+        for (index, (subtopology, size)) in topology.subtopologies.iter().zip(sizes).enumerate() {
+            let has_state = !subtopology.state_changelog_topics.is_empty();
+            tasks.extend((0..size).map(|partition| (TaskId { subtopology: index, partition }, has_state)));
+            for topic in internal_topics(subtopology) {
+                let name = topic.name.as_str();
+                let expected = *counts.entry(name).or_insert(size);
+                match existing(name) {
+                    None => drop(missing.insert(name, topic.clone().with_partitions(expected))),
+                    Some(found) if found == expected => {}
+                    Some(found) => {
+                        return Err(NotReady::IncorrectlyPartitioned(format!(
+                            "Existing topic {name} has {found} partitions, but the topology needs {expected}."
+                        )));
+                    }
+                }
+            }
+        }
+        if !missing.is_empty() {
+            return Err(NotReady::MissingInternal(missing.into_values().collect()));
+        }
+        let partitions = counts.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
+        Ok(Self { partitions, tasks })
+    }
+}
+
+/// Sizes the source and repartition topics. One without a count follows the largest input of its writers.
+pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> i32) -> Counts<'_> {
+    let mut fixed = Counts::new();
+    for subtopology in &topology.subtopologies {
+        let sized = subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions > 0);
+        fixed.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
+        fixed.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
+    }
+    let (mut counts, mut has_grown) = (fixed.clone(), true);
+    while std::mem::take(&mut has_grown) {
+        for writer in &topology.subtopologies {
+            let Some(size) = largest_input(writer, &counts) else { continue };
+            for sink in writer.repartition_sink_topics.iter().map(|name| name.as_str()) {
+                if !fixed.contains_key(sink) && counts.get(sink).is_none_or(|count| *count < size) {
+                    counts.insert(sink, size);
+                    has_grown = true;
+                }
+            }
+        }
+    }
+    counts
+}
+
+fn largest_input(subtopology: &Subtopology, counts: &Counts<'_>) -> Option<i32> {
+    inputs(subtopology).filter_map(|name| counts.get(name).copied()).max()
+}
+
+/// Gives the topics of each copartition group one count: that of those which can't change, else the largest.
+fn copartition<'a>(subtopology: &'a Subtopology, counts: &mut Counts<'a>) -> Result<(), NotReady> {
+    for group in &subtopology.copartition_groups {
+        let sources =
+            group.source_topics.iter().map(|at| (subtopology.source_topics[*at as usize].as_str(), true));
+        let repartitions = group.repartition_source_topics.iter().map(|at| {
+            let topic = &subtopology.repartition_source_topics[*at as usize];
+            (topic.name.as_str(), topic.partitions > 0)
+        });
+        let topics: Vec<(bool, i32, &str)> =
+            sources.chain(repartitions).map(|(name, is_fixed)| (is_fixed, counts[name], name)).collect();
+        let Some(&(_, size, model)) = topics.iter().max() else { continue };
+        for (is_fixed, count, name) in topics {
+            if is_fixed && count != size {
+                return Err(NotReady::IncorrectlyPartitioned(format!(
+                    "Topics {name} and {model} must be copartitioned, but have {count} and {size} partitions."
+                )));
+            }
+            counts.insert(name, size);
+        }
+    }
+    Ok(())
+}
+
+fn summary<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let more = names.len().saturating_sub(NAMES_MAX);
+    let shown = names.take(NAMES_MAX).collect::<Vec<_>>().join(", ");
+    if more == 0 { shown } else { format!("{shown} and {more} additional topics") }
+}

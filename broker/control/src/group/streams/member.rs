@@ -1,0 +1,100 @@
+//! One member of a streams group and its reconciliation: it first revokes tasks and acknowledges that, then
+//! takes those that other members have released.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+
+use super::assignor::{Role, TaskId, Tasks};
+use crate::group::event::MemberInfo;
+
+/// A task that a member may be running.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Held {
+    pub role: Role,
+    /// The member epoch in which it got this role.
+    pub since: i32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revoking: bool,
+}
+
+/// The stored fields that only members of a streams group have. The target assignment isn't among them: the
+/// next coordinator derives it from what the members hold.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StreamsPart {
+    pub(super) epoch: i32,
+    /// The previous epoch, which is accepted if a response was lost.
+    pub(super) previous_epoch: i32,
+    pub(super) topology_epoch: i32,
+    /// The instance of the application, whose threads share a state directory.
+    pub(super) process: String,
+    pub(super) rack: Option<String>,
+    pub(super) endpoint: Option<(String, u16)>,
+    pub(super) tags: BTreeMap<String, String>,
+    pub(super) held: BTreeMap<TaskId, Held>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct StreamsMember {
+    pub info: MemberInfo,
+    pub(super) stored: StreamsPart,
+    pub(super) target: Tasks,
+    /// When its session expires.
+    pub deadline: Instant,
+    /// When it is removed unless it has revoked its tasks.
+    pub revoke_deadline: Option<Instant>,
+}
+
+impl StreamsMember {
+    pub(super) fn new(info: MemberInfo, stored: StreamsPart, now: Instant) -> Self {
+        let deadline = now + info.session_timeout;
+        let mut member = Self { info, stored, target: Tasks::new(), deadline, revoke_deadline: None };
+        member.revoke_deadline = member.is_revoking().then(|| now + member.info.rebalance_timeout);
+        member
+    }
+
+    /// The tasks that it may keep.
+    pub(super) fn assigned(&self) -> Tasks {
+        let kept = self.stored.held.iter().filter(|(_, held)| !held.revoking);
+        kept.map(|(task, held)| (*task, held.role)).collect()
+    }
+
+    fn is_revoking(&self) -> bool {
+        self.stored.held.values().any(|held| held.revoking)
+    }
+
+    /// Whether it holds exactly its target assignment.
+    pub(super) fn is_reconciled(&self) -> bool {
+        !self.is_revoking() && self.stored.held.iter().map(|(task, held)| (task, &held.role)).eq(&self.target)
+    }
+
+    pub(crate) fn first_deadline(&self) -> Instant {
+        self.revoke_deadline.map_or(self.deadline, |deadline| deadline.min(self.deadline))
+    }
+
+    /// Begins to revoke what isn't in its target, and returns the revoked tasks that `owned` no longer has. A
+    /// standby that is to become active stays, so that its state stays warm.
+    pub(super) fn revoke(&mut self, now: Instant, owned: Option<&Tasks>) -> Vec<TaskId> {
+        let mut released = Vec::new();
+        self.stored.held.retain(|task, held| {
+            let is_standby = held.role == Role::Standby;
+            held.revoking |= !self.target.get(task).is_some_and(|role| *role == Role::Active || is_standby);
+            let is_released = held.revoking && owned.is_some_and(|owned| !owned.contains_key(task));
+            released.extend(is_released.then_some(*task));
+            !is_released
+        });
+        let running = self.revoke_deadline.filter(|_| released.is_empty());
+        self.revoke_deadline =
+            self.is_revoking().then(|| running.unwrap_or(now + self.info.rebalance_timeout));
+        released
+    }
+
+    /// Whether this member keeps a member of `process` from getting a task in `role`.
+    pub(super) fn blocks(&self, task: TaskId, role: Role, process: &str) -> bool {
+        self.stored.held.get(&task).is_some_and(|held| {
+            self.stored.process == process || (held.role, role) == (Role::Active, Role::Active)
+        })
+    }
+}

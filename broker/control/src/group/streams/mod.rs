@@ -1,0 +1,27 @@
+//! Streams groups (KIP-1071): the broker sizes an application's internal topics and assigns its tasks. Pure.
+//!
+//! | file | job |
+//! |---|---|
+//! | `topology` | a valid topology, and its stored form |
+//! | `layout` | its partition and task counts, given the cluster's topics |
+//! | `assignor` | the target assignment: even and sticky, with standbys |
+//! | `member` | one member and its reconciliation |
+//! | `state` | the group: epochs, members, who holds each task, its records |
+//! | `heartbeat` | StreamsGroupHeartbeat |
+//! | `describe` | the group's description, and the endpoints for interactive queries |
+
+mod assignor;
+mod describe;
+mod heartbeat;
+mod layout;
+mod member;
+mod state;
+mod topology;
+
+pub use heartbeat::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply};
+pub use member::StreamsPart;
+pub use state::StreamsState;
+pub use topology::{Topology, topics_in};
+
+/// The group type and protocol type that ListGroups reports.
+pub const STREAMS: &str = "streams";

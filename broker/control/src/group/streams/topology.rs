@@ -1,0 +1,118 @@
+//! An application's topology: validated once, and stored as the version and bytes of Kafka's struct.
+
+use bytes::Bytes;
+use loggos_protocol::ids::TopicName;
+use loggos_protocol::kafka::messages::streams_group::{self as wire, Subtopology, TopicInfo};
+use loggos_protocol::kafka::{ErrorCode, decode_body, encode_body};
+
+use super::layout::count_partitions;
+use crate::group::event::Rejection;
+
+const WHAT: &str = "a topology";
+const VERSION: i16 = 0;
+/// It must fit into one write to the registry, together with the first member.
+const BYTES_MAX: usize = 384 << 10;
+/// Sizing takes up to one pass for each subtopology.
+const SUBTOPOLOGIES_MAX: usize = 1_000;
+
+#[derive(Debug, PartialEq)]
+pub struct Topology {
+    pub(super) epoch: i32,
+    /// Sorted by id. Tasks refer to them by index.
+    pub(super) subtopologies: Vec<Subtopology>,
+    pub(super) stored: Bytes,
+}
+
+impl Topology {
+    /// Validates the topology of a joining member.
+    pub fn new(mut sent: wire::Topology) -> Result<Self, Rejection> {
+        sent.subtopologies.sort_by(|a, b| a.subtopology_id.cmp(&b.subtopology_id));
+        let body = encode_body(WHAT, VERSION, &sent).map_err(invalid)?;
+        // Decoded again, so that it doesn't keep the request's buffer alive.
+        Self::from_stored([&VERSION.to_be_bytes()[..], &body[..]].concat().into())
+    }
+
+    /// Reads the value of a group's topology node.
+    pub fn from_stored(stored: Bytes) -> Result<Self, Rejection> {
+        let body =
+            stored.strip_prefix(&VERSION.to_be_bytes()[..]).ok_or_else(|| invalid("Unknown version."))?;
+        let wire::Topology { epoch, subtopologies, .. } =
+            decode_body(WHAT, &stored.slice_ref(body), VERSION, true).map_err(invalid)?;
+        if stored.len() > BYTES_MAX || subtopologies.len() > SUBTOPOLOGIES_MAX {
+            return Err(invalid(format!(
+                "A topology may have at most {SUBTOPOLOGIES_MAX} subtopologies and {BYTES_MAX} bytes."
+            )));
+        }
+        if !subtopologies.is_sorted_by(|a, b| a.subtopology_id < b.subtopology_id) {
+            return Err(invalid("Two subtopologies have the same id."));
+        }
+        subtopologies.iter().try_for_each(check)?;
+        let topology = Self { epoch, subtopologies, stored };
+        let counts = count_partitions(&topology, |_| 1);
+        if let Some(name) = topology.inputs().find(|name| !counts.contains_key(name)) {
+            return Err(invalid(format!(
+                "Repartition topic {name} has no partition count: nothing writes to it, except in a loop."
+            )));
+        }
+        drop(counts);
+        Ok(topology)
+    }
+
+    /// The source and repartition topics that the application reads.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = &str> {
+        self.subtopologies.iter().flat_map(inputs)
+    }
+
+    pub(super) fn index_of(&self, id: &str) -> Option<usize> {
+        self.subtopologies.binary_search_by(|one| one.subtopology_id.as_str().cmp(id)).ok()
+    }
+}
+
+pub(super) fn inputs(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
+    let sources = subtopology.source_topics.iter().map(|name| name.as_str());
+    sources.chain(subtopology.repartition_source_topics.iter().map(|topic| topic.name.as_str()))
+}
+
+/// The topics that the broker creates.
+pub(super) fn internal_topics(subtopology: &Subtopology) -> impl Iterator<Item = &TopicInfo> {
+    subtopology.repartition_source_topics.iter().chain(&subtopology.state_changelog_topics)
+}
+
+/// Every topic that a subtopology names.
+pub fn topics_in(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
+    let others = subtopology.source_topics.iter().chain(&subtopology.repartition_sink_topics);
+    others.chain(internal_topics(subtopology).map(|topic| &topic.name)).map(|name| name.as_str())
+}
+
+fn check(subtopology: &Subtopology) -> Result<(), Rejection> {
+    let Subtopology { subtopology_id: id, source_topics, repartition_source_topics, .. } = subtopology;
+    if !subtopology.source_topic_regex.is_empty() {
+        let message = "Regular expressions for source topics are not supported yet.";
+        return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
+    }
+    let are_below = |indexes: &[i16], len: usize| {
+        indexes.iter().all(|index| usize::try_from(*index).is_ok_and(|index| index < len))
+    };
+    let are_indexes_valid = subtopology.copartition_groups.iter().all(|group| {
+        are_below(&group.source_topics, source_topics.len())
+            && are_below(&group.repartition_source_topics, repartition_source_topics.len())
+    });
+    Err(invalid(if let Some(name) = topics_in(subtopology).find(|name| !TopicName::is_valid(name)) {
+        format!("{name:.300} is not a valid topic name.")
+    } else if let Some(topic) = subtopology.state_changelog_topics.iter().find(|topic| topic.partitions != 0)
+    {
+        format!("Changelog topic {} must have an undefined partition count.", topic.name.0)
+    } else if let Some(topic) = repartition_source_topics.iter().find(|topic| topic.partitions < 0) {
+        format!("Repartition topic {} has a negative partition count.", topic.name.0)
+    } else if inputs(subtopology).next().is_none() {
+        format!("Subtopology {id} has no source topics.")
+    } else if !are_indexes_valid {
+        format!("A copartition group of subtopology {id} refers to a topic that it doesn't read.")
+    } else {
+        return Ok(());
+    }))
+}
+
+fn invalid(message: impl ToString) -> Rejection {
+    (ErrorCode::STREAMS_INVALID_TOPOLOGY, message.to_string())
+}

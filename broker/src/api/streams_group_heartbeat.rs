@@ -1,0 +1,142 @@
+//! StreamsGroupHeartbeat: a stream thread reports its state, and gets its tasks (KIP-1071).
+
+use futures::StreamExt;
+use loggos_protocol::acl::Operation::{Create, Describe, Read};
+use loggos_protocol::acl::Resource;
+use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::streams_group::TopicInfo;
+use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
+
+use super::consumer_group_heartbeat::error_message;
+use super::guard::{Check, Denial, Verdict};
+use super::metadata::is_internal;
+use super::{RequestContext, names};
+use crate::controller::{AdminError, Placement, TopicSpec};
+use crate::group::event::{Event, Rejection, Reply};
+use crate::group::ownership::table::Groups;
+use crate::group::streams::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply, topics_in};
+use crate::security::audit::{self, EventKind};
+
+const API: &str = "StreamsGroupHeartbeat";
+/// Internal topics that one heartbeat creates at the same time.
+const CONCURRENT_CREATIONS: usize = 8;
+/// The heartbeat interval of a member that has just created them, so that it soon gets its tasks.
+const INTERVAL_AFTER_CREATION_MS: i32 = 250;
+
+fn topics(request: &StreamsGroupHeartbeatRequest) -> impl Iterator<Item = &str> {
+    request.topology.iter().flat_map(|topology| &topology.subtopologies).flat_map(topics_in)
+}
+
+pub(super) fn guard(
+    request: &StreamsGroupHeartbeatRequest,
+    check: &mut Check<'_>,
+) -> Verdict<StreamsGroupHeartbeatResponse> {
+    let denial = check
+        .deny(Read, Resource::group(&request.group_id))
+        .or_else(|| topics(request).find_map(|topic| check.deny_topic(Describe, topic)));
+    let Some(Denial { code, message }) = denial else { return Verdict::Pass };
+    Verdict::Deny(StreamsGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message))
+}
+
+pub(super) async fn handle(
+    context: &RequestContext,
+    request: StreamsGroupHeartbeatRequest,
+) -> StreamsGroupHeartbeatResponse {
+    let group = GroupId::new(request.group_id.as_str());
+    match heartbeat(context, &group, request).await {
+        Ok(StreamsReply { mut response, missing_topics }) => {
+            if !missing_topics.is_empty() {
+                // Boxed, so that the future of every heartbeat doesn't carry its state.
+                Box::pin(create_topics(context, missing_topics, &mut response)).await;
+            }
+            *response
+        }
+        Err((code, message)) => {
+            context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
+            StreamsGroupHeartbeatResponse::default()
+                .with_error_code(code.raw())
+                .with_error_message(Some(message.into()))
+        }
+    }
+}
+
+async fn heartbeat(
+    context: &RequestContext,
+    group: &GroupId,
+    request: StreamsGroupHeartbeatRequest,
+) -> Result<StreamsReply, Rejection> {
+    let internal = topics(&request).map(TopicName::new).find(is_internal);
+    if let Some(topic) = internal {
+        let message = format!("A topology may not use the internal topic {topic}.");
+        return Err((ErrorCode::STREAMS_INVALID_TOPOLOGY, message));
+    }
+    let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), Groups::now())?);
+    context.admin.require_group_features().await.map_err(|error| (error.code, error.message))?;
+    match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {
+        Ok(Reply::StreamsHeartbeat(reply)) => reply,
+        Ok(_) => Err((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned())),
+        Err(code) => Err((code, error_message(code))),
+    }
+}
+
+/// Creates internal topics, and adds the first failure to the status. The next heartbeat tries again.
+async fn create_topics(
+    context: &RequestContext,
+    topics: Vec<TopicInfo>,
+    response: &mut StreamsGroupHeartbeatResponse,
+) {
+    let mut creations = futures::stream::iter(topics)
+        .map(|topic| create_topic(context, topic))
+        .buffer_unordered(CONCURRENT_CREATIONS);
+    let mut failure = None;
+    while let Some((name, result)) = creations.next().await {
+        // Another member may have been faster.
+        let error = result.err().filter(|error| error.code != ErrorCode::TOPIC_ALREADY_EXISTS);
+        failure = failure.or(error.map(|error| (name, error)));
+    }
+    let Some((name, AdminError { code, message, .. })) = failure else {
+        response.heartbeat_interval_ms = response.heartbeat_interval_ms.min(INTERVAL_AFTER_CREATION_MS);
+        return;
+    };
+    context.log_error_with(code, format_args!("creating the internal topic {name}"), &message);
+    let mut statuses = response.status.iter_mut().flatten();
+    if let Some(status) = statuses.find(|status| status.status_code == MISSING_INTERNAL_TOPICS) {
+        status.status_detail = format!("{}; creating {name} failed: {message}", status.status_detail).into();
+    }
+}
+
+async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName, Result<(), AdminError>) {
+    let (name, access) = (names::topic(&topic.name), &context.access);
+    let creation = async {
+        let resource = access.cluster_or_topic(Create, name.as_str());
+        if !access.is_granted(Create, resource) {
+            access.report(API, &access.ruling(Create, resource));
+        }
+        if !access.allows(Create, resource) {
+            let message = "The client may not create this topic.";
+            return Err(AdminError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, message));
+        }
+        let factor = if topic.replication_factor == 0 { -1 } else { topic.replication_factor };
+        let spec = TopicSpec {
+            name: name.clone(),
+            placement: Placement::Automatic { partitions: topic.partitions, factor },
+            configs: topic
+                .topic_configs
+                .iter()
+                .map(|one| (one.key.to_string(), one.value.to_string()))
+                .collect(),
+            is_internal: false,
+        };
+        let checked = context.admin.check_topic(&spec).await?;
+        context.check_mutation_quota()?;
+        context.admin.create_topic(&checked).await?;
+        context.charge_mutations(checked.replicas.len());
+        tracing::info!(topic = %name, partitions = topic.partitions, "internal topic of a streams group created");
+        let actions = vec![format!("create topic {name}")];
+        access.audit(audit::Event { actions, ..access.event(EventKind::Change, API) });
+        Ok(())
+    };
+    let result = creation.await;
+    (name, result)
+}
