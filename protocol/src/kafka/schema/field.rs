@@ -24,8 +24,12 @@ macro_rules! or_default {
 macro_rules! nullable_structs {
     ($($name:ident),+) => {$(
         impl super::field::Field for Option<$name> {
-            fn write(&self, out: &mut impl bytes::BufMut, format: super::field::Format) -> anyhow::Result<()> {
-                out.put_i8(if self.is_some() { 1 } else { -1 });
+            fn write(
+                &self,
+                out: &mut impl super::field::Output,
+                format: super::field::Format,
+            ) -> anyhow::Result<()> {
+                out.append(&[if self.is_some() { 1 } else { 0xff }]);
                 self.as_ref().map_or(Ok(()), |value| super::field::Field::write(value, out, format))
             }
 
@@ -176,7 +180,7 @@ scalars! {
     bool: |value, out| out.append(&[value.into()]), |input| input.try_get_u8()? != 0;
     i8: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i8()?;
     i16: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i16()?;
-    u16: |value, out| out.put_u16(value), |input| input.try_get_u16()?;
+    u16: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_u16()?;
     i32: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i32()?;
     i64: |value, out| out.append(&value.to_be_bytes()), |input| input.try_get_i64()?;
     BrokerId: |id, out| out.append(&id.0.to_be_bytes()), |input| Self(input.try_get_i32()?);
