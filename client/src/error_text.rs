@@ -87,6 +87,9 @@ const fn meaning(code: ErrorCode) -> (&'static str, &'static str) {
         E::OFFSET_METADATA_TOO_LARGE | E::INVALID_COMMIT_OFFSET_SIZE => ("the commit is too large", "shorten its metadata"),
         E::UNSTABLE_OFFSET_COMMIT => ("an open transaction holds the group's offsets", "`loggos transaction list` shows it"),
         E::INVALID_REGULAR_EXPRESSION => ("the pattern is invalid", "use RE2's syntax"),
+        E::INVALID_RECORD_STATE => ("this member no longer holds the record, so it may be delivered again", ""),
+        E::SHARE_SESSION_NOT_FOUND | E::INVALID_SHARE_SESSION_EPOCH => ("the share session has ended, so its records are delivered again", ""),
+        E::SHARE_SESSION_LIMIT_REACHED => ("the broker has too many share sessions", "stop a member, or raise group.share.max.share.sessions"),
 
         E::TRANSACTIONAL_ID_NOT_FOUND => ("the transactional id doesn't exist", "check it with `loggos transaction list`"),
         E::PRODUCER_FENCED | E::INVALID_PRODUCER_EPOCH => ("the transaction timed out, or another producer took over its transactional id", "run one producer for each id"),

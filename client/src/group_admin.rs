@@ -14,7 +14,7 @@ use loggos_protocol::kafka::messages::offset_commit_request::{
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use loggos_protocol::kafka::messages::{
     self, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, LeaveGroupRequest,
-    ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
+    ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest, ShareGroupDescribeRequest,
 };
 use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
 
@@ -43,7 +43,7 @@ pub type CommittedOffsets = BTreeMap<TopicPartition, OffsetAndMetadata>;
 pub struct GroupListing {
     /// The group id.
     pub id: GroupId,
-    /// `classic`, `consumer` or `streams`; empty if the broker doesn't report it.
+    /// `classic`, `consumer`, `share` or `streams`; empty if the broker doesn't report it.
     pub kind: String,
     /// Kafka's name for its state, such as `Stable`.
     pub state: String,
@@ -69,7 +69,7 @@ pub struct GroupMember {
 pub struct GroupDescription {
     /// The group id.
     pub id: GroupId,
-    /// `classic`, `consumer` or `streams`.
+    /// `classic`, `consumer`, `share` or `streams`.
     pub kind: String,
     /// Kafka's name for its state, such as `Stable`.
     pub state: String,
@@ -91,7 +91,7 @@ impl Admin {
         Ok(found.into_values().collect())
     }
 
-    /// Describes a group of either protocol.
+    /// Describes a group of any type.
     ///
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
@@ -103,6 +103,11 @@ impl Admin {
                 Err(error) if is_other_kind(&error) => {}
                 result => return result,
             }
+        }
+        let describe = |at| async move { only(BrokerAdmin::describe_share_groups(at, ids).await?) };
+        match self.on_coordinator(key.clone(), describe).await {
+            Err(error) if is_other_kind(&error) => {}
+            result => return result,
         }
         let describe = |at| async move {
             match only(BrokerAdmin::describe_classic_groups(at, ids).await?) {
@@ -206,6 +211,44 @@ impl BrokerAdmin<'_> {
             let id = GroupId::new(group.group_id.as_str());
             let result = check(group.error_code, format_args!("describing group '{id}'"));
             (id.clone(), result.map(|()| of_consumer(&id, self.id(), group)))
+        });
+        Ok(results.collect())
+    }
+
+    /// Describes share groups. For the others see [`is_other_kind`]; a broker without share groups has none.
+    pub async fn describe_share_groups(
+        self,
+        ids: &[GroupId],
+    ) -> Result<Results<GroupId, GroupDescription>, ClientError> {
+        let what = |id: &GroupId| format!("describing group '{id}'");
+        if self.connection().await?.version_of(ApiKey::ShareGroupDescribe).is_none() {
+            let absent = |id| Err(ClientError::refused(what(id), ErrorCode::GROUP_ID_NOT_FOUND));
+            return Ok(ids.iter().map(|id| (id.clone(), absent(id))).collect());
+        }
+        let request = ShareGroupDescribeRequest::default().with_group_ids(ids.iter().map(wire_id).collect());
+        let results = self.call(&request).await?.groups.into_iter().map(|group| {
+            let members = group.members.iter().map(|member| GroupMember {
+                id: member.member_id.to_string(),
+                instance: None,
+                client_id: member.client_id.to_string(),
+                host: member.client_host.to_string(),
+                partitions: (member.assignment.topic_partitions.iter())
+                    .flat_map(|topic| {
+                        topic.partitions.iter().map(|index| partition_of(&topic.topic_name, *index))
+                    })
+                    .collect(),
+            });
+            let id = GroupId::new(group.group_id.as_str());
+            let described = GroupDescription {
+                id: id.clone(),
+                kind: "share".to_owned(),
+                state: group.group_state.to_string(),
+                assignor: group.assignor_name.to_string(),
+                broker: self.id(),
+                members: members.collect(),
+            };
+            let result = check(group.error_code, what(&id));
+            (id, result.map(|()| described))
         });
         Ok(results.collect())
     }

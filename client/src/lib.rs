@@ -46,8 +46,9 @@ pub use config::{
 };
 pub use connection::Connection;
 pub use consumer::{
-    ConsumerConnector, ConsumerError, GroupConsumer, GroupOffsets, Membership, MessageStream, Offsets,
-    Received, Revocation, Subscription, TransactionalConsumer,
+    AcquireMode, Acquired, Confirmation, ConsumerConnector, ConsumerError, GroupConsumer, GroupOffsets,
+    Membership, MessageStream, Offsets, Received, Revocation, ShareConfig, ShareConsumer, Subscription,
+    TransactionalConsumer,
 };
 pub use error::ClientError;
 pub use message::Message;

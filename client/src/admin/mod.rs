@@ -21,6 +21,7 @@ mod compaction;
 mod coordinator;
 mod quotas;
 mod reassignment;
+mod share;
 mod transaction;
 mod users;
 
@@ -51,6 +52,7 @@ use crate::wire::{check, check_with, millis, wire_name, wire_text};
 pub(crate) use broker::only;
 pub use broker::{BrokerAdmin, EARLIEST, LATEST, Results};
 pub use reassignment::{Election, Outcome, Reassignment};
+pub use share::{ShareOffset, ShareOffsets};
 pub use transaction::{ActiveProducer, TransactionDescription, TransactionListing, UNFINISHED_STATES};
 
 /// Kafka's resource types for configs.
@@ -272,7 +274,14 @@ impl Admin {
         owner: &ConfigOwner,
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
-        let (kind, name) = owner.resource();
+        self.alter_resource(owner.resource(), changes).await
+    }
+
+    async fn alter_resource(
+        &self,
+        (kind, name): (i8, StrBytes),
+        changes: &[ConfigChange],
+    ) -> Result<(), ClientError> {
         let what = format!("changing the configuration of '{name}'");
         let change = |change: &ConfigChange| match change {
             ConfigChange::Set(name, value) => AlterableConfig::default()

@@ -4,6 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `group` | members of broker-run groups, on one heartbeat task |
+//! | `share` | members of share groups |
 //! | `streams` | members of member-run groups |
 //! | `prefetch` | positions, and bounded queues of records that were fetched ahead |
 //! | `fetcher` | fetch requests to partition leaders, also for [`Reader`](crate::Reader) |
@@ -16,10 +17,12 @@ mod group;
 mod mailbox;
 mod prefetch;
 mod received;
+mod share;
 mod streams;
 
 pub use error::ConsumerError;
 pub use group::{GroupConsumer, GroupOffsets, Membership, Revocation, Subscription, TransactionalConsumer};
 pub use prefetch::Offsets;
 pub use received::Received;
+pub use share::{AcquireMode, Acquired, Confirmation, ShareConfig, ShareConsumer};
 pub use streams::{ConsumerConnector, MessageStream, Messages};
