@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use loggos_broker::client_metrics::Values;
 use loggos_broker::facts::{TopicTotals, Totals};
 use loggos_inspect::model::group::Group;
-use loggos_inspect::model::stuck;
-use loggos_protocol::facts::ClientFacts;
+use loggos_inspect::model::{share, stuck};
+use loggos_protocol::facts::{ClientFacts, ShareFacts};
+use loggos_protocol::ids::Timestamp;
 use loggos_runtime::exposition::Exposition;
 
 loggos_metrics::declare! {
@@ -34,6 +35,14 @@ loggos_metrics::declare! {
         "The lag of the partition in which a group lags most";
     GROUP_LAG_SECONDS: Gauge(Seconds) = "loggos_group_lag_seconds",
         "The age of the oldest record at which a group stands in a topic";
+    SHARE_ACQUIRED: Gauge(Count) = "loggos_share_acquired_records",
+        "Records of a topic that the members of a share group hold";
+    SHARE_WAITING: Gauge(Count) = "loggos_share_waiting_records",
+        "Records of a topic that wait for another attempt of a share group";
+    SHARE_ARCHIVING: Gauge(Count) = "loggos_share_archiving_records",
+        "Records of a topic whose dead letter is not written yet";
+    SHARE_OLDEST_OPEN: Gauge(Seconds) = "loggos_share_oldest_open_seconds",
+        "The age of the oldest record that a share group was delivered and has not finished; 0 without one";
 }
 
 /// Topics with series of their own.
@@ -104,5 +113,23 @@ pub fn add_groups(out: &mut Exposition, groups: &mut [Group]) {
         out.add(&GROUP_LAG_RECORDS, &labels, lag.records);
         out.add(&GROUP_LAG_RECORDS_MAX, &labels, lag.records_max);
         out.add_known(&GROUP_LAG_SECONDS, &labels, lag.seconds);
+    }
+}
+
+/// The open records of share groups, in the topics where a leader has reported them.
+pub fn add_shares(out: &mut Exposition, groups: &[Group], now: Timestamp) {
+    let topics =
+        groups.iter().flat_map(|group| group.by_topic().map(move |(topic, rows)| (group, topic, rows)));
+    let reported = topics.filter(|(.., rows)| rows.iter().any(|row| row.share.is_some()));
+    for (group, topic, rows) in reported.take(GROUPS_MAX) {
+        let labels = [("group", group.summary.group.as_str()), ("topic", topic.as_str())];
+        let sum = |of: fn(&ShareFacts) -> u64| {
+            rows.iter().filter_map(|row| row.share.as_ref()).map(of).sum::<u64>()
+        };
+        out.add(&SHARE_ACQUIRED, &labels, sum(|facts| facts.acquired));
+        out.add(&SHARE_WAITING, &labels, sum(|facts| facts.waiting));
+        out.add(&SHARE_ARCHIVING, &labels, sum(|facts| facts.archiving));
+        let oldest = rows.iter().filter_map(|row| share::oldest_open_seconds(row, now)).max();
+        out.add(&SHARE_OLDEST_OPEN, &labels, oldest.unwrap_or(0));
     }
 }

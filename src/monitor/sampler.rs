@@ -68,6 +68,7 @@ impl Sampler {
     fn publish(&self, mut groups: Vec<Group>) -> Vec<Lag> {
         let mut out = Exposition::default();
         families::add_groups(&mut out, &mut groups);
+        families::add_shares(&mut out, &groups, clock::now());
         *self.group_metrics.lock() = out.finish();
         let lag = |Group { summary, .. }: Group| {
             let seconds = summary.lag_seconds.map(|seconds| seconds as f64);

@@ -12,8 +12,8 @@ use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition}
 use loggos_protocol::kafka::ErrorCode;
 
 use crate::inspector::Inspector;
-use crate::model::group::Group;
-use crate::model::{health, stuck};
+use crate::model::group::{Group, PartitionLag};
+use crate::model::{health, share, stuck};
 
 /// Groups whose commits are remembered for the next inspection.
 const SEEN_GROUPS_MAX: usize = 20_000;
@@ -99,13 +99,17 @@ impl Inspector {
         let query =
             Query { groups: described.iter().map(|group| group.id.clone()).collect(), ..Query::default() };
         let mut facts = self.facts(broker, &query).await.unwrap_or_default().groups;
-        let without_facts = query.groups.into_iter().filter(|id| !facts.contains_key(id)).collect();
-        let mut fetched = self.fetch_offsets(broker, without_facts).await;
+        let without_facts =
+            described.iter().filter(|one| one.kind != "share" && !facts.contains_key(&one.id));
+        let mut fetched = self.fetch_offsets(broker, without_facts.map(|one| one.id.clone()).collect()).await;
         let group = |described: GroupDescription| match facts.remove(&described.id) {
             Some(facts) => Some(Group::from_facts(described, facts)),
+            None if described.kind == "share" => Some(Group::new(described, BTreeMap::new())),
             None => fetched.remove(&described.id).map(|offsets| Group::new(described, offsets)),
         };
-        described.into_iter().filter_map(group).collect()
+        let mut groups = Vec::from_iter(described.into_iter().filter_map(group));
+        self.load_share_offsets(broker, &mut groups).await;
+        groups
     }
 
     async fn describe(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<GroupDescription> {
@@ -116,6 +120,13 @@ impl Inspector {
         if !others.is_empty() {
             results.extend(
                 self.call(broker, |admin| admin.describe_consumer_groups(&others)).await.unwrap_or_default(),
+            );
+        }
+        let others = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_other_kind));
+        let others: Vec<GroupId> = others.map(|(id, _)| id.clone()).collect();
+        if !others.is_empty() {
+            results.extend(
+                self.call(broker, |admin| admin.describe_share_groups(&others)).await.unwrap_or_default(),
             );
         }
         results.retain(|_, result| !result.as_ref().is_err_and(is_other_kind));
@@ -152,8 +163,13 @@ impl Inspector {
         }
         let ids = Vec::from_iter(ids);
         let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
-        for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
-            row.set_range(firsts.get(&row.id).copied(), ends.get(&row.id).copied());
+        for group in groups {
+            let set_range =
+                if group.is_share() { PartitionLag::set_share_range } else { PartitionLag::set_range };
+            for row in &mut group.partitions {
+                let (first, end) = (firsts.get(&row.id).copied(), ends.get(&row.id).copied());
+                set_range(row, first, end);
+            }
         }
     }
 
@@ -164,16 +180,18 @@ impl Inspector {
             for row in &mut group.partitions {
                 row.outage = outages.get(&row.id).cloned();
             }
-            if group.facts.is_none() {
+            if group.facts.is_none() || group.is_share() {
                 self.recall_commits(group);
             }
         }
         self.probe_records(groups).await;
         self.probe_transactions(groups).await;
         self.probe_progress(groups).await;
+        self.probe_shares(groups).await;
         for group in groups {
             group.sum_up();
-            stuck::diagnose(group, self.now);
+            let diagnose = if group.is_share() { share::diagnose } else { stuck::diagnose };
+            diagnose(group, self.now);
         }
     }
 

@@ -6,7 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `inspector` | queries the brokers that respond, and notes what is missing |
-//! | `topics`, `groups`, `brokers`, `tier`, `overview` | collect the models |
+//! | `topics`, `groups`, `shares`, `brokers`, `tier`, `overview` | collect the models |
 //! | `probes` | the records and transactions at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `model` | the models, and the rules that find problems in them (pure) |
@@ -23,6 +23,7 @@ mod previews;
 mod probes;
 pub mod reassignment;
 pub mod records;
+mod shares;
 mod tier;
 mod topics;
 

@@ -35,7 +35,13 @@ fn commit(request: &Request, group: &Group, title: String, offsets: Offsets) -> 
     };
     let steps: Vec<String> = offsets.iter().map(step).collect();
     let (admin, id) = (request.admin()?, group.summary.group.clone());
-    let run = async move { Ok(admin.set_group_offsets(&id, &offsets).await?) };
+    let is_share = group.is_share();
+    let run = async move {
+        match is_share {
+            true => Ok(admin.set_share_group_offsets(&id, &offsets).await?),
+            false => Ok(admin.set_group_offsets(&id, &offsets).await?),
+        }
+    };
     Ok(Plan::new(title, Link::group(&group.summary.group), run)
         .covering(steps.concat())
         .steps(steps)
@@ -115,6 +121,12 @@ pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
     let offset = Offset::new(request.required_number("offset")?);
     let inspector = request.inspect().await?;
     let group = inspector.group(&id).await?;
+    if group.is_share() {
+        // A new start offset would also deliver the finished records after it again.
+        return Err(Error::conflict(format_args!(
+            "{id} is a share group, in which a member rejects a record"
+        )));
+    }
     let row = group.partitions.iter().find(|row| row.id == partition && row.lag > Some(0));
     if row.and_then(|row| row.next_offset()) != Some(offset) {
         return Err(Error::conflict(format_args!(

@@ -7,6 +7,7 @@ use axum::response::Response;
 use futures::future::join_all;
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::group::{Group, GroupSummary, Member, PartitionLag};
+use loggos_inspect::model::share;
 use loggos_inspect::{Finding, Scope};
 use loggos_protocol::facts::{ClientName, Departure, Series};
 use loggos_protocol::ids::{GroupId, Timestamp};
@@ -108,10 +109,14 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
         (actions(request, &id))
         @if inspector.has_facts() { (chart::section(request, "Lag", charts)) }
         h2 { "Partitions" }
-        (partitions(request, &group.partitions[paging.rows], inspector.now))
+        @if group.is_share() {
+            (share_partitions(request, &group, &group.partitions[paging.rows.clone()], inspector.now))
+        } @else {
+            (partitions(request, &group.partitions[paging.rows.clone()], inspector.now))
+        }
         (paging.links)
         h2 { "Members" }
-        (members(request, &id, &group.members[member_paging.rows]))
+        (members(request, &group, &group.members[member_paging.rows]))
         (member_paging.links)
         @if !group.departures.is_empty() {
             h2 { "Members that left" } (departures(request, &group.departures, inspector.now))
@@ -195,15 +200,49 @@ fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) ->
     widgets::table(request, &columns, rows)
 }
 
-fn members(request: &Request, id: &GroupId, members: &[Member]) -> Markup {
-    let remove = Link::group(id).join("remove-member");
+fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag], now: Timestamp) -> Markup {
+    let numbers =
+        ["Lag", "Behind", "Start", "Acquired", "Waiting", "Archiving", "Oldest open", "Age", "Deliveries"];
+    let columns =
+        Vec::from_iter([Text("Partition")].into_iter().chain(numbers.map(Number)).chain([Text("Holder")]));
+    let rows = html! {
+        @for row in partitions {
+            @let facts = row.share.as_ref();
+            @let oldest = facts.and_then(|facts| facts.oldest.as_ref());
+            tr {
+                td.name {
+                    a href=(Link::topic(&row.id.topic)) { (row.id) } " "
+                    @if let Some(reason) = row.reason { span.badge { (reason.replace('_', " ")) } }
+                }
+                td.n { (number(row.lag)) }
+                td.n { (seconds(row.lag_seconds)) }
+                td.n { (known(row.committed)) }
+                td.n { (known(facts.map(|facts| facts.acquired))) }
+                td.n { (known(facts.map(|facts| facts.waiting))) }
+                td.n { (known(facts.map(|facts| facts.archiving))) }
+                td.n { (known(oldest.map(|record| record.offset))) }
+                td.n { (seconds(share::oldest_open_seconds(row, now))) }
+                td.n { (known(oldest.map(|record| record.delivery_count))) }
+                td.name { (known(share::holder(group, row))) }
+            }
+        }
+    };
+    widgets::table(request, &columns, rows)
+}
+
+fn members(request: &Request, group: &Group, members: &[Member]) -> Markup {
+    let remove = Link::group(&group.summary.group).join("remove-member");
     let rows = html! {
         @for member in members {
             tr {
                 td.name { (ClientName::new(&member.client_id, &member.host)) }
                 td.name { code { (member.instance.as_ref().unwrap_or(&member.member)) } }
                 td.n { (member.partitions) }
-                td { (widgets::button(request, &remove.with("member", &member.member), "Remove")) }
+                td {
+                    @if !group.is_share() {
+                        (widgets::button(request, &remove.with("member", &member.member), "Remove"))
+                    }
+                }
             }
         }
     };

@@ -1,10 +1,12 @@
 //! The models of consumer groups, and their lag.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_client::admin::ShareOffsets;
 use loggos_client::group_admin::GroupDescription;
 use loggos_protocol::facts::{
     ClientName, Commit, Departure, Fetcher, GroupFacts, NextRecord, Pace, Points, Probe, ProbeResult,
+    ShareFacts,
 };
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use serde::Serialize;
@@ -74,6 +76,12 @@ pub struct PartitionLag {
     pub position: Option<Offset>,
     /// The reason of the finding about this partition.
     pub reason: Option<&'static str>,
+    /// The open records of a share group, whose start offset is in `committed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<ShareFacts>,
+    /// Known only where a share group lags.
+    #[serde(skip)]
+    pub retention_ms: Option<i64>,
     #[serde(skip)]
     pub client: Option<ClientName>,
     #[serde(skip)]
@@ -194,6 +202,20 @@ impl Group {
         Self { rebalances: Some(facts.rebalances), facts: Some(facts), ..group }
     }
 
+    pub fn is_share(&self) -> bool {
+        self.summary.protocol == "share"
+    }
+
+    /// Makes these a share group's partitions, beside the assigned ones. None belongs to one member.
+    pub fn set_share_offsets(&mut self, offsets: &ShareOffsets) {
+        let ids =
+            BTreeSet::from_iter(self.partitions.drain(..).map(|row| row.id).chain(offsets.keys().cloned()));
+        self.partitions.extend(ids.into_iter().map(|id| {
+            let (start, lag) = offsets.get(&id).map_or((None, None), |offset| (offset.start, offset.lag));
+            PartitionLag { lag, ..PartitionLag::new(id, start) }
+        }));
+    }
+
     /// Sets the summary's lag from the partitions'.
     pub fn sum_up(&mut self) {
         let lag = Lag::of(&self.partitions);
@@ -225,6 +247,8 @@ impl PartitionLag {
             member: None,
             position: None,
             reason: None,
+            share: None,
+            retention_ms: None,
             client: None,
             commit: None,
             pace: None,
@@ -241,6 +265,14 @@ impl PartitionLag {
         (self.first, self.end) = (first, end);
         self.lag =
             self.committed.or(first).zip(end).map(|(from, end)| end.raw().saturating_sub(from.raw()).max(0));
+        self.lag_seconds = self.lag.filter(|lag| *lag == 0);
+    }
+
+    /// The same in a share group, whose coordinator knows which records after the start are finished.
+    pub fn set_share_range(&mut self, first: Option<Offset>, end: Option<Offset>) {
+        let reported = self.lag;
+        self.set_range(first, end);
+        self.lag = reported.or(self.lag).filter(|_| self.committed.is_some());
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
     }
 

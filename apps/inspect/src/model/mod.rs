@@ -5,6 +5,7 @@
 //! | `topic`, `group`, `broker`, `config`, `moves`, `tier` | the models, whose field names are those of `/api` and `--json` |
 //! | `finding` | a problem with its remedy |
 //! | `progress`, `stuck` | whether a group makes progress; why it does not |
+//! | `share` | the same for share groups |
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
 //! | `humanize` | numbers, sizes and times as text |
@@ -18,6 +19,7 @@ pub mod humanize;
 pub mod impact;
 pub mod moves;
 pub mod progress;
+pub mod share;
 pub mod stuck;
 pub mod tier;
 pub mod topic;
