@@ -1,4 +1,4 @@
-//! `loggos group`: list, describe, delete; `reset-offsets` is in `group_reset`.
+//! `loggos group`: list, describe, delete. The other subcommands have files of their own.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -6,16 +6,16 @@ use std::io::Write;
 use clap::{Args, Subcommand};
 use loggos_client::admin::Admin;
 use loggos_inspect::model::group::{Group, Member};
-use loggos_inspect::model::humanize;
+use loggos_inspect::model::{humanize, share};
 use loggos_inspect::{Inspector, Scope};
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_runtime::options::Bootstrap;
+use loggos_runtime::options::{Bootstrap, now};
 use loggos_runtime::terminal;
 use serde_json::json;
 
 use crate::json::{self, Shown};
-use crate::{Failure, group_reset};
+use crate::{Failure, group_configure, group_redrive, group_reset};
 
 /// The subcommands of `loggos group`.
 #[derive(Subcommand)]
@@ -26,7 +26,11 @@ pub enum Command {
     Describe(Shown<Named>),
     /// Show new committed offsets for a group without members, and set them with --execute
     #[command(alias = "seek")]
-    ResetOffsets(Box<Reset>),
+    ResetOffsets(Box<With<group_reset::Options>>),
+    /// Change a group's configs, such as its back-off and its dead-letter topic, or print them
+    Configure(With<group_configure::Options>),
+    /// Return the dead letters of a share group to it, except those that an earlier run has returned
+    Redrive(With<group_redrive::Options>),
     /// Delete a group without members, and its offsets
     Delete(Named),
 }
@@ -53,14 +57,14 @@ pub struct Named {
     bootstrap: Bootstrap,
 }
 
-/// Options of `reset-offsets`.
+/// A group, and the options of a subcommand.
 #[derive(Args)]
-pub struct Reset {
+pub struct With<T: Args> {
     #[command(flatten)]
     named: Named,
 
     #[command(flatten)]
-    options: group_reset::Options,
+    options: T,
 }
 
 fn group_name(text: &str) -> Result<GroupId, String> {
@@ -72,8 +76,14 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::List(options) => list(options).await,
         Command::Describe(named) => describe(named).await,
         Command::ResetOffsets(reset) => {
-            let Reset { named, options } = *reset;
+            let With { named, options } = *reset;
             group_reset::run(&Admin::new(named.bootstrap.cluster().await?), &named.group, options).await
+        }
+        Command::Configure(With { named, options }) => {
+            group_configure::run(&Admin::new(named.bootstrap.cluster().await?), &named.group, options).await
+        }
+        Command::Redrive(With { named, options }) => {
+            group_redrive::run(&Admin::new(named.bootstrap.cluster().await?), &named.group, options).await
         }
         Command::Delete(named) => delete(named).await,
     }
@@ -136,7 +146,42 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         writeln!(out, "{}: {}", finding.reason, finding.message)?;
         writeln!(out, "  {}", finding.remedy)?;
     }
+    if group.is_share() {
+        return print_share(&group);
+    }
     print(&partition_rows(&group))
+}
+
+/// The partitions of a share group, and then its members, since several have each partition.
+fn print_share(group: &Group) -> Result<(), Failure> {
+    let header = "topic partition start end lag acquired waiting archiving oldest age deliveries holder";
+    let mut names = header.split(' ');
+    let mut rows = vec![[(); 12].map(|()| names.next().unwrap_or_default().to_owned())];
+    rows.extend(group.partitions.iter().map(|row| {
+        let facts = row.share.as_ref();
+        let oldest = facts.and_then(|facts| facts.oldest.as_ref());
+        let age = share::oldest_open_seconds(row, now()).map(|seconds| humanize::duration(seconds * 1000));
+        [
+            row.id.topic.to_string(),
+            row.id.partition.to_string(),
+            shown(row.committed),
+            shown(row.end),
+            shown(row.lag),
+            shown(facts.map(|facts| facts.acquired)),
+            shown(facts.map(|facts| facts.waiting)),
+            shown(facts.map(|facts| facts.archiving)),
+            shown(oldest.map(|record| record.offset)),
+            shown(age),
+            shown(oldest.map(|record| record.delivery_count)),
+            shown(share::holder(group, row)),
+        ]
+    }));
+    print(&rows)?;
+    let mut rows = vec![["member", "client", "host", "partitions"].map(str::to_owned)];
+    rows.extend(group.members.iter().map(|one| {
+        [one.member.clone(), one.client_id.clone(), one.host.clone(), one.partitions.to_string()]
+    }));
+    if group.members.is_empty() { Ok(()) } else { print(&rows) }
 }
 
 /// A row for each partition, and for each member that has none.
@@ -168,8 +213,8 @@ fn partition_rows(group: &Group) -> Vec<[String; 7]> {
     rows
 }
 
-fn shown(offset: Option<&Offset>) -> String {
-    offset.map_or_else(|| "-".to_owned(), ToString::to_string)
+fn shown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 async fn delete(named: Named) -> Result<(), Failure> {

@@ -35,6 +35,10 @@ pub struct Options {
     #[arg(long, hide = true, conflicts_with = "topics")]
     all_topics: bool,
 
+    /// If the group doesn't exist yet, create it as a share group
+    #[arg(long)]
+    share: bool,
+
     #[command(flatten)]
     target: Target,
 
@@ -98,7 +102,15 @@ impl Target {
 }
 
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
-    let before = match admin.group_offsets(group).await {
+    let described = admin.describe_group(group).await.ok();
+    let is_share = options.share || described.as_ref().is_some_and(|described| described.kind == "share");
+    let before = match is_share {
+        true => admin.share_group_offsets(group).await.map(|offsets| {
+            offsets.into_iter().filter_map(|(id, offset)| Some((id, offset.start?))).collect()
+        }),
+        false => admin.group_offsets(group).await,
+    };
+    let before = match before {
         Ok(offsets) => offsets,
         Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => BTreeMap::new(),
         Err(error) => return Err(error.into()),
@@ -137,18 +149,26 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     }
     let describe = async |inspector: &Inspector| inspector.preview_offsets(&before, &after).await;
     notes.extend(preview::effects(admin, describe).await?);
+    if is_share && !before.is_empty() {
+        notes.push("Records after the new start that were already finished are delivered again.".to_owned());
+    }
     if options.execution.execute {
-        admin.set_group_offsets(group, &after).await.map_err(|error| match error.code() {
-            Some(ErrorCode::UNKNOWN_MEMBER_ID) => Failure::Failed(format!(
+        let result = match is_share {
+            true => admin.set_share_group_offsets(group, &after).await,
+            false => admin.set_group_offsets(group, &after).await,
+        };
+        result.map_err(|error| match error.code() {
+            Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP) => Failure::Failed(format!(
                 "group '{group}' has members; stop them first, then reset its offsets"
             )),
             _ => Failure::from(error),
         })?;
-    } else if admin.describe_group(group).await.is_ok_and(|described| !described.members.is_empty()) {
+    } else if described.is_some_and(|described| !described.members.is_empty()) {
         notes.push(format!("Group '{group}' has members; stop them first, or --execute is refused."));
     }
     let shown = |offset: Option<&Offset>, absent: &str| offset.map_or(absent.to_owned(), Offset::to_string);
-    let mut rows = vec![["topic", "partition", "committed", "new"].map(str::to_owned)];
+    let mut rows =
+        vec![["topic", "partition", if is_share { "start" } else { "committed" }, "new"].map(str::to_owned)];
     rows.extend(partitions.iter().map(|id| {
         [
             id.topic.to_string(),

@@ -5,7 +5,7 @@
 //! | `topic`, `reassign`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, delete-records` |
 //! | `broker` | `loggos broker list, describe, drain` |
 //! | `produce` | `loggos produce`: lines to records |
-//! | `group`, `group_reset` | `loggos group list, describe, reset-offsets, delete` |
+//! | `group`, `group_reset`, `group_configure`, `group_redrive` | `loggos group list, describe, reset-offsets, configure, redrive, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
 //! | `consume`, `output`, `template` | `loggos consume`: records to lines; the printing; its templates |
 //! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
@@ -33,6 +33,8 @@ mod dump_log;
 mod ends;
 pub mod ensemble;
 mod group;
+mod group_configure;
+mod group_redrive;
 mod group_reset;
 mod health;
 mod http;
@@ -76,7 +78,7 @@ pub enum ClientTool {
     /// Print the records of topics, one line each
     #[command(after_help = consume::EXAMPLES)]
     Consume(Box<consume::Options>),
-    /// List, describe and delete consumer groups, and reset their offsets
+    /// List, describe, configure and delete groups, reset their offsets, and redrive dead letters
     #[command(subcommand)]
     Group(group::Command),
     /// Create, renew, list and delete users, and write the files that their clients need

@@ -160,7 +160,7 @@ pub struct Alter {
 }
 
 /// `KEY=VALUE`, where a key in milliseconds also takes a duration.
-fn config(text: &str) -> Result<(String, String), String> {
+pub fn config(text: &str) -> Result<(String, String), String> {
     let (key, value) = pair(text)?;
     let span = instant::duration(&value).ok().filter(|_| key.ends_with(".ms"));
     Ok((key, span.map_or(value, |span| span.as_millis().to_string())))

@@ -141,7 +141,7 @@ impl Marker {
 }
 
 /// A member waits for topics that don't exist, which looks the same as a quiet topic.
-async fn report_absent(cluster: &Cluster, names: &[TopicName]) {
+pub async fn report_absent(cluster: &Cluster, names: &[TopicName]) {
     let Ok(metadata) = cluster.refresh_now(names).await else { return };
     for name in names {
         if metadata.topics.get(name).is_none_or(|topic| topic.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)

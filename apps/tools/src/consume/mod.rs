@@ -5,17 +5,18 @@
 //! | `topics` | the topics, by name or by pattern |
 //! | `range` | the start and the end, as they are typed (pure) |
 //! | `assigned`, `last` | reading without a group; the last records |
-//! | `group` | reading as a member of a group |
+//! | `group`, `share` | reading as a member of a consumer group; of a share group |
 
 mod assigned;
 mod group;
 mod last;
 mod range;
+mod share;
 mod topics;
 
 use clap::Args;
 use loggos_client::{ConsumerConfig, Isolation, OffsetReset, OffsetSpec, SimpleConsumer};
-use loggos_protocol::ids::PartitionId;
+use loggos_protocol::ids::{GroupId, PartitionId};
 use loggos_runtime::options::{Bootstrap, now, partition, position};
 
 use self::range::{Bounds, Start};
@@ -27,6 +28,7 @@ pub const EXAMPLES: &str = r"Examples:
   loggos consume orders --from 15m                  the last quarter of an hour, and what follows
   loggos consume orders --from '2024-01-31 12:00' --until '2024-01-31 13:00'
   loggos consume -r '^orders\.' -e -f '%t[%p]@%o %k=%s\n'
+  loggos consume jobs --share workers -n 1          take one record of a queue
   loggos consume dead-letters -e --json | loggos produce orders --json";
 
 /// Options of `loggos consume`.
@@ -37,6 +39,11 @@ pub struct Options {
 
     #[command(flatten)]
     member: group::Member,
+
+    /// Join this share group: each record goes to one of its members, and is accepted once it is printed
+    #[arg(long, value_name = "GROUP")]
+    #[arg(conflicts_with_all = ["group", "partition", "last", "until", "isolation_level", "read_committed"])]
+    share: Option<GroupId>,
 
     /// Only these partitions
     #[arg(long, short = 'p', alias = "partitions", value_name = "P,...", value_delimiter = ',')]
@@ -133,6 +140,19 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let (topics, Bounds { start, until }) = (options.topics.topics()?, options.bounds()?);
     let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
     let output = Output::new(options.output, options.max)?;
+    if let Some(group) = options.share {
+        let start = match (start, until) {
+            (None, None) => None,
+            (Some(Start::At(spec @ (OffsetSpec::Earliest | OffsetSpec::Latest))), None) => Some(spec),
+            _ => {
+                let why = "a share group begins at the beginning or at the end, and stops with --stop-at-end or --max";
+                return Err(Failure::usage(why));
+            }
+        };
+        let selection =
+            share::Selection { topics, start, stop_at_end: options.stop_at_end, max: options.max };
+        return share::run(group, selection, options.bootstrap, output).await;
+    }
     if let Some(group) = options.member.group.clone() {
         let reset = match (start, until) {
             (None, None | Some(OffsetSpec::Latest)) => None,

@@ -1,0 +1,89 @@
+//! `loggos group configure`.
+
+use std::io::Write;
+use std::time::Duration;
+
+use clap::Args;
+use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
+use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::instant::duration;
+use loggos_runtime::options::topic_name;
+use loggos_runtime::terminal;
+
+use crate::{Failure, table, topic};
+
+/// The group config that names the dead-letter topic.
+pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+const COPY_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
+/// The topic config without which a topic takes no dead letters.
+const TAKES_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+
+/// What is changed.
+#[derive(Args)]
+#[group(skip)]
+pub struct Options {
+    /// Configs to set, such as share.delivery.count.limit=10
+    #[arg(value_name = "KEY=VALUE", value_parser = topic::config)]
+    configs: Vec<(String, String)>,
+
+    /// Reset a config to its default; may be given several times
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+
+    /// Let a share group wait this long before a record's second attempt, and twice as long before each
+    /// further one: 500ms, 1s, 2m
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    backoff: Option<Duration>,
+
+    /// Copy the records that a share group rejects or gives up on to dlq.GROUP, or to TOPIC. It is created
+    /// if need be
+    #[arg(long, value_name = "TOPIC", require_equals = true, num_args = 0..=1, value_parser = topic_name)]
+    dead_letter: Option<Option<TopicName>>,
+}
+
+pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
+    let mut configs = options.configs;
+    let backoff = options.backoff.map(|backoff| backoff.as_millis().to_string());
+    configs.extend(backoff.map(|millis| ("loggos.share.retry.backoff.ms".to_owned(), millis)));
+    if let Some(named) = options.dead_letter {
+        let default = || topic_name(&format!("dlq.{group}"));
+        let hint =
+            |why| Failure::Usage(format!("'dlq.{group}': {why}; name another with --dead-letter=TOPIC"));
+        let target = named.map_or_else(default, Ok).map_err(hint)?;
+        prepare(admin, &target).await?;
+        configs.push((DEAD_LETTER_TOPIC.to_owned(), target.to_string()));
+        if configs.iter().all(|(key, _)| key != COPY_RECORDS) {
+            configs.push((COPY_RECORDS.to_owned(), true.to_string()));
+        }
+    }
+    let mut changes = Vec::from_iter(configs.into_iter().map(|(key, value)| ConfigChange::Set(key, value)));
+    changes.extend(options.unset.into_iter().map(ConfigChange::Delete));
+    if !changes.is_empty() {
+        return Ok(admin.alter_group_configs(group, &changes).await?);
+    }
+    let mut configs = admin.describe_group_configs(group).await?;
+    configs.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut rows = vec![["config", "value", "source"].map(str::to_owned)];
+    rows.extend(configs.into_iter().map(|one| {
+        let value = one.value.filter(|value| !value.is_empty()).unwrap_or_else(|| "-".to_owned());
+        [one.name, value, if one.is_own { "group" } else { "default" }.to_owned()]
+    }));
+    let mut out = terminal::stdout();
+    table::print(&mut out, &rows)?;
+    Ok(out.flush()?)
+}
+
+/// Creates the dead-letter topic, or lets an existing one take letters.
+async fn prepare(admin: &Admin, target: &TopicName) -> Result<(), Failure> {
+    let (key, value) = (TAKES_DEAD_LETTERS.to_owned(), true.to_string());
+    let configs = [(key.clone(), value.clone())].into();
+    let topic = NewTopic { name: target.clone(), partitions: None, replication_factor: None, configs };
+    match admin.create_topic(&topic).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(admin
+            .alter_configs(&ConfigOwner::Topic(target.clone()), &[ConfigChange::Set(key, value)])
+            .await?),
+        // The broker that checks the group's config has to know the topic.
+        result => Ok(admin.cluster().topic(result.map(|()| target)?).await.map(drop)?),
+    }
+}
