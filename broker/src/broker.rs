@@ -16,7 +16,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::api::Context;
+use crate::api::{Context, SchemaValidator, Validation};
 use crate::authentication::Reloadable;
 use crate::authentication::{Authentication, Settings};
 use crate::cleaner;
@@ -84,6 +84,7 @@ pub struct BrokerHandle {
     security: Arc<Security>,
     table: Arc<Table>,
     dir: Arc<LogDir>,
+    validation: Arc<Validation>,
     watchdog: Watchdog,
     facts: Arc<Collector>,
     replica_sync: watch::Receiver<ReplicaSync>,
@@ -221,10 +222,12 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let offsets_topic =
         Arc::new(OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), Arc::clone(&table)));
     tasks.push(tokio::spawn(Arc::clone(&offsets_topic).run()));
+    let validation = Arc::new(Validation::default());
     let context = Arc::new(Context {
         me: id,
         trust: trust.clone(),
         metadata: metadata.clone(),
+        validation: Arc::clone(&validation),
         departed: Arc::default(),
         far_followers: crate::api::FarFollowers::default(),
         registry: registry.clone(),
@@ -265,6 +268,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         security,
         table,
         dir,
+        validation,
         watchdog,
         facts,
         replica_sync,
@@ -287,6 +291,11 @@ impl BrokerHandle {
 
     pub fn authentication(&self) -> Arc<Authentication> {
         Arc::clone(&self.authentication)
+    }
+
+    /// Supplies the schemas. Until then, batches for topics with validation get a retriable error.
+    pub fn validate_with(&self, validator: Arc<dyn SchemaValidator>) {
+        self.validation.validator.get_or_init(|| validator);
     }
 
     pub fn dialer(&self) -> Dialer {

@@ -54,7 +54,8 @@ impl Progress {
 }
 
 /// Runs the first phase of a request. A connection must call this in the order of its requests. It waits only
-/// if the client is throttled, for a leader change, or to refresh the ACLs before a denial.
+/// if the client is throttled, for a leader change or schema validation, or to refresh the ACLs before a
+/// denial.
 pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request: Request) -> Progress {
     let (security, header) = (&broker.security, &request.header);
     let (identity, address) =
@@ -88,6 +89,7 @@ pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request:
                 return connection.order.schedule(header.key(), progress);
             }
             Err(EarlyExit::Complete(outcome)) => return Progress::Complete(outcome),
+            Err(EarlyExit::Paused(rest)) => return throttling::timed_progress(context.throttle, rest.await),
             Err(EarlyExit::RefreshAcls) => security.store.refresh().await,
             Err(EarlyExit::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
         }
@@ -101,6 +103,8 @@ pub(super) enum EarlyExit {
     RefreshAcls,
     /// This broker may just have been elected for these partitions, so retry once that is known.
     MayLead(Vec<Arc<Partition>>),
+    /// The rest of a Produce request's first phase, for which the connection's later requests wait.
+    Paused(Pin<Box<dyn Future<Output = Progress> + Send>>),
     Complete(Outcome),
 }
 

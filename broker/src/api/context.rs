@@ -47,6 +47,7 @@ pub struct Context {
     pub groups: Arc<Groups>,
     pub(crate) offsets_topic: Arc<OffsetsTopic>,
     pub transactions: Arc<Transactions>,
+    pub(crate) validation: Arc<super::Validation>,
     pub listeners: Vec<ListenerSpec>,
     pub dialer: Dialer,
 }

@@ -1,5 +1,5 @@
 //! The batches that a connection sent for a partition before this broker had it, as right after a topic's
-//! creation.
+//! creation, or while it could not validate them.
 //!
 //! A log accepts any sequence number from an unknown producer. If it accepted the next batch in flight after
 //! a rejected one, librdkafka would report both as delivered. `partition` has the same rule for partitions
@@ -32,7 +32,7 @@ fn key(topic: &TopicProduceData, partition: i32, batch: &BatchHeader) -> u64 {
 }
 
 impl EarlyBatches {
-    /// Records a batch whose partition was not found.
+    /// Records a batch that was rejected before it reached its partition.
     pub fn record(&mut self, topic: &TopicProduceData, partition: i32, batch: &BatchHeader, now: Moment) {
         if self.0.len() == LIMIT {
             self.0.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);

@@ -73,6 +73,7 @@ mod produce_transaction;
 mod record_errors;
 mod replicas;
 mod request_order;
+mod schema_validation;
 mod stale_clients;
 mod streams_group_describe;
 mod streams_group_heartbeat;
@@ -101,6 +102,8 @@ pub use context::Context;
 use context::RequestContext;
 pub use departed::DepartedBrokers;
 pub use fetch_pipeline::FarFollowers;
+pub(crate) use schema_validation::Validation;
+pub use schema_validation::{RecordCheck, SchemaValidator, Violation};
 pub use stale_clients::must_reconnect;
 use table::Handled;
 

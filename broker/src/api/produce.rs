@@ -20,11 +20,14 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::call::Responder;
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_transaction::{Transaction, explain};
 use super::record_errors::{self, Rejection, Rules};
 use super::replicas::Topic;
+use super::schema_validation::{self, Verdicts};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, leader_hints, names};
+use crate::log;
 use crate::offsets_topic;
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
@@ -44,6 +47,7 @@ struct AppendOptions<'a> {
     acks: Acks,
     now: Timestamp,
     transaction: Option<&'a Transaction>,
+    verdicts: &'a Verdicts,
 }
 
 /// A batch that was not rejected at once.
@@ -106,6 +110,23 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
     }
+    let unchecked = schema_validation::unchecked(context, &body);
+    if unchecked.is_empty() {
+        return Ok(append_all(context, body, responder, &Verdicts::default()));
+    }
+    let context = context.clone();
+    Err(EarlyExit::Paused(Box::pin(async move {
+        let verdicts = schema_validation::check(&context, unchecked).await;
+        append_all(&context, body, responder, &verdicts)
+    })))
+}
+
+fn append_all(
+    context: &RequestContext,
+    body: ProduceRequest,
+    responder: Responder<ProduceRequest>,
+    verdicts: &Verdicts,
+) -> Progress {
     let acks = Acks::from_wire(body.acks);
     let transaction = Transaction::of(&body, context.version());
     let request_error = match acks {
@@ -114,7 +135,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     };
     let acks = acks.unwrap_or(Acks::All);
     let transaction = transaction.unwrap_or_default();
-    let options = AppendOptions { acks, now: clock::now(), transaction: transaction.as_ref() };
+    let options = AppendOptions { acks, now: clock::now(), transaction: transaction.as_ref(), verdicts };
     let mut topics = Vec::with_capacity(body.topic_data.len());
     let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     let mut nameable =
@@ -156,16 +177,16 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         // Without a response, only closing the connection can report an error, as in Kafka.
         let failed =
             topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
-        return Ok(Progress::Complete(match failed {
+        return Progress::Complete(match failed {
             Some(code) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
             None if responder.is_amended() => Outcome::Close("an append with acks=0 was denied".to_owned()),
             None => Outcome::NoResponse,
-        }));
+        });
     }
     let deadline =
         Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
     let context = context.clone();
-    Ok(Progress::pending(async move {
+    Progress::pending(async move {
         let mut responses = Vec::with_capacity(topics.len());
         for (topic, partitions) in topics {
             let mut results = Vec::with_capacity(partitions.len());
@@ -182,7 +203,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
             &context,
             ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints),
         )
-    }))
+    })
 }
 
 /// Each append may open or create a file. Thousands of them must not delay the renewal of the lease.
@@ -198,7 +219,7 @@ fn append(
     context: &RequestContext,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
-    AppendOptions { acks, now, transaction }: AppendOptions<'_>,
+    AppendOptions { acks, now, transaction, verdicts }: AppendOptions<'_>,
 ) -> Appended {
     let early = &context.connection.early_batches;
     let id = PartitionId::new(data.index);
@@ -265,6 +286,18 @@ fn append(
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
     }
     if let Err(rejection) = rules.check(&batch) {
+        return invalid(rejection);
+    }
+    // The retry of a batch that was written succeeds, whatever has become of its schemas.
+    let is_duplicate =
+        || matches!(partition.log().producers().check(&batch.header), Ok(log::Verdict::Duplicate(_)));
+    if schema_validation::is_required(&config)
+        && let Err(rejection) = verdicts.of(data)
+        && !is_duplicate()
+    {
+        if rejection.code.retriable() {
+            early.lock().record(topic, data.index, &batch.header, clock::moment());
+        }
         return invalid(rejection);
     }
     let rejected = |code, why: &str| failed(code, Some(why.to_owned()));

@@ -15,7 +15,7 @@ pub(super) const NAMED_MAX: usize = 20_000;
 const NO_KEY: &str = "Compacted topic cannot accept message without key";
 
 /// Why a batch is rejected.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Rejection {
     pub code: ErrorCode,
     pub message: String,
