@@ -9,7 +9,7 @@ use super::audit::{Audited, failure};
 use super::describe_configs::{config_owner, protected_by};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::incremental_alter_configs::{check_names, check_once, entity};
-use super::{Context, RequestContext, code_and_message};
+use super::{Context, RequestContext, code_and_message, group_configs};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
@@ -20,7 +20,10 @@ pub(super) fn guard(
 ) -> Verdict<AlterConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let Denial { code, message } = check.deny(AlterConfigs, protected_by(kind, name))?;
+        let set = resource.configs.iter().map(|config| (&config.name, &config.value));
+        let Denial { code, message } = check
+            .deny(AlterConfigs, protected_by(kind, name))
+            .or_else(|| group_configs::deny_dead_letter_topic(check, kind, set))?;
         Some(result_for(resource).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.responses)

@@ -106,18 +106,14 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
 }
 
 fn assignment(held: &PartitionSet, topics: &Topics) -> Assignment {
-    let mut assigned: Vec<TopicPartitions> = Vec::new();
-    for (id, partition) in held {
-        let Some(name) = topics.name(*id) else { continue };
-        match assigned.last_mut() {
-            Some(last) if last.topic_id == id.raw() => last.partitions.push(partition.raw()),
-            _ => assigned.push(
-                TopicPartitions::default()
-                    .with_topic_id(id.raw())
-                    .with_topic_name(names::wire_topic(name))
-                    .with_partitions(vec![partition.raw()]),
-            ),
-        }
-    }
-    Assignment::default().with_topic_partitions(assigned)
+    let assigned = names::by_topic(held).into_iter().filter_map(|(id, partitions)| {
+        let name = names::wire_topic(topics.name(id)?);
+        Some(
+            TopicPartitions::default()
+                .with_topic_id(id.raw())
+                .with_topic_name(name)
+                .with_partitions(partitions),
+        )
+    });
+    Assignment::default().with_topic_partitions(assigned.collect())
 }

@@ -171,17 +171,9 @@ fn success(reply: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {
         .with_member_epoch(reply.epoch)
         .with_heartbeat_interval_ms(interval)
         .with_assignment(reply.assignment.map(|held| {
-            let mut topics: Vec<TopicPartitions> = Vec::new();
-            for (topic, partition) in held {
-                match topics.last_mut() {
-                    Some(last) if last.topic_id == topic.raw() => last.partitions.push(partition.raw()),
-                    _ => topics.push(
-                        TopicPartitions::default()
-                            .with_topic_id(topic.raw())
-                            .with_partitions(vec![partition.raw()]),
-                    ),
-                }
-            }
-            Assignment::default().with_topic_partitions(topics)
+            let topics = names::by_topic(&held).into_iter().map(|(topic, partitions)| {
+                TopicPartitions::default().with_topic_id(topic.raw()).with_partitions(partitions)
+            });
+            Assignment::default().with_topic_partitions(topics.collect())
         }))
 }

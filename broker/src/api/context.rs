@@ -109,6 +109,10 @@ impl Context {
         };
         let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
         let change = |before: Configs| {
+            if let Entity::Group(_) = entity {
+                let after = change(before.clone())?;
+                return super::group_configs::check(self, &before, &after).map(|()| after);
+            }
             let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
             disabling::check(change(before)?, must_stay)
         };

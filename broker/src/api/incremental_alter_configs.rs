@@ -1,7 +1,7 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to and subtracts from single configs (KIP-339).
 
 use loggos_protocol::acl::Operation::AlterConfigs;
-use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -10,9 +10,11 @@ use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, Increment
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::audit::{Audited, failure};
-use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, config_owner, protected_by, without_configs};
+use super::describe_configs::{
+    BROKER, CLIENT_METRICS, GROUP, TOPIC, config_owner, protected_by, without_configs,
+};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{Context, RequestContext, code_and_message, invalid_request};
+use super::{Context, RequestContext, code_and_message, group_configs, invalid_request};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
 
@@ -25,7 +27,11 @@ pub(super) fn guard(
 ) -> Verdict<IncrementalAlterConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let Denial { code, message } = check.deny(AlterConfigs, protected_by(kind, name))?;
+        let set = resource.configs.iter().filter(|config| config.config_operation != DELETE);
+        let set = set.map(|config| (&config.name, &config.value));
+        let Denial { code, message } = check
+            .deny(AlterConfigs, protected_by(kind, name))
+            .or_else(|| group_configs::deny_dead_letter_topic(check, kind, set))?;
         Some(result_for(resource).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.responses)
@@ -125,7 +131,7 @@ pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) ->
     Err(invalid_request(format!("Null value not supported for : {}", missing.join(", "))))
 }
 
-/// The topic or broker that a request names.
+/// The topic, group or broker that a request names.
 pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> Result<Entity, AdminError> {
     if resource_type == TOPIC {
         context.offsets_topic.create_if_named(name).await;
@@ -141,6 +147,8 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
             let message = format!("The topic '{name}' does not exist.");
             Err(AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message))
         }
+        GROUP if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
+        GROUP => context.admin.require_group_features().await.map(|()| Entity::Group(GroupId::new(name))),
         BROKER if name.is_empty() => Ok(Entity::Broker(None)),
         BROKER => {
             let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));

@@ -1,4 +1,4 @@
-//! ListConfigResources: topics, brokers and client metrics subscriptions (KIP-1142).
+//! ListConfigResources: topics, brokers, groups with configs, and client metrics subscriptions (KIP-1142).
 
 use loggos_protocol::acl::Operation::DescribeConfigs;
 use loggos_protocol::acl::Resource;
@@ -46,6 +46,9 @@ pub(super) async fn handle(
     if types.contains(&TOPIC) {
         resources.extend(view.topics.keys().map(|name| resource(TOPIC, name.as_str())));
         resources.extend(offsets_topic::placeholder(&view).map(|topic| resource(TOPIC, topic.name.as_str())));
+    }
+    if types.contains(&GROUP) {
+        resources.extend(view.group_configs.keys().map(|id| resource(GROUP, id.as_str())));
     }
     if types.contains(&CLIENT_METRICS) {
         let Ok(stored) = context.facts.pushed.reload().await else {

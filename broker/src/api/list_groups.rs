@@ -41,6 +41,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
         let kind = match found.machine.kind() {
             Kind::Classic => "classic",
             Kind::Consumer => "consumer",
+            Kind::Share => "share",
             Kind::Streams => "streams",
         };
         if !matches(&request.states_filter, state) || !matches(&request.types_filter, kind) {

@@ -24,8 +24,8 @@ const LEADER_EPOCHS: i16 = 4;
 /// The first version that knows `OFFSET_NOT_AVAILABLE`.
 const NOT_AVAILABLE: i16 = 5;
 /// The next offset.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub(super) const LATEST: i64 = -1;
+pub(super) const EARLIEST: i64 = -2;
 /// The record with the largest timestamp (KIP-734).
 const MAX_TIMESTAMP: i64 = -3;
 /// The earliest local offset (KIP-405).

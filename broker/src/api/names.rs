@@ -1,7 +1,9 @@
 //! Conversions between the names and ids of the message structs and ours.
 
-use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::ids::{BrokerId, TopicId, TopicName};
 use loggos_protocol::kafka::{StrBytes, messages};
+
+use crate::group::assignor::TopicIdPartition;
 
 pub(super) fn topic(name: &messages::TopicName) -> TopicName {
     TopicName::new(name.0.as_str())
@@ -25,4 +27,18 @@ pub(super) fn broker(id: BrokerId) -> messages::BrokerId {
 
 pub(super) fn brokers(ids: &[BrokerId]) -> Vec<messages::BrokerId> {
     ids.iter().copied().map(broker).collect()
+}
+
+/// Sorted partitions as the topics of a response.
+pub(super) fn by_topic<'a>(
+    partitions: impl IntoIterator<Item = &'a TopicIdPartition>,
+) -> Vec<(TopicId, Vec<i32>)> {
+    let mut topics: Vec<(TopicId, Vec<i32>)> = Vec::new();
+    for (topic, partition) in partitions {
+        match topics.last_mut() {
+            Some((last, partitions)) if *last == *topic => partitions.push(partition.raw()),
+            _ => topics.push((*topic, vec![partition.raw()])),
+        }
+    }
+    topics
 }

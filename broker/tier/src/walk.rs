@@ -210,7 +210,7 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
                 ["brokers", "topics", _, "partitions", _] => level.push(format!("{path}/state")),
                 // Leaves, and the parents of what only a running cluster needs.
                 ["brokers", "topics", _, "partitions", _, _]
-                | ["consumers", _, _, _, _]
+                | ["consumers", _, _, _, _, ..]
                 | ["consumers", _, "ids", _]
                 | ["transactions", _, _]
                 | ["tier", "heads", _, _]
@@ -220,7 +220,12 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
                 _ => parents.push(path.clone()),
             }
         }
-        level.extend(children(session, parents).await?);
+        for child in children(session, parents).await? {
+            // A share partition's state and its base must be of one time, so one request reads both.
+            let is_share = matches!(segments(&child)[..], ["consumers", _, "shares", _, _]);
+            let base = is_share.then(|| path::share_base(&child));
+            level.extend(std::iter::once(child).chain(base));
+        }
         tree.extend(nodes);
     }
     Ok(tree)

@@ -12,6 +12,7 @@
 mod error;
 mod plan;
 mod retrying;
+mod shares;
 mod tails;
 mod target;
 mod writer;

@@ -25,6 +25,7 @@ use loggos_tier::snapshot::{Nodes, Snapshot, TopicSnapshot};
 use loggos_trust::{ClusterSecret, RegistryUser};
 
 use super::error::{RestoreError, some_of};
+use super::shares::Shares;
 
 /// More elections than a partition had after its snapshot. Clients ignore metadata with a lower epoch.
 const EPOCHS_PER_GENERATION: i64 = 100_000;
@@ -33,7 +34,8 @@ const PRODUCER_ID_GAP: i64 = 1 << 32;
 /// The replication factor that `loggos.replicas.grow` brings a topic to, with two in sync.
 const GROWN: usize = 3;
 /// The subtrees that are copied besides those of ACLs, users and quotas.
-const COPIED: [&str; 5] = [
+const COPIED: [&str; 6] = [
+    path::GROUP_CONFIGS,
     path::CLIENT_METRICS_CONFIGS,
     policy_path::REGISTRY_USERS,
     policy_path::FORMER_REGISTRY_USERS,
@@ -60,11 +62,12 @@ pub struct Plan {
     /// By their old names.
     pub topics: BTreeMap<TopicName, Topic>,
     pub decisions: Decisions,
-    /// ACLs, users, quotas and the configs of all brokers.
+    /// ACLs, users, quotas and the configs of groups and of all brokers.
     pub settings: Nodes,
     /// The groups' own nodes, without members.
     pub groups: Nodes,
     offsets: BTreeMap<String, (TopicPartition, OffsetRecord)>,
+    shares: Shares,
     pub first_producer_id: i64,
     /// What differs from the old cluster.
     pub notes: Vec<String>,
@@ -98,6 +101,7 @@ impl Plan {
             settings: Nodes::new(),
             groups: Nodes::new(),
             offsets: BTreeMap::new(),
+            shares: Shares::default(),
             first_producer_id: block.map_or(0, |(_, last)| last.saturating_add(PRODUCER_ID_GAP)),
             notes: Vec::new(),
         };
@@ -105,6 +109,14 @@ impl Plan {
         plan.add_settings(nodes, brokers.len(), secret)?;
         plan.add_topics(snapshot.topics, nodes, brokers)?;
         plan.add_groups(nodes);
+        let kept = plan.topics.iter().filter(|(name, topic)| **name == topic.new.name);
+        let (shares, unreadable) =
+            Shares::new(nodes, &kept.map(|(name, topic)| (topic.new.id, name)).collect());
+        plan.shares = shares;
+        plan.note(
+            "These share partitions have no readable state, and start at their first record",
+            unreadable,
+        );
         Ok(plan)
     }
 
@@ -232,9 +244,9 @@ impl Plan {
         LeaderEpoch::new((i64::from(topic.last_epoch.raw()) + gap).min(i64::from(i32::MAX / 2)) as i32)
     }
 
-    /// The groups' offsets, none beyond its partition's end, and a note on those that were.
+    /// The groups' offsets and share states, none beyond its partition's end, and a note on those that were.
     pub fn offsets(&self, ends: &Ends) -> (Nodes, Option<String>) {
-        let (mut nodes, mut lowered) = (Nodes::new(), Vec::new());
+        let (mut nodes, mut lowered) = self.shares.nodes(ends);
         for (path, (partition, record)) in &self.offsets {
             let (mut record, end) = (record.clone(), ends.get(partition).copied().unwrap_or_default());
             if record.offset > end {

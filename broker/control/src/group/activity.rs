@@ -51,7 +51,7 @@ impl Activity {
         }
     }
 
-    fn depart(&mut self, machine: &Machine, member: &MemberId, reason: &str, at: Timestamp) {
+    pub(super) fn depart(&mut self, machine: &Machine, member: &MemberId, reason: &str, at: Timestamp) {
         let client = match machine {
             Machine::Classic(state) => state
                 .members
@@ -65,6 +65,10 @@ impl Activity {
                 let profile = state.members.get(member).map(|one| &one.profile);
                 profile.map(|profile| ClientName::new(&profile.client_id, &profile.client_host))
             }
+            Machine::Share(state) => state
+                .members
+                .get(member)
+                .map(|one| ClientName::new(&one.profile.client_id, &one.profile.client_host)),
         };
         let Some(client) = client else { return };
         if self.departures.len() == DEPARTURES_MAX {

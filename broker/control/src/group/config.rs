@@ -18,7 +18,7 @@ pub struct Limits {
     pub initial_delay: Duration,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ConsumerLimits {
     /// `group.consumer.session.timeout.ms`.
     pub session: Duration,
@@ -58,6 +58,8 @@ pub struct GroupConfig {
     pub consumer: ConsumerLimits,
     pub streams: StreamsLimits,
     pub migration: Migration,
+    /// The same limits for share groups.
+    pub share: ConsumerLimits,
     pub topics: Arc<Topics>,
 }
 
@@ -86,6 +88,11 @@ pub(super) fn config_of(
             initial_delay: own.streams_initial_rebalance_delay,
             standbys: own.streams_num_standby_replicas,
             members: configs.group_streams_max_size,
+        },
+        share: ConsumerLimits {
+            session: own.share_session_timeout,
+            interval: own.share_heartbeat_interval,
+            members: configs.group_share_max_size,
         },
         migration: Migration {
             upgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Upgrade),

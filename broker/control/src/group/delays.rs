@@ -57,6 +57,17 @@ impl Machine {
                 state.members().filter_map(|member| classic(state, member, now)).collect()
             }
             Self::Consumer(state) => state.members().filter_map(|member| consumer(member, now)).collect(),
+            Self::Share(state) => {
+                let expired = state.members.values().filter(|member| member.deadline <= now);
+                let delays = expired.map(|member| Delay {
+                    member: &member.id,
+                    client_id: &member.profile.client_id,
+                    host: &member.profile.client_host,
+                    omission: Omission::Heartbeat,
+                    until: member.deadline,
+                });
+                delays.collect()
+            }
             Self::Streams(state) => {
                 let late = state
                     .members

@@ -17,6 +17,7 @@ use super::consumer::state::ConsumerState;
 use super::conversion::{by_topic_name, can_upgrade};
 use super::event::{Action, Caller, Event, Reply};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
+use super::share::state::{SHARE, ShareState};
 use super::streams::{STREAMS, StreamsState};
 use crate::group::TopicNamePartition;
 
@@ -27,6 +28,8 @@ pub enum Machine {
     Classic(State),
     /// The broker assigns.
     Consumer(ConsumerState),
+    /// The broker assigns each partition to several members.
+    Share(ShareState),
     /// The broker assigns the tasks of Kafka Streams.
     Streams(StreamsState),
 }
@@ -43,6 +46,7 @@ impl Machine {
                 Self::Classic(State::restore(config.classic.clone(), head, members, now))
             }
             Kind::Consumer => Self::Consumer(consumer::record::restore(config, &head, members, now)),
+            Kind::Share => Self::Share(ShareState::restore(&head, members, now)),
         }
     }
 
@@ -59,8 +63,10 @@ impl Machine {
                 }
                 event => state.step(now, event, actions),
             },
+            Self::Share(state) => state.step(now, event, actions),
             Self::Consumer(state) => {
                 let mut replies = Vec::new();
+                state.limits.clone_from(&config.consumer);
                 consumer_step(state, now, config, event, &mut replies);
                 if config.migration.downgrade
                     && let Some(classic) = state.downgraded(now, &config.classic)
@@ -115,6 +121,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.next_deadline(),
             Self::Consumer(state) => state.next_deadline(),
+            Self::Share(state) => state.next_deadline(),
             Self::Streams(state) => state.next_deadline(),
         }
     }
@@ -124,7 +131,7 @@ impl Machine {
         match self {
             Self::Classic(_) => None,
             Self::Consumer(state) => state.new_members.due(),
-            Self::Streams(_) => None,
+            Self::Share(_) | Self::Streams(_) => None,
         }
     }
 
@@ -132,6 +139,7 @@ impl Machine {
         match self {
             Self::Classic(_) => Kind::Classic,
             Self::Consumer(_) => Kind::Consumer,
+            Self::Share(_) => Kind::Share,
             Self::Streams(_) => Kind::Streams,
         }
     }
@@ -141,6 +149,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.phase().name(),
             Self::Consumer(state) => state.phase(),
+            Self::Share(state) => state.phase(),
             Self::Streams(state) => state.phase(),
         }
     }
@@ -150,6 +159,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.protocol_type(),
             Self::Consumer(_) => Some(CONSUMER),
+            Self::Share(_) => Some(SHARE),
             Self::Streams(_) => Some(STREAMS),
         }
     }
@@ -158,6 +168,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.members().next().is_none(),
             Self::Consumer(state) => state.members().next().is_none(),
+            Self::Share(state) => state.members.is_empty(),
             Self::Streams(state) => state.members.is_empty(),
         }
     }
@@ -167,7 +178,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.is_untouched(),
             Self::Consumer(state) => state.epoch() == 0 && state.members().next().is_none(),
-            Self::Streams(_) => false,
+            Self::Share(_) | Self::Streams(_) => false,
         }
     }
 
@@ -175,6 +186,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.head(),
             Self::Consumer(state) => consumer::record::head(state),
+            Self::Share(state) => state.head(),
             Self::Streams(state) => state.head(),
         }
     }
@@ -188,7 +200,7 @@ impl Machine {
                 });
                 by_partition(assigned)
             }
-            Self::Classic(_) | Self::Streams(_) => BTreeMap::new(),
+            Self::Classic(_) | Self::Share(_) | Self::Streams(_) => BTreeMap::new(),
             Self::Consumer(state) => by_partition(state.members().map(|member| owned_by(state, member))),
         }
     }
@@ -199,7 +211,7 @@ impl Machine {
         ids: impl Iterator<Item = &'a MemberId>,
     ) -> BTreeMap<TopicNamePartition, MemberId> {
         match self {
-            Self::Classic(_) | Self::Streams(_) => {
+            Self::Classic(_) | Self::Share(_) | Self::Streams(_) => {
                 let ids: BTreeSet<&MemberId> = ids.collect();
                 self.owners().into_iter().filter(|(_, id)| ids.contains(id)).collect()
             }
@@ -214,6 +226,7 @@ impl Machine {
     pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
         match self {
             Self::Classic(state) => state.subscribed_topics(),
+            Self::Share(state) => Some(state.subscribed_topics()),
             Self::Streams(state) => Some(state.subscribed_topics()),
             Self::Consumer(state) => {
                 let ids = state.members().flat_map(|member| state.topics_of(member));
@@ -227,6 +240,7 @@ impl Machine {
         match self {
             Self::Classic(state) => state.may_commit(now, caller),
             Self::Consumer(state) => state.may_commit(now, caller),
+            Self::Share(_) => ErrorCode::GROUP_ID_NOT_FOUND,
             Self::Streams(state) => state.may_commit(caller),
         }
     }
@@ -246,7 +260,7 @@ impl Machine {
     /// Validates the member that an OffsetFetch names. As in Kafka, a classic group does not check.
     pub fn may_fetch(&self, member: &MemberId, epoch: Generation) -> ErrorCode {
         match self {
-            Self::Classic(_) => ErrorCode::NONE,
+            Self::Classic(_) | Self::Share(_) => ErrorCode::NONE,
             Self::Consumer(state) => state.may_fetch(member, epoch.raw()),
             Self::Streams(state) => state.may_fetch(member, epoch.raw()),
         }

@@ -9,6 +9,7 @@
 //! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
 //! | `streams` | the machine of streams groups (KIP-1071) |
 //! | `conversion` | online migration between classic and consumer groups |
+//! | `share` | the membership of share groups (KIP-932) |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
@@ -31,6 +32,7 @@ mod offsets;
 pub mod offsets_topic;
 pub mod ownership;
 pub mod record;
+pub mod share;
 pub mod streams;
 
 pub use loggos_registry::Place as TopicNamePartition;

@@ -17,6 +17,8 @@ pub enum Kind {
     Classic,
     /// The broker assigns: ConsumerGroupHeartbeat (KIP-848).
     Consumer,
+    /// Members share partitions: ShareGroupHeartbeat (KIP-932).
+    Share,
     /// The broker assigns tasks: StreamsGroupHeartbeat (KIP-1071).
     Streams,
 }
@@ -99,7 +101,7 @@ impl Record for MemberRecord {
 }
 
 /// Partitions by topic id.
-pub(super) type StoredPartitions = BTreeMap<String, Vec<PartitionId>>;
+pub(crate) type StoredPartitions = BTreeMap<String, Vec<PartitionId>>;
 
 /// The fields that only members of a consumer group have.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -35,6 +35,7 @@ impl Group {
             },
             consumer: ConsumerLimits { session: SESSION, interval: Duration::from_secs(5), members: 3 },
             streams: Default::default(),
+            share: Default::default(),
             migration: Migration { upgrade: true, downgrade: true },
             topics: topics(2),
         };

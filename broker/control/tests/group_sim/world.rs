@@ -87,6 +87,7 @@ pub fn config(partitions: i32) -> GroupConfig {
         },
         consumer: ConsumerLimits { session: SESSION, interval: TICK, members: 64 },
         streams: Default::default(),
+        share: Default::default(),
         migration: Migration { upgrade: true, downgrade: true },
         topics: topics(partitions),
     }

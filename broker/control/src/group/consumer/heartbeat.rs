@@ -230,9 +230,7 @@ impl ConsumerState {
             profile.rack.clone_from(&beat.rack);
         }
         let was_classic = member.classic.take().is_some();
-        if was_classic {
-            profile.session_timeout = self.limits.session;
-        }
+        profile.session_timeout = self.limits.session;
         if *profile == before && !was_classic {
             return false;
         }

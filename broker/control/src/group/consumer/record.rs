@@ -103,7 +103,7 @@ pub(crate) fn restore(
     state
 }
 
-fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
+pub(crate) fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
     let mut found = StoredPartitions::new();
     for (topic, partition) in partitions {
         found.entry(topic.to_string()).or_default().push(*partition);
@@ -111,7 +111,7 @@ fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
     found
 }
 
-fn from_stored(stored: &StoredPartitions) -> PartitionSet {
+pub(crate) fn from_stored(stored: &StoredPartitions) -> PartitionSet {
     let known = stored.iter().filter_map(|(topic, partitions)| Some((TopicId::parse(topic)?, partitions)));
     known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }

@@ -19,7 +19,7 @@ use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
 use crate::group::member_run;
 use crate::group::ownership::table::{Groups, LockedGroup, code_of};
-use crate::group::record::Change;
+use crate::group::record::{Change, Kind};
 use crate::metadata::View;
 
 loggos_metrics::declare! {
@@ -131,20 +131,18 @@ impl Groups {
         Box::pin(self.persist(group, change)).await.map_err(|error| code_of(&error))
     }
 
-    /// Every coordination server holds the registry in memory, so each broker has a bounded share of offsets.
     pub(super) fn check_capacity(&self, committed: &Committed, changed: &Offsets) -> Result<(), ErrorCode> {
-        let added = changed.keys().filter(|partition| !committed.contains(partition)).count();
-        if added == 0 {
-            return Ok(());
-        }
-        let limit = (self.configs)().loggos_group_offsets_max;
-        let share = limit / self.metadata.view().brokers.len().max(1);
-        let count = self.offset_count.load(Ordering::Relaxed);
-        if count + added <= share {
+        if self.has_capacity_for(changed.keys().filter(|partition| !committed.contains(partition)).count()) {
             return Ok(());
         }
         GROUP_COMMITS_REFUSED_TOTAL.increment(1);
         Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
+    }
+
+    /// Every coordination server holds the registry in memory, so each broker has a bounded share of offsets.
+    pub(crate) fn has_capacity_for(&self, added: usize) -> bool {
+        let share = || (self.configs)().loggos_group_offsets_max / self.metadata.view().brokers.len().max(1);
+        added == 0 || self.offset_count.load(Ordering::Relaxed) + added <= share()
     }
 
     /// A group's committed offsets, of existing topics. A caller with a member id must be current (KIP-848).
@@ -246,7 +244,7 @@ impl Groups {
             }
             entered => entered?,
         };
-        if !group.nodes.exist() {
+        if !group.nodes.exist() || group.machine.kind() == Kind::Share {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
         let Some(subscribed) = group.machine.subscribed_topics() else {

@@ -15,6 +15,7 @@ use super::guards::CommitGuard;
 use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
 use crate::group::ownership::table::{Groups, LockedGroup};
+use crate::group::record::Kind;
 
 /// The most bytes of pending offsets for one partition: those of a few hundred transactions.
 const PENDING_BYTES_MAX: usize = 128 << 10;
@@ -42,6 +43,9 @@ impl Groups {
         let mut group = self.lock_group(id).await?;
         if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
             return Err(ErrorCode::ILLEGAL_GENERATION);
+        }
+        if group.machine.kind() == Kind::Share {
+            return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
         // With a node, another broker can take a marker only by fencing us.
         self.ensure_node(&mut group).await?;

@@ -17,7 +17,7 @@ use loggos_registry::{Registry, RegistryError, TreeWatch};
 
 use super::layout::{self, Key};
 use crate::group::member_run;
-use crate::group::record::{HeadRecord, MemberRecord};
+use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::metadata::View;
 
 /// The most offsets that are read at once.
@@ -186,8 +186,10 @@ fn hash(value: &[u8]) -> u64 {
 fn key_of(node: &str) -> Option<Key> {
     let mut names = node.strip_prefix(path::GROUPS)?.strip_prefix('/')?.split('/');
     let group = path::group_of(names.next()?)?;
-    if names.next() != Some("offsets") {
-        return Some(Key::Group(group));
+    match names.next() {
+        Some("offsets") => {}
+        Some("shares") => return None,
+        _ => return Some(Key::Group(group)),
     }
     let topic = TopicName::new(names.next()?);
     Some(Key::Offset(group, topic, PartitionId::new(names.next()?.parse().ok()?)))
@@ -201,7 +203,7 @@ fn offset_of(view: &View, key: &Key, data: &[u8]) -> Found {
     record.map_or(Found::Hidden, |record| Found::Value(layout::offset_value(&record)))
 }
 
-/// Any kind of group as a classic one, which is the only kind that lag monitors read.
+/// Any kind of consumer group as a classic one, which is the only kind that lag monitors read.
 async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result<Found, RegistryError> {
     let session = registry.session();
     let Some(node) = session.get(&path::group(group)).await? else { return Ok(Found::Absent) };
@@ -209,6 +211,8 @@ async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result
         _ if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) => {
             member_run::records(&registry.see_group(group).await?)
         }
+        // It has no committed offsets, and a lag monitor would take it for a stalled consumer group.
+        Ok(head) if head.kind == Kind::Share => return Ok(Found::Hidden),
         Ok(head) if head.rebalancing => return Ok(Found::Rebalancing),
         Ok(head) if !head.protocol_type.is_empty() => (head, read_members(registry, group).await?),
         _ => return Ok(Found::Hidden),

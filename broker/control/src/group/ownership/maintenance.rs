@@ -18,11 +18,12 @@ use crate::group::TopicNamePartition;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
 use crate::group::offsets::requests::{is_current, stale_topics};
+use crate::group::record::Kind;
 use crate::metadata::View;
 
 loggos_metrics::declare! {
     GROUP_OFFSETS: Gauge(Count) = "loggos_group_offsets",
-        "Committed offsets of the groups that this broker coordinates";
+        "Committed offsets and share partitions of the groups that this broker coordinates";
     GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker coordinates";
     GROUP_OFFSETS_EXPIRED_TOTAL: Counter(Count) = "loggos_group_offsets_expired_total",
         "Offsets that expired because their group no longer used them";
@@ -146,6 +147,7 @@ impl Groups {
         let Ok(ids) = self.ids().await else { return false };
         let loads = ids.into_iter().map(|id| async move {
             match self.lock_group(&id).await {
+                Ok(group) if group.machine.kind() == Kind::Share => self.follow_topics(&id, group).await,
                 Ok(group) => {
                     let is_purged = self.purge(&id, &group, view).await;
                     let topics = self.config(&id).topics;
@@ -187,6 +189,10 @@ impl Groups {
             tokio::time::sleep((self.configs)().offsets_retention_check_interval).await;
             for (id, _) in self.all() {
                 let Ok(group) = self.lock_group(&id).await else { continue };
+                // As in Kafka, share groups never expire.
+                if group.machine.kind() == Kind::Share {
+                    continue;
+                }
                 let obsolete = self.expired(&group, clock::now());
                 let committed = Arc::clone(&group.committed);
                 let all = obsolete.len() == committed.len();

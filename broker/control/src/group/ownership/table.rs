@@ -31,6 +31,7 @@ use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use crate::group::share::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
 use crate::metadata::Metadata;
 use loggos_config::BrokerConfig;
@@ -52,6 +53,8 @@ pub struct Group {
     /// When the members that delay a rebalance are logged next.
     pub report_at: Option<Instant>,
     pub(crate) activity: Activity,
+    /// The nodes of a share group's partitions, once they are loaded.
+    pub(crate) shares: Option<ShareNodes>,
     session: u64,
 }
 
@@ -135,7 +138,7 @@ pub struct Groups {
     sessions: watch::Receiver<u64>,
     /// Wakes the timer task before its next tick.
     pub(crate) wake_at: watch::Sender<Instant>,
-    /// The number of stored offsets of this broker's groups.
+    /// The number of stored offsets and share partitions of this broker's groups.
     pub(crate) offset_count: Arc<AtomicUsize>,
     next: AtomicU64,
 }
@@ -299,6 +302,7 @@ impl Groups {
             head,
             report_at: None,
             activity: Activity::default(),
+            shares: None,
             session,
         })
     }

@@ -1,0 +1,95 @@
+//! What the states of share groups become in the new cluster. Pure.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName, TopicPartition};
+use loggos_protocol::registry::path;
+use loggos_share::Stored;
+use loggos_tier::snapshot::Nodes;
+
+use super::plan::Ends;
+
+#[derive(Default)]
+pub struct Shares {
+    /// The topics' nodes, and the partitions whose start is not resolved yet.
+    unchanged: Nodes,
+    /// By path: the group, the partition and its state.
+    states: BTreeMap<String, (String, TopicPartition, Stored)>,
+}
+
+impl Shares {
+    /// The share partitions of `topics`, and the names of those whose state can't be read.
+    pub fn new(nodes: &Nodes, topics: &BTreeMap<TopicId, &TopicName>) -> (Self, Vec<String>) {
+        let (mut shares, mut unreadable) = (Self::default(), Vec::new());
+        for (path, data) in nodes {
+            let segments: Vec<&str> = path.split('/').collect();
+            let ["", "consumers", group, "shares", topic, ref rest @ ..] = segments[..] else { continue };
+            let Some(topic) = path::share_topic_of(topic).and_then(|id| topics.get(&id)) else { continue };
+            if rest.is_empty() || data.is_empty() {
+                shares.unchanged.insert(path.clone(), data.clone());
+                continue;
+            }
+            let [index] = rest else { continue };
+            let Some((group, index)) = path::group_of(group).zip(index.parse().ok()) else { continue };
+            let partition = TopicPartition::new((*topic).clone(), PartitionId::new(index));
+            let base = nodes.get(&path::share_base(path)).map(Vec::as_slice);
+            // A base that was written between the two reads is a complete state of its own.
+            let stored =
+                Stored::decode(data, base).or_else(|_| Stored::decode(base.unwrap_or_default(), None));
+            let stored = stored.ok().flatten().unwrap_or_else(|| {
+                unreadable.push(format!("{group} in {partition}"));
+                Stored::starting_at(0)
+            });
+            shares.states.insert(path.clone(), (group.to_string(), partition, stored));
+        }
+        (shares, unreadable)
+    }
+
+    /// The nodes, none beyond its partition's end, and a note on each that was.
+    pub fn nodes(&self, ends: &Ends) -> (Nodes, Vec<String>) {
+        let (mut nodes, mut lowered) = (self.unchanged.clone(), Vec::new());
+        for (path, (group, partition, stored)) in &self.states {
+            let end = ends.get(partition).copied().unwrap_or_default().raw();
+            // The old cluster's epochs must neither fence a new leader nor look like a truncation.
+            let mut stored = Stored { leader_epoch: -1, end_epoch: -1, ..stored.clone() };
+            if stored.end > end {
+                lowered.push(format!("{group} in {partition} from {} to {end}", stored.end));
+                stored.truncate(end);
+            }
+            nodes.insert(path.clone(), stored.encode());
+        }
+        (nodes, lowered)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{GroupId, Offset};
+    use loggos_share::{Next, OpenRun};
+
+    use super::*;
+
+    #[test]
+    fn a_state_ends_with_its_log_and_an_unreadable_one_loses_no_record() {
+        let (group, name, id) = (GroupId::new("g"), TopicName::new("t"), TopicId::from_bytes([7; 16]));
+        let [topic, deleted] = [id, TopicId::from_bytes([8; 16])].map(|id| path::share_topic_name(id, 1));
+        let node = |topic: &str, partition| path::share_partition(&group, topic, PartitionId::new(partition));
+        let run = |offsets| OpenRun { offsets, count: 2, next: Next::Deliver { due: 0 } };
+        let old = Stored { leader_epoch: 9, end_epoch: 9, runs: vec![run(3..8)], ..Stored::starting_at(20) };
+        let nodes = Nodes::from([
+            (path::share_topic(&group, &topic), b"{}".to_vec()),
+            (node(&topic, 0), old.encode()),
+            (node(&topic, 1), Vec::new()),
+            (node(&topic, 2), vec![0xff]),
+            (node(&deleted, 0), old.encode()),
+        ]);
+        let (shares, unreadable) = Shares::new(&nodes, &BTreeMap::from([(id, &name)]));
+        assert_eq!(unreadable, ["g in t-2"]);
+        let (restored, lowered) =
+            shares.nodes(&[(TopicPartition::new("t", PartitionId::new(0)), Offset::new(5))].into());
+        assert_eq!((restored.len(), lowered), (4, vec!["g in t-0 from 20 to 5".to_owned()]));
+        let states = [0, 1, 2].map(|partition| Stored::decode(&restored[&node(&topic, partition)], None));
+        let cut = Stored { runs: vec![run(3..5)], ..Stored::starting_at(5) };
+        assert_eq!(states, [Ok(Some(cut)), Ok(None), Ok(Some(Stored::starting_at(0)))]);
+    }
+}

@@ -1,0 +1,152 @@
+//! Gives each partition to max(2, ⌈members / partitions⌉) members, evenly, and moves as few as it can. With a
+//! second member, a partition doesn't wait for a dead member's session to expire. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::{PartitionId, TopicId};
+
+use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics};
+
+/// The name of Kafka's only share assignor, which tools show.
+pub const ASSIGNOR: &str = "simple";
+const SHARERS_MIN: usize = 2;
+
+/// The members' assignments, in their order. Topics with the same subscribers are balanced together.
+pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSet> {
+    let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
+    for (index, member) in members.iter().enumerate() {
+        member.topics.iter().for_each(|topic| subscribers.entry(*topic).or_default().push(index));
+    }
+    let mut pools: BTreeMap<Vec<usize>, PartitionSet> = BTreeMap::new();
+    for (topic, indexes) in subscribers {
+        let partitions = (0..topics.partitions(topic)).map(|partition| (topic, PartitionId::new(partition)));
+        pools.entry(indexes).or_default().extend(partitions);
+    }
+    let mut assignments = vec![PartitionSet::new(); members.len()];
+    for (indexes, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
+        let mut held: Vec<PartitionSet> =
+            indexes.iter().map(|index| &members[*index].previous & partitions).collect();
+        let sharers = held.len().div_ceil(partitions.len()).max(SHARERS_MIN).min(held.len());
+        share(&mut held, partitions, sharers);
+        balance(&mut held, sharers * partitions.len());
+        indexes.iter().zip(held).for_each(|(index, held)| assignments[*index].extend(held));
+    }
+    assignments
+}
+
+/// Gives each partition exactly `sharers` members: the most loaded leave it, or the least loaded join it.
+fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
+    let mut counts: BTreeMap<TopicIdPartition, usize> =
+        partitions.iter().map(|partition| (*partition, 0)).collect();
+    held.iter().flatten().for_each(|partition| *counts.entry(*partition).or_default() += 1);
+    let mut by_load: BTreeSet<(usize, usize)> = held.iter().map(PartitionSet::len).zip(0..).collect();
+    for (partition, count) in counts {
+        for _ in 0..count.abs_diff(sharers) {
+            let has_it = |entry: &&(usize, usize)| held[entry.1].contains(&partition);
+            let chosen = if count > sharers {
+                by_load.iter().rfind(has_it)
+            } else {
+                by_load.iter().find(|entry| !has_it(entry))
+            };
+            let (load, index) = *chosen.expect("a partition has no more sharers than there are members");
+            if !held[index].remove(&partition) {
+                held[index].insert(partition);
+            }
+            by_load.remove(&(load, index));
+            by_load.insert((held[index].len(), index));
+        }
+    }
+}
+
+/// Moves partitions from the most to the least loaded member, until their loads differ by at most one.
+fn balance(held: &mut [PartitionSet], total: usize) {
+    let (low, high) = (total / held.len(), total.div_ceil(held.len()));
+    loop {
+        let loads = || held.iter().map(PartitionSet::len).zip(0_usize..);
+        let Some(((least, to), (most, from))) = loads().min().zip(loads().max()) else { return };
+        if most <= least + 1 {
+            return;
+        }
+        let count = (most - high).min(low - least).max(1);
+        let moved: Vec<TopicIdPartition> = held[from].difference(&held[to]).take(count).copied().collect();
+        for partition in moved {
+            held[from].remove(&partition);
+            held[to].insert(partition);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{MemberId, TopicName};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn id(topic: usize) -> TopicId {
+        TopicId::from_bytes([topic as u8 + 1; 16])
+    }
+
+    fn topics(sizes: &[i32]) -> Topics {
+        Topics::new(sizes.iter().enumerate().map(|(n, size)| (TopicName::new(format!("t{n}")), id(n), *size)))
+    }
+
+    fn member(topics: impl IntoIterator<Item = usize>, previous: Option<&PartitionSet>) -> Subscriber {
+        let (topics, previous) =
+            (topics.into_iter().map(id).collect(), previous.cloned().unwrap_or_default());
+        Subscriber { id: MemberId::new("m"), instance: None, topics, previous }
+    }
+
+    fn sharers(assignments: &[PartitionSet]) -> BTreeMap<TopicIdPartition, usize> {
+        let mut counts = BTreeMap::new();
+        assignments.iter().flatten().for_each(|partition| *counts.entry(*partition).or_default() += 1);
+        counts
+    }
+
+    proptest! {
+        #[test]
+        fn partitions_are_shared_evenly_and_stay_where_they_are(
+            sizes in prop::collection::vec(1..12, 1..4),
+            counts in prop::collection::vec(1..40_usize, 1..6),
+        ) {
+            let (topics, partitions) = (topics(&sizes), sizes.iter().sum::<i32>() as usize);
+            let members = |count: usize, before: &[PartitionSet]| -> Vec<Subscriber> {
+                (0..count).map(|n| member(0..sizes.len(), before.get(n))).collect()
+            };
+            let mut before = Vec::new();
+            for count in counts {
+                let after = assign(&members(count, &before), &topics);
+                let expected = count.div_ceil(partitions).max(2).min(count);
+                prop_assert_eq!(sharers(&after).into_values().collect::<Vec<_>>(), vec![expected; partitions]);
+                let loads: BTreeSet<usize> = after.iter().map(PartitionSet::len).collect();
+                prop_assert!(loads.iter().all(|load| *load > 0 && load - loads.first().unwrap() <= 1));
+                prop_assert_eq!(&assign(&members(count, &after), &topics), &after);
+                before = after;
+            }
+        }
+
+        #[test]
+        fn each_member_gets_only_its_own_topics_and_each_partition_a_member(
+            subscriptions in prop::collection::vec(prop::collection::btree_set(0..3_usize, 1..4), 1..12),
+        ) {
+            let topics = topics(&[1, 3, 8]);
+            let members: Vec<_> = subscriptions.iter().map(|own| member(own.iter().copied(), None)).collect();
+            let assignments = assign(&members, &topics);
+            for (member, held) in members.iter().zip(&assignments) {
+                prop_assert!(!held.is_empty() && held.iter().all(|(topic, _)| member.topics.contains(topic)));
+            }
+            let subscribed: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.clone()).collect();
+            let partitions: i32 = subscribed.iter().map(|topic| topics.partitions(*topic)).sum();
+            prop_assert_eq!(sharers(&assignments).len(), partitions as usize);
+        }
+    }
+
+    #[test]
+    fn a_new_member_takes_only_its_share() {
+        let topics = topics(&[12]);
+        let before = assign(&vec![member([0], None); 3], &topics);
+        let members: Vec<_> = (0..4).map(|n| member([0], before.get(n))).collect();
+        let after = assign(&members, &topics);
+        assert!(before.iter().zip(&after).all(|(before, after)| after.is_subset(before)));
+    }
+}

@@ -1,0 +1,15 @@
+//! The membership of share groups (KIP-932). Partition leaders deliver their records.
+//!
+//! | file | job |
+//! |---|---|
+//! | `state` | the machine: members, epochs and assignments (pure) |
+//! | `assignor` | which members share a partition (pure) |
+//! | `nodes` | the share partitions' nodes in the registry |
+//! | `requests` | heartbeats, and changes of start offsets |
+
+mod assignor;
+pub(crate) mod nodes;
+mod requests;
+pub mod state;
+
+pub use assignor::ASSIGNOR;

@@ -1,0 +1,196 @@
+//! The nodes of a share group's partitions. The group coordinator creates and deletes them, and keeps a cache
+//! of which exist; the partition leaders write their values.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use loggos_protocol::ids::{GroupId, PartitionId, TopicId, TopicName};
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{Record, TopicRecord};
+use loggos_registry::{GroupNodes, GroupStore, Op, RegistryError};
+use serde::{Deserialize, Serialize};
+
+use crate::group::assignor::{TopicIdPartition, Topics};
+
+/// The first values of the nodes to create.
+pub(super) type NewNodes = BTreeMap<TopicIdPartition, Vec<u8>>;
+
+/// The value of the parent of one topic's share partitions.
+#[derive(Debug, Serialize, Deserialize)]
+struct ShareTopicRecord {
+    version: i32,
+    topic: TopicName,
+    /// How many partitions the topic had when the group began to use it. Later ones start at offset 0.
+    partitions: i32,
+}
+
+impl Record for ShareTopicRecord {
+    const WHAT: &'static str = "a share group's topic";
+}
+
+struct ShareTopic {
+    /// The name of its node.
+    node: String,
+    record: ShareTopicRecord,
+    partitions: BTreeSet<PartitionId>,
+}
+
+pub(crate) struct ShareNodes {
+    group: GroupId,
+    topics: BTreeMap<TopicId, ShareTopic>,
+    /// Counts the offsets and share partitions of all groups of this broker.
+    offset_count: Arc<AtomicUsize>,
+    /// The cluster's topics that the nodes and the assignments were last brought in line with.
+    pub(super) synced_with: Option<Arc<Topics>>,
+    /// Whether new partitions wait because of `loggos.group.offsets.max`.
+    pub(super) is_blocked: bool,
+}
+
+impl ShareNodes {
+    pub(super) async fn load(
+        store: &GroupStore,
+        group: &GroupId,
+        offset_count: Arc<AtomicUsize>,
+    ) -> Result<Self, RegistryError> {
+        let mut nodes = Self {
+            group: group.clone(),
+            topics: BTreeMap::new(),
+            offset_count,
+            synced_with: None,
+            is_blocked: false,
+        };
+        for node in store.session().children(&path::shares(group)).await? {
+            let Some(id) = path::share_topic_of(&node) else { continue };
+            let path = path::share_topic(group, &node);
+            let (stored, names) =
+                futures::try_join!(store.session().get(&path), store.session().children(&path))?;
+            let record = ShareTopicRecord::from_bytes(&stored.ok_or(RegistryError::Absent)?.data)?;
+            let partitions: BTreeSet<PartitionId> =
+                names.iter().filter_map(|name| name.parse().ok()).map(PartitionId::new).collect();
+            nodes.offset_count.fetch_add(partitions.len(), Ordering::Relaxed);
+            nodes.topics.insert(id, ShareTopic { node, record, partitions });
+        }
+        Ok(nodes)
+    }
+
+    /// The path of a partition's node, if it has one.
+    pub(super) fn path(&self, (topic, partition): TopicIdPartition) -> Option<String> {
+        let known = self.topics.get(&topic).filter(|known| known.partitions.contains(&partition))?;
+        Some(path::share_partition(&self.group, &known.node, partition))
+    }
+
+    /// All partitions that have a node, with its path.
+    pub(super) fn paths(&self) -> BTreeMap<TopicIdPartition, String> {
+        let all = self
+            .topics
+            .iter()
+            .flat_map(|(id, known)| known.partitions.iter().map(|partition| (*id, *partition)));
+        all.filter_map(|partition| Some((partition, self.path(partition)?))).collect()
+    }
+
+    /// The partitions that may be assigned: those of each topic up to the first without a node.
+    pub(super) fn assignable(&self, topics: &Topics) -> Topics {
+        Topics::new(self.topics.iter().filter_map(|(id, known)| {
+            let has_node = |partition: &i32| known.partitions.contains(&PartitionId::new(*partition));
+            Some((
+                topics.name(*id)?.clone(),
+                *id,
+                (0..topics.partitions(*id)).take_while(has_node).count() as i32,
+            ))
+        }))
+    }
+
+    /// The nodes that these topics lack. `is_awaited` says that the subscription is older than a topic without
+    /// any node. A partition that is younger than the subscription gets the value `at_zero`.
+    pub(super) fn missing(
+        &self,
+        names: &BTreeSet<TopicName>,
+        topics: &Topics,
+        is_awaited: bool,
+        at_zero: &[u8],
+    ) -> NewNodes {
+        let mut missing = NewNodes::new();
+        for id in names.iter().filter_map(|name| topics.id(name)) {
+            let (known, count) = (self.topics.get(&id), topics.partitions(id));
+            let older = known.map_or(if is_awaited { 0 } else { count }, |known| known.record.partitions);
+            for partition in (0..count).map(PartitionId::new) {
+                if known.is_none_or(|known| !known.partitions.contains(&partition)) {
+                    let value = if partition.raw() < older { Vec::new() } else { at_zero.to_vec() };
+                    missing.insert((id, partition), value);
+                }
+            }
+        }
+        missing
+    }
+
+    /// Creates nodes, with their parents. After an error this cache is of no use.
+    pub(super) async fn create(
+        &mut self,
+        (store, claimed): (&GroupStore, &GroupNodes),
+        new: NewNodes,
+        topics: &Topics,
+        is_awaited: bool,
+    ) -> Result<(), RegistryError> {
+        if new.is_empty() {
+            return Ok(());
+        }
+        let mut ops = Vec::new();
+        if self.topics.is_empty() && store.session().get(&path::shares(&self.group)).await?.is_none() {
+            ops.push(Op::create(path::shares(&self.group), Vec::new()));
+        }
+        for ((id, partition), value) in new {
+            let Some(topic) = topics.name(id) else { continue };
+            let known = self.topics.entry(id).or_insert_with(|| {
+                let partitions = if is_awaited { 0 } else { topics.partitions(id) };
+                let record = ShareTopicRecord { version: 1, topic: topic.clone(), partitions };
+                let node = path::share_topic_name(id, rand::random());
+                ops.push(Op::create(path::share_topic(&self.group, &node), record.to_bytes()));
+                ShareTopic { node, record, partitions: BTreeSet::new() }
+            });
+            known.partitions.insert(partition);
+            self.offset_count.fetch_add(1, Ordering::Relaxed);
+            ops.push(Op::create(path::share_partition(&self.group, &known.node, partition), value));
+        }
+        store.write_fenced(claimed, &ops).await
+    }
+
+    /// Deletes a topic's nodes. Returns whether it had any.
+    pub(super) async fn delete(
+        &mut self,
+        (store, claimed): (&GroupStore, &GroupNodes),
+        topic: TopicId,
+    ) -> Result<bool, RegistryError> {
+        let Some(known) = self.topics.remove(&topic) else { return Ok(false) };
+        self.offset_count.fetch_sub(known.partitions.len(), Ordering::Relaxed);
+        store.delete_subtree(claimed, &path::share_topic(&self.group, &known.node)).await?;
+        Ok(true)
+    }
+
+    /// Deletes the nodes of deleted topics. `topics` may be older than a topic, so the registry must confirm.
+    pub(super) async fn purge(
+        &mut self,
+        (store, claimed): (&GroupStore, &GroupNodes),
+        topics: &Topics,
+    ) -> Result<(), RegistryError> {
+        let unknown = self.topics.iter().filter(|(id, _)| topics.name(**id).is_none());
+        let unknown: Vec<(TopicId, TopicName)> =
+            unknown.map(|(id, known)| (*id, known.record.topic.clone())).collect();
+        for (id, name) in unknown {
+            let node = store.session().get(&path::topic(&name)).await?;
+            let current = node.and_then(|node| TopicRecord::from_bytes(&node.data).ok());
+            if current.is_none_or(|record| record.id().unwrap_or_default() != id) {
+                self.delete((store, claimed), id).await?;
+                tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for ShareNodes {
+    fn drop(&mut self) {
+        let count = self.topics.values().map(|known| known.partitions.len()).sum();
+        self.offset_count.fetch_sub(count, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,266 @@
+//! ShareGroupHeartbeat, and the requests on a share group's start offsets.
+//!
+//! Each takes the cache of the share partitions' nodes out of the group, and puts it back once its writes are
+//! done. So a failed or cancelled request leaves no cache that differs from the registry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::{StreamExt, TryStreamExt};
+use loggos_protocol::ids::{GroupId, Offset, TopicId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_registry::{GroupNodes, Op, RegistryError};
+use loggos_share::Stored;
+
+use super::nodes::{NewNodes, ShareNodes};
+use super::state::{ShareHeartbeat, ShareState};
+use crate::group::assignor::{TopicIdPartition, Topics};
+use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
+use crate::group::machine::Machine;
+use crate::group::ownership::table::{Group, Groups, LockedGroup, code_of};
+use crate::group::record::{Change, Kind};
+
+/// Start offsets that are written at the same time.
+const RESETS: usize = 64;
+/// Attempts at a write that races with a partition leader's.
+const ATTEMPTS: usize = 10;
+
+impl Groups {
+    /// Handles a heartbeat, and creates the nodes of a new subscription's partitions before assigning them.
+    pub async fn share_heartbeat(
+        &self,
+        id: &GroupId,
+        beat: ShareHeartbeat,
+    ) -> Result<HeartbeatReply, Rejection> {
+        let mut group = self.lock_share_group(id, beat.epoch == JOINING).await?;
+        let config = self.config(id);
+        let mut nodes = self.take_nodes(id, &mut group).await?;
+        let missing = match beat.names.as_ref().filter(|_| beat.epoch != LEAVING) {
+            Some(names) => {
+                let new = names - &group.machine.subscribed_topics().unwrap_or_default();
+                nodes.missing(&new, &config.topics, false, &at_zero())
+            }
+            None => NewNodes::new(),
+        };
+        let admitted = self.check_share_capacity(&missing).and_then(|()| match &group.machine {
+            Machine::Share(state) => state.check(&config.share, &beat),
+            _ => Ok(()),
+        });
+        if let Err(rejection) = admitted {
+            group.shares = Some(nodes);
+            return Err(rejection);
+        }
+        self.create_nodes(&mut group, &mut nodes, missing, &config.topics).await?;
+        let Group { machine, activity, .. } = &mut *group;
+        if beat.epoch == LEAVING {
+            activity.depart(machine, &beat.member, "", beat.at);
+        }
+        let reply = state_of(&mut group).heartbeat(Instant::now(), &config.share, beat);
+        self.persist_share_group(&mut group).await?;
+        group.shares = Some(nodes);
+        reply
+    }
+
+    /// Brings a share group in line with the topics. Returns false if that must be retried.
+    pub(crate) async fn follow_topics(&self, id: &GroupId, mut group: LockedGroup) -> bool {
+        group.shares = self.take_nodes(id, &mut group).await.ok();
+        group.shares.is_some()
+    }
+
+    /// The paths of a group's share partitions; none unless it is a share group.
+    pub async fn share_partitions(
+        &self,
+        id: &GroupId,
+    ) -> Result<BTreeMap<TopicIdPartition, String>, Rejection> {
+        let mut group = match self.lock_share_group(id, false).await {
+            Err((ErrorCode::GROUP_ID_NOT_FOUND, _)) => return Ok(BTreeMap::new()),
+            locked => locked?,
+        };
+        let nodes = self.take_nodes(id, &mut group).await?;
+        Ok(group.shares.insert(nodes).paths())
+    }
+
+    /// Sets start offsets of an empty share group, which is created if necessary. With `None`, the next fetch
+    /// applies `share.auto.offset.reset`.
+    pub async fn alter_share_offsets(
+        &self,
+        id: &GroupId,
+        starts: BTreeMap<TopicIdPartition, Option<Offset>>,
+    ) -> Result<(), Rejection> {
+        let mut group = require_empty(self.lock_share_group(id, true).await?)?;
+        let mut nodes = self.take_nodes(id, &mut group).await?;
+        let (mut missing, mut existing) = (NewNodes::new(), Vec::new());
+        for (partition, start) in starts {
+            let value = start.map(starting_at).unwrap_or_default();
+            match nodes.path(partition) {
+                Some(path) => existing.push((path, value)),
+                None => drop(missing.insert(partition, value)),
+            }
+        }
+        if let Err(rejection) = self.check_share_capacity(&missing) {
+            group.shares = Some(nodes);
+            return Err(rejection);
+        }
+        self.create_nodes(&mut group, &mut nodes, missing, &self.config(id).topics).await?;
+        let claimed = &group.nodes;
+        let resets = futures::stream::iter(existing).map(|(path, value)| self.reset(claimed, path, value));
+        resets.buffer_unordered(RESETS).try_collect::<()>().await.map_err(|error| failed(&group, &error))?;
+        group.shares = Some(nodes);
+        Ok(())
+    }
+
+    /// Deletes an empty share group's state in these topics. Returns for each whether there was any.
+    pub async fn delete_share_offsets(
+        &self,
+        id: &GroupId,
+        topics: &[TopicId],
+    ) -> Result<Vec<bool>, Rejection> {
+        let mut group = require_empty(self.lock_share_group(id, false).await?)?;
+        let mut nodes = self.take_nodes(id, &mut group).await?;
+        let mut deleted = Vec::with_capacity(topics.len());
+        for topic in topics {
+            let had_state = nodes.delete((&self.store, &group.nodes), *topic).await;
+            deleted.push(had_state.map_err(|error| failed(&group, &error))?);
+        }
+        state_of(&mut group).set_topics(&Arc::new(nodes.assignable(&self.config(id).topics)));
+        group.shares = Some(nodes);
+        Ok(deleted)
+    }
+
+    /// Locks a share group, or with `may_be_new` also an id that no group has.
+    async fn lock_share_group(&self, id: &GroupId, may_be_new: bool) -> Result<LockedGroup, Rejection> {
+        let not_found = |message| (ErrorCode::GROUP_ID_NOT_FOUND, message);
+        let other_type = || not_found(format!("Group {id} is not a share group."));
+        if id.as_str().is_empty() {
+            return Err((ErrorCode::INVALID_GROUP_ID, "The group id must not be empty.".to_owned()));
+        }
+        let group = self.lock_group(id).await.map_err(|code| match code {
+            ErrorCode::INCONSISTENT_GROUP_PROTOCOL => other_type(),
+            ErrorCode::NOT_COORDINATOR => (code, "Another broker coordinates this group.".to_owned()),
+            _ => (code, "The group can't be reached.".to_owned()),
+        })?;
+        match group.machine.kind() {
+            Kind::Share => Ok(group),
+            _ if !group.is_unused() => Err(other_type()),
+            _ if may_be_new => Ok(group),
+            _ => Err(not_found(format!("Share group {id} not found."))),
+        }
+    }
+
+    /// Takes the group's cache, after bringing its nodes and assignments in line with the topics.
+    async fn take_nodes(&self, id: &GroupId, group: &mut Group) -> Result<ShareNodes, Rejection> {
+        let topics = self.config(id).topics;
+        let mut nodes = match group.shares.take() {
+            Some(nodes) => nodes,
+            None => ShareNodes::load(&self.store, id, Arc::clone(&self.offset_count))
+                .await
+                .map_err(|error| failed(group, &error))?,
+        };
+        if group.machine.kind() != Kind::Share || nodes.synced_with.as_ref() == Some(&topics) {
+            return Ok(nodes);
+        }
+        nodes.purge((&self.store, &group.nodes), &topics).await.map_err(|error| failed(group, &error))?;
+        // A subscription is stored after its nodes, so a partition without one is younger.
+        let missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
+        let capacity = self.check_share_capacity(&missing);
+        let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
+        match capacity {
+            Ok(()) => {
+                let created = nodes.create((&self.store, &group.nodes), missing, &topics, true).await;
+                created.map_err(|error| failed(group, &error))?;
+            }
+            Err(_) if was_blocked => {}
+            Err((_, reason)) => {
+                tracing::warn!(group = %id, reason, "a share group's new partitions are not assigned")
+            }
+        }
+        state_of(group).set_topics(&Arc::new(nodes.assignable(&topics)));
+        self.persist_share_group(group).await?;
+        nodes.synced_with = (!nodes.is_blocked).then_some(topics);
+        Ok(nodes)
+    }
+
+    /// Creates the group if it is new, and these nodes.
+    async fn create_nodes(
+        &self,
+        group: &mut Group,
+        nodes: &mut ShareNodes,
+        missing: NewNodes,
+        topics: &Topics,
+    ) -> Result<(), Rejection> {
+        if !group.nodes.exist() {
+            group.machine = Machine::Share(ShareState::default());
+            let change = Change { head: group.machine.head(), members: BTreeMap::new() };
+            self.persist(group, change).await.map_err(|error| failed(group, &error))?;
+        } else if missing.is_empty() {
+            return Ok(());
+        }
+        let created = nodes.create((&self.store, &group.nodes), missing, topics, false).await;
+        created.map_err(|error| failed(group, &error))?;
+        state_of(group).set_topics(&Arc::new(nodes.assignable(topics)));
+        Ok(())
+    }
+
+    async fn persist_share_group(&self, group: &mut Group) -> Result<(), Rejection> {
+        let Some(change) = state_of(group).take_change() else { return Ok(()) };
+        self.persist(group, change).await.map_err(|error| failed(group, &error))
+    }
+
+    fn check_share_capacity(&self, missing: &NewNodes) -> Result<(), Rejection> {
+        if self.has_capacity_for(missing.len()) {
+            return Ok(());
+        }
+        let message = format!(
+            "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",
+            missing.len()
+        );
+        Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message))
+    }
+
+    /// Replaces a share partition's state. The node's new version fences the leader that had claimed it.
+    async fn reset(&self, claimed: &GroupNodes, path: String, data: Vec<u8>) -> Result<(), RegistryError> {
+        let (session, base) = (self.store.session(), path::share_base(&path));
+        for _ in 0..ATTEMPTS {
+            let version = session.get_latest(&path).await?.ok_or(RegistryError::Absent)?.version;
+            let mut ops = vec![Op::Set { path: path.clone(), data: data.clone(), version: Some(version) }];
+            if session.get(&base).await?.is_some() {
+                ops.push(Op::Delete { path: base.clone(), version: None });
+            }
+            match self.store.write_fenced(claimed, &ops).await {
+                Err(RegistryError::Refused { part: 1.., .. }) => {}
+                done => return done,
+            }
+        }
+        Err(RegistryError::Conflict)
+    }
+}
+
+fn starting_at(offset: Offset) -> Vec<u8> {
+    Stored::starting_at(offset.raw()).encode()
+}
+
+fn at_zero() -> Vec<u8> {
+    starting_at(Offset::new(0))
+}
+
+fn state_of(group: &mut Group) -> &mut ShareState {
+    let Machine::Share(state) = &mut group.machine else {
+        unreachable!("its kind was checked under its lock")
+    };
+    state
+}
+
+fn require_empty(group: LockedGroup) -> Result<LockedGroup, Rejection> {
+    if group.machine.is_empty() {
+        return Ok(group);
+    }
+    Err((ErrorCode::NON_EMPTY_GROUP, "The group is not empty.".to_owned()))
+}
+
+/// Makes the next request claim the group again, which fences a write whose outcome is unknown.
+fn failed(group: &Group, error: &RegistryError) -> Rejection {
+    group.committed.invalidate();
+    (code_of(error), "The group's state in the registry can't be reached.".to_owned())
+}

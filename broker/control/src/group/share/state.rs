@@ -1,0 +1,274 @@
+//! The state machine of a share group. It is that of KIP-848 without revocation: a member gets its target
+//! assignment with its next heartbeat. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{Generation, MemberId, Timestamp, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+
+use super::assignor::{ASSIGNOR, assign};
+use crate::group::assignor::{PartitionSet, Subscriber, Topics};
+use crate::group::config::ConsumerLimits;
+use crate::group::consumer::member::Profile;
+use crate::group::consumer::record::{from_stored, to_stored};
+use crate::group::event::{Action, Event, HeartbeatReply, JOINING, LEAVING, MemberInfo, Rejection, unknown};
+use crate::group::record::{Change, ConsumerPart, HeadRecord, Kind, MemberRecord};
+
+/// The protocol type of share groups.
+pub const SHARE: &str = "share";
+
+#[derive(Clone, Debug)]
+pub struct ShareHeartbeat {
+    pub member: MemberId,
+    /// Its current member epoch, or the one for joining or leaving.
+    pub epoch: i32,
+    /// Its rack; `None` if unchanged.
+    pub rack: Option<String>,
+    /// The subscribed topic names; `None` if unchanged.
+    pub names: Option<BTreeSet<TopicName>>,
+    pub client_id: String,
+    pub client_host: String,
+    /// When the request arrived.
+    pub at: Timestamp,
+}
+
+#[derive(Clone, Debug)]
+pub struct ShareMember {
+    pub id: MemberId,
+    pub profile: Profile,
+    pub epoch: i32,
+    /// The epoch that it still has if it missed our last response.
+    previous_epoch: i32,
+    /// The assignment of its epoch.
+    pub assigned: PartitionSet,
+    /// The assignment of the group's epoch.
+    pub target: PartitionSet,
+    /// When its session expires.
+    pub(crate) deadline: Instant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ShareState {
+    pub epoch: i32,
+    pub members: BTreeMap<MemberId, ShareMember>,
+    /// The partitions that may be assigned; unknown just after a takeover.
+    topics: Option<Arc<Topics>>,
+    /// Members with changes that aren't in the registry yet.
+    dirty: BTreeSet<MemberId>,
+}
+
+impl ShareState {
+    /// Restores a group from its stored records; every session starts afresh.
+    pub fn restore(head: &HeadRecord, records: Vec<MemberRecord>, now: Instant) -> Self {
+        let mut state = Self { epoch: head.generation.raw(), ..Self::default() };
+        for record in records {
+            let Some(part) = record.reconciling.clone() else { continue };
+            let names =
+                record.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
+            let (id, info) = (record.id.clone(), MemberInfo::from_record(record));
+            // A change that took several writes may have ended before the group's own node.
+            state.epoch = state.epoch.max(part.epoch);
+            let member = ShareMember {
+                id: id.clone(),
+                profile: Profile::new(&info, part.rack, names),
+                epoch: part.epoch,
+                previous_epoch: part.previous_epoch,
+                assigned: from_stored(&part.assigned),
+                target: from_stored(&part.target),
+                deadline: now + info.session_timeout,
+            };
+            state.members.insert(id, member);
+        }
+        state
+    }
+
+    pub fn head(&self) -> HeadRecord {
+        let mut head = HeadRecord::new(Kind::Share, Generation::new(self.epoch));
+        (head.protocol_type, head.protocol) = (SHARE.to_owned(), Some(ASSIGNOR.to_owned()));
+        head
+    }
+
+    /// Takes the changes that must be durable before a member hears of them.
+    pub fn take_change(&mut self) -> Option<Change> {
+        let members: BTreeMap<_, _> = std::mem::take(&mut self.dirty)
+            .into_iter()
+            .map(|id| {
+                let record = self.members.get(&id).map(ShareMember::record);
+                (id, record)
+            })
+            .collect();
+        (!members.is_empty()).then(|| Change { head: self.head(), members })
+    }
+
+    /// The state's name as Kafka's tools show it.
+    pub fn phase(&self) -> &'static str {
+        if self.members.is_empty() { "Empty" } else { "Stable" }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.members.values().map(|member| member.deadline).min()
+    }
+
+    pub fn subscribed_topics(&self) -> BTreeSet<TopicName> {
+        self.members.values().flat_map(|member| &member.profile.names).cloned().collect()
+    }
+
+    /// Expires sessions, and rejects the requests of other protocols.
+    pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
+        // New topics count only once they have nodes: see `set_topics`.
+        if !matches!(event, Event::Tick) {
+            return actions.extend(event.rejected(SHARE));
+        }
+        let expired = self.members.extract_if(.., |_, member| member.deadline <= now);
+        let expired: Vec<MemberId> = expired.map(|(id, _)| id).collect();
+        if !expired.is_empty() {
+            self.dirty.extend(expired);
+            self.bump_epoch();
+        }
+        actions.extend(self.take_change().map(Action::Persist));
+    }
+
+    /// Sets the partitions that may be assigned.
+    pub fn set_topics(&mut self, topics: &Arc<Topics>) {
+        let is_same = self.topics.as_ref() == Some(topics);
+        self.topics = Some(Arc::clone(topics));
+        if !is_same && self.reassign() {
+            self.bump_epoch();
+        }
+    }
+
+    /// Validates the sender of a heartbeat.
+    pub fn check(&self, limits: &ConsumerLimits, beat: &ShareHeartbeat) -> Result<(), Rejection> {
+        match self.members.get(&beat.member) {
+            None if beat.epoch != JOINING => Err(unknown(&beat.member)),
+            None if self.members.len() >= limits.members => {
+                let message =
+                    format!("The share group has reached its maximum of {} members.", limits.members);
+                Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message))
+            }
+            Some(member)
+                if ![JOINING, LEAVING, member.epoch, member.previous_epoch].contains(&beat.epoch) =>
+            {
+                let message = format!(
+                    "The member is in epoch {}, not {}; it must join anew.",
+                    member.epoch, beat.epoch
+                );
+                Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Handles a heartbeat. Its reply may be sent once [`take_change`](Self::take_change) is durable.
+    pub fn heartbeat(
+        &mut self,
+        now: Instant,
+        limits: &ConsumerLimits,
+        beat: ShareHeartbeat,
+    ) -> Result<HeartbeatReply, Rejection> {
+        self.check(limits, &beat)?;
+        let id = beat.member.clone();
+        if beat.epoch == LEAVING {
+            self.members.remove(&id);
+            self.dirty.insert(id.clone());
+            self.bump_epoch();
+            return Ok(HeartbeatReply {
+                member: id,
+                epoch: LEAVING,
+                interval: Duration::ZERO,
+                assignment: None,
+            });
+        }
+        let is_full = beat.epoch == JOINING || beat.names.is_some();
+        let member = self.members.entry(id.clone()).or_insert_with(|| ShareMember::new(&beat, now));
+        let profile = &mut member.profile;
+        let names = beat.names.filter(|names| *names != profile.names);
+        let rack = beat.rack.filter(|rack| profile.rack.as_ref() != Some(rack));
+        if names.is_some() || rack.is_some() || profile.session_timeout != limits.session {
+            self.dirty.insert(id.clone());
+        }
+        (profile.rack, profile.session_timeout) = (rack.or(profile.rack.take()), limits.session);
+        if let Some(names) = names {
+            profile.names = names;
+            self.bump_epoch();
+        }
+        let member = self.members.get_mut(&id).expect("it is a member by now");
+        member.deadline = now + limits.session;
+        let sends_assignment = is_full || beat.epoch != member.epoch || member.assigned != member.target;
+        if member.epoch != self.epoch || member.assigned != member.target {
+            (member.previous_epoch, member.epoch) = (beat.epoch, self.epoch);
+            member.assigned.clone_from(&member.target);
+            self.dirty.insert(id.clone());
+        }
+        let assignment = sends_assignment.then(|| member.assigned.clone());
+        Ok(HeartbeatReply { member: id, epoch: member.epoch, interval: limits.interval, assignment })
+    }
+
+    fn bump_epoch(&mut self) {
+        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.reassign();
+    }
+
+    /// Computes the target assignments. Returns whether any changed.
+    fn reassign(&mut self) -> bool {
+        let Some(topics) = &self.topics else { return false };
+        let subscribers = self.members.values().map(|member| Subscriber {
+            id: member.id.clone(),
+            instance: None,
+            topics: member.profile.names.iter().filter_map(|name| topics.id(name)).collect(),
+            previous: member.target.clone(),
+        });
+        let targets = assign(&subscribers.collect::<Vec<_>>(), topics);
+        let mut has_changed = false;
+        for (member, target) in self.members.values_mut().zip(targets) {
+            if member.target != target {
+                (member.target, has_changed) = (target, true);
+                self.dirty.insert(member.id.clone());
+            }
+        }
+        has_changed
+    }
+}
+
+impl ShareMember {
+    /// A member without a subscription.
+    fn new(beat: &ShareHeartbeat, now: Instant) -> Self {
+        let info = MemberInfo {
+            instance: None,
+            since: beat.at,
+            client_id: beat.client_id.clone(),
+            client_host: beat.client_host.clone(),
+            session_timeout: Duration::ZERO,
+            rebalance_timeout: Duration::ZERO,
+            protocols: Vec::new(),
+        };
+        Self {
+            id: beat.member.clone(),
+            profile: Profile::new(&info, None, BTreeSet::new()),
+            epoch: JOINING,
+            previous_epoch: JOINING,
+            assigned: PartitionSet::new(),
+            target: PartitionSet::new(),
+            deadline: now,
+        }
+    }
+
+    fn record(&self) -> MemberRecord {
+        MemberRecord {
+            reconciling: Some(ConsumerPart {
+                epoch: self.epoch,
+                previous_epoch: self.previous_epoch,
+                classic: false,
+                rack: self.profile.rack.clone(),
+                regex: None,
+                assignor: None,
+                assigned: to_stored(&self.assigned),
+                revoking: BTreeMap::new(),
+                target: to_stored(&self.target),
+            }),
+            ..self.profile.info(Vec::new()).into_record(self.id.clone(), &self.profile.names, "static")
+        }
+    }
+}

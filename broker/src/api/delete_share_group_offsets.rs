@@ -1,0 +1,77 @@
+//! DeleteShareGroupOffsets: deletes the state that a share group without members has in topics (KIP-932).
+
+use loggos_protocol::acl::Operation::{Delete, Read};
+use loggos_protocol::acl::Resource;
+use loggos_protocol::ids::{GroupId, TopicId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult;
+use loggos_protocol::kafka::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+
+use super::audit::{Audited, failure};
+use super::guard::{Check, Denial, Verdict, take_denied};
+use super::{RequestContext, names};
+
+pub(super) fn guard(
+    request: &mut DeleteShareGroupOffsetsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DeleteShareGroupOffsetsResponse> {
+    if let Some(Denial { code, message }) = check.deny(Delete, Resource::group(&request.group_id)) {
+        return Verdict::Deny(
+            DeleteShareGroupOffsetsResponse::default().with_error_code(code).with_error_message(message),
+        );
+    }
+    let denied = take_denied(&mut request.topics, |topic| {
+        let Denial { code, message } = check.deny_topic(Read, &topic.topic_name)?;
+        let result = TopicResult::default().with_topic_name(topic.topic_name.clone());
+        Some(result.with_error_code(code).with_error_message(message))
+    });
+    Verdict::append(denied, |response| &mut response.responses)
+}
+
+impl Audited for DeleteShareGroupOffsetsRequest {
+    fn actions(&self) -> Vec<String> {
+        let (group, topics) = (self.group_id.as_str(), self.topics.iter());
+        topics
+            .map(|topic| {
+                format!("delete offsets of share group {group:.249} in topic {}", topic.topic_name.0)
+            })
+            .collect()
+    }
+
+    fn errors(response: &DeleteShareGroupOffsetsResponse) -> Vec<String> {
+        let topics = response
+            .responses
+            .iter()
+            .filter_map(|topic| failure(topic.topic_name.as_str(), topic.error_code));
+        topics.chain(failure("request", response.error_code)).collect()
+    }
+}
+
+pub(super) async fn handle(
+    context: &RequestContext,
+    request: DeleteShareGroupOffsetsRequest,
+) -> DeleteShareGroupOffsetsResponse {
+    let view = context.metadata.view();
+    let known = request.topics.iter().map(|topic| view.topics.get(&names::topic(&topic.topic_name)));
+    let ids: Vec<TopicId> = known.map(|known| known.map_or(TopicId::NONE, |known| known.id)).collect();
+    let response = DeleteShareGroupOffsetsResponse::default();
+    let deleted =
+        match context.groups.delete_share_offsets(&GroupId::new(request.group_id.as_str()), &ids).await {
+            Ok(deleted) => deleted,
+            Err((code, message)) => {
+                return response.with_error_code(code.raw()).with_error_message(Some(message.into()));
+            }
+        };
+    let results = request.topics.into_iter().zip(ids).zip(deleted).map(|((topic, id), is_deleted)| {
+        let result = TopicResult::default().with_topic_name(topic.topic_name);
+        let message = match id == TopicId::NONE {
+            _ if is_deleted => return result.with_topic_id(id.raw()),
+            true => "There is no such topic.",
+            false => "There is no offset information to delete.",
+        };
+        result
+            .with_error_code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw())
+            .with_error_message(Some(names::text(message)))
+    });
+    response.with_responses(results.collect())
+}

@@ -1,0 +1,109 @@
+//! ShareGroupHeartbeat: a member reports its subscription, and gets its assignment (KIP-932).
+
+use loggos_protocol::acl::Operation::{Describe, Read};
+use loggos_protocol::acl::Resource;
+use loggos_protocol::ids::{GroupId, MemberId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
+use loggos_protocol::kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+
+use super::guard::{Check, Denial, Verdict};
+use super::{RequestContext, names};
+use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
+use crate::group::ownership::table::Groups;
+use crate::group::share::state::ShareHeartbeat;
+
+/// The length of a UUID.
+const MEMBER_ID_MAX: usize = 36;
+
+pub(super) fn guard(
+    request: &ShareGroupHeartbeatRequest,
+    check: &mut Check<'_>,
+) -> Verdict<ShareGroupHeartbeatResponse> {
+    let mut topics = request.subscribed_topic_names.iter().flatten();
+    let denial = check
+        .deny(Read, Resource::group(&request.group_id))
+        .or_else(|| topics.find_map(|topic| check.deny_topic(Describe, topic)));
+    let Some(Denial { code, message }) = denial else { return Verdict::Pass };
+    Verdict::Deny(empty().with_error_code(code).with_error_message(message))
+}
+
+pub(super) async fn handle(
+    context: &RequestContext,
+    request: ShareGroupHeartbeatRequest,
+) -> ShareGroupHeartbeatResponse {
+    let group = GroupId::new(request.group_id.0.as_str());
+    let reply = match heartbeat(context, &group, request).await {
+        Ok(reply) => reply,
+        Err((code, message)) => {
+            if let Some(remedy) = remedy(code) {
+                let what = format!("a member of share group {:?} ({message})", group.as_str());
+                context.log_error_with(code, what, remedy);
+            }
+            return empty().with_error_code(code.raw()).with_error_message(Some(message.into()));
+        }
+    };
+    let assignment = reply.assignment.map(|held| {
+        let topics = names::by_topic(&held).into_iter().map(|(topic, partitions)| {
+            TopicPartitions::default().with_topic_id(topic.raw()).with_partitions(partitions)
+        });
+        Assignment::default().with_topic_partitions(topics.collect())
+    });
+    empty()
+        .with_member_id(Some(names::text(reply.member.as_str())))
+        .with_member_epoch(reply.epoch)
+        .with_heartbeat_interval_ms(i32::try_from(reply.interval.as_millis()).unwrap_or(i32::MAX))
+        .with_assignment(assignment)
+}
+
+async fn heartbeat(
+    context: &RequestContext,
+    group: &GroupId,
+    request: ShareGroupHeartbeatRequest,
+) -> Result<HeartbeatReply, Rejection> {
+    check(&request).map_err(|message| (ErrorCode::INVALID_REQUEST, message.to_owned()))?;
+    if request.member_epoch == JOINING {
+        context.admin.require_group_features().await.map_err(|error| (error.code, error.message))?;
+    }
+    let (client_id, client_host) = context.client_id_and_host();
+    let beat = ShareHeartbeat {
+        member: MemberId::new(request.member_id.as_str()),
+        epoch: request.member_epoch,
+        rack: request.rack_id.map(|rack| rack.to_string()),
+        names: request.subscribed_topic_names.map(|topics| topics.iter().map(names::topic).collect()),
+        client_id,
+        client_host,
+        at: Groups::now(),
+    };
+    context.groups.share_heartbeat(group, beat).await
+}
+
+fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), &'static str> {
+    match request.member_epoch {
+        _ if request.member_id.trim().is_empty() => Err("MemberId can't be empty."),
+        _ if request.member_id.len() > MEMBER_ID_MAX => Err("MemberId can't be longer than 36 characters."),
+        _ if request.group_id.0.trim().is_empty() => Err("GroupId can't be empty."),
+        _ if request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) => {
+            Err("RackId can't be empty.")
+        }
+        JOINING if request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) => {
+            Err("SubscribedTopicNames must be set in first request.")
+        }
+        ..LEAVING => Err("MemberEpoch is invalid."),
+        _ => Ok(()),
+    }
+}
+
+const fn remedy(code: ErrorCode) -> Option<&'static str> {
+    match code {
+        ErrorCode::GROUP_ID_NOT_FOUND => {
+            Some("give the share group a group.id that no other kind of group has")
+        }
+        ErrorCode::GROUP_MAX_SIZE_REACHED => Some("raise group.share.max.size or loggos.group.offsets.max"),
+        _ => None,
+    }
+}
+
+fn empty() -> ShareGroupHeartbeatResponse {
+    ShareGroupHeartbeatResponse::default().with_error_message(None).with_member_id(None).with_assignment(None)
+}
