@@ -102,6 +102,7 @@ chaos: setup build
 	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 \
 	  group_faults how_soon_groups longest_gaps
+	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture no_letter_is_lost
 	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture agent_soak
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test --release -p loggos --test e2e -- --nocapture --test-threads 1 fail_over_after
@@ -123,6 +124,9 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench scale -- $(BENCH_SCALE)
 	$(CARGO) bench -p loggos-benches --bench transactions -- loggos kafka
 	$(CARGO) bench -p loggos-benches --bench groups -- $(BENCH_GROUPS)
+	for scenario in deliver single retry; do for servers in 1 3; do \
+	  $(CARGO) bench -p loggos-benches --bench queues -- $$scenario --servers $$servers || exit; done; done
+	for scenario in member-killed leader-killed write-budget; do $(CARGO) bench -p loggos-benches --bench queues -- $$scenario || exit; done
 	$(CARGO) bench -p loggos-benches --bench compaction -- $(BENCH_COMPACTION)
 	$(CARGO) bench -p loggos-benches --bench tier_fork
 	$(CARGO) bench -p loggos-benches --bench tier_restore

@@ -87,7 +87,7 @@ impl Cluster {
                     controllers: &peer_ports,
                     index,
                     listeners: &format!("PLAINTEXT://{address}"),
-                    replication_factor: 3,
+                    replication_factor: size.min(SERVERS) as u16,
                     properties: &settings.join("\n"),
                     format_flags: &[],
                 };
