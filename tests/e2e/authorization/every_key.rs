@@ -11,7 +11,7 @@ use loggos_protocol::kafka::KafkaRequest;
 use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Fixture, acls, call, connect};
-use super::requests::{commit, create, fetch, metadata};
+use super::requests::{commit, create, fetch, metadata, share_acknowledge, share_fetch};
 use crate::support::requests::write;
 
 /// Stands for the response when the broker closes the connection.
@@ -32,7 +32,7 @@ fn needs(key: ApiKey, version: i16) -> &'static str {
         FindCoordinator | DescribeGroups | ConsumerGroupDescribe => "describe group",
         JoinGroup | Heartbeat | LeaveGroup | SyncGroup => "read group",
         ConsumerGroupHeartbeat => "read group, describe topic",
-        OffsetCommit => "read group, read topic",
+        OffsetCommit | ShareFetch | ShareAcknowledge => "read group, read topic",
         OffsetFetch => "describe group, describe topic",
         OffsetDelete => "delete group, read topic",
         DeleteGroups => "delete group",
@@ -98,6 +98,13 @@ fn send_request<'a>(
             let mut request = fetch(target);
             request.topics[0].topic_id = id.raw();
             to.send(request)
+        }
+        ApiKey::ShareFetch => to.send(share_fetch(target, &rand::random::<u64>().to_string(), id)),
+        ApiKey::ShareAcknowledge => {
+            let member = rand::random::<u64>().to_string();
+            let open = Sender(connection, version).send(share_fetch(target, &member, id));
+            let acknowledge = to.send(share_acknowledge(target, &member, id, 1));
+            Box::pin(async move { if open.await == CLOSED { CLOSED.to_owned() } else { acknowledge.await } })
         }
         ApiKey::ListOffsets => {
             let item =

@@ -5,6 +5,6 @@ mod apache_kafka;
 mod audit;
 mod differential;
 mod every_key;
-mod fixture;
+pub mod fixture;
 mod quotas;
-mod requests;
+pub mod requests;

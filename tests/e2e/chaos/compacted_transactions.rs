@@ -19,7 +19,7 @@ use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use crate::support::client_log::ClientLog;
 
-const TOPIC: &str = "ledger";
+pub const TOPIC: &str = "ledger";
 const CONFIGS: [&str; 3] =
     ["cleanup.policy=compact", "max.compaction.lag.ms=5000", "delete.retention.ms=10000"];
 const SHARED_KEYS: usize = 5;

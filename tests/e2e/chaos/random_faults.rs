@@ -89,6 +89,9 @@ impl World {
             "loggos.tier.snapshot.interval.ms=2000",
         ];
         let tiering = if is_tiered { &tiering[..] } else { &[] };
+        // A released binary may not know the setting.
+        let short_locks = ["--set", "group.share.min.record.lock.duration.ms=1000"];
+        let short_locks = if binary == loggos_harness::binary() { &short_locks[..] } else { &[] };
         let peers = network.hosts.iter().map(|host| format!("{host}:2888")).collect::<Vec<_>>().join(",");
         let mut servers: Vec<Server> = (0..count)
             .map(|at| {
@@ -121,7 +124,7 @@ impl World {
                     ["--set", "replica.lag.time.max.ms=2000"],
                 ];
                 let data_dir = images[at].path().join("data");
-                let options = [settings.as_flattened(), tiering].concat();
+                let options = [settings.as_flattened(), tiering, short_locks].concat();
                 let mut server = Server::at(&data_dir, addresses, network.wrapper(at), &options);
                 server.binary = binary.to_owned();
                 server.log_file = Some(logs.path().join(format!("server-{id}.log")));

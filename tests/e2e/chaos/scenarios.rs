@@ -7,9 +7,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use loggos_harness::cluster::segments;
 use loggos_harness::{binary, eventually, released_binary};
 
-use super::compacted_transactions::CompactedTransactions;
+use super::compacted_transactions::{self, CompactedTransactions};
 use super::random_faults::{PARTITIONS, World};
 use super::schedule::{has_disk_faults, planned_faults, planned_faults_with_store};
+use super::share_consumers::{ShareConsumers, TARGET_CONFIG};
 use crate::support::chaos_workload::{Group, Producers, Target};
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
 use crate::support::replica_files::{joined, same};
@@ -27,24 +28,40 @@ impl Failures {
     }
 }
 
+/// The clients of a run. Each workload includes those before it.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Workload {
+    Groups,
+    Transactions,
+    Queues,
+}
+
 /// Runs `faults` under the workload. They are given a check that counts the acknowledged records.
 fn survive(
     mut world: World,
     seed: u64,
-    has_transactions: bool,
+    workload: Workload,
     faults: impl FnOnce(&mut World, &dyn Fn() -> u64),
 ) {
     world.create(TOPIC);
     let target =
         Target { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
     let addresses: Vec<_> = world.servers.iter().map(|server| server.addresses().kafka).collect();
-    let transactions = has_transactions.then(|| CompactedTransactions::start(&mut world));
+    let transactions = (workload >= Workload::Transactions).then(|| CompactedTransactions::start(&mut world));
+    let mut queues = Vec::new();
+    if workload == Workload::Queues {
+        for (topic, target) in [(TOPIC, "dlq.chaos"), (compacted_transactions::TOPIC, "dlq.ledger")] {
+            world.create_with(target, &[TARGET_CONFIG]);
+            queues.push(ShareConsumers::start(&world.bootstrap, topic, target, 23));
+        }
+    }
     let truth = MetadataCheck::watch(&addresses, TOPIC);
     let producers = Producers::start(&target, Some(world.logs()));
     let groups = ["classic", "consumer"].map(|protocol| Group::start(&target, protocol, seed));
     let progress = || {
         producers.assert_unharmed();
         transactions.iter().for_each(CompactedTransactions::assert_unharmed);
+        queues.iter().for_each(ShareConsumers::assert_unharmed);
         producers.acknowledged()
     };
     let mut failures = Failures::default();
@@ -53,6 +70,7 @@ fn survive(
     let ends = failures.step("the records", || producers.end());
     failures.step("the transactions", || transactions.map(CompactedTransactions::end));
     failures.step("the groups", || ends.map(|ends| groups.map(|group| group.end(&ends))));
+    failures.step("the share groups", || queues.into_iter().for_each(ShareConsumers::end));
     failures.step("the metadata", || truth.end());
     failures.step("the replicas", || {
         world.wait_in_sync();
@@ -72,7 +90,8 @@ fn survive(
 fn chaos(number: u8, servers: usize) {
     let Some(world) = World::make(number, servers) else { return };
     let (seed, events) = planned_faults(servers);
-    survive(world, seed, has_disk_faults(), |world, progress| world.run(&events, progress));
+    let workload = if has_disk_faults() { Workload::Queues } else { Workload::Groups };
+    survive(world, seed, workload, |world, progress| world.run(&events, progress));
 }
 
 #[test]
@@ -92,7 +111,7 @@ fn chaos_of_five_servers_loses_nothing() {
 fn chaos_of_tiered_topics_loses_nothing() {
     let Some(world) = World::tiered(13, 3) else { return };
     let (seed, events) = planned_faults_with_store(3);
-    survive(world, seed, true, |world, progress| {
+    survive(world, seed, Workload::Queues, |world, progress| {
         eventually("the cluster owns its store", || world.is_tiered());
         world.run(&events, progress);
     });
@@ -103,7 +122,7 @@ fn chaos_of_tiered_topics_loses_nothing() {
 fn interop_a_released_cluster_upgrades_one_server_at_a_time() {
     let Some(released) = released_binary() else { return };
     let Some(world) = World::running(&released, 9, 3) else { return };
-    survive(world, 0, true, |world, progress| {
+    survive(world, 0, Workload::Transactions, |world, progress| {
         let work = || {
             let goal = progress() + 3_000;
             eventually("the producers write", || progress() >= goal);

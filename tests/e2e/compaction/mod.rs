@@ -7,4 +7,4 @@ mod policies;
 mod readers;
 mod replicas;
 mod streams;
-mod topic;
+pub mod topic;

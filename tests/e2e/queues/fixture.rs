@@ -1,11 +1,13 @@
 //! A server that the tests share, and a topic with a share group of the same name.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::share::{Member, Progress, progress};
-use loggos_harness::{STEADY, Server, eventually, loggos_ok};
+use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
+use loggos_protocol::batch::Record;
 
 /// Options of a broker that allows locks of a second, and whose cleaner and retention start at once.
 pub const EAGER: [&str; 6] = [
@@ -16,6 +18,11 @@ pub const EAGER: [&str; 6] = [
     "--set",
     "log.retention.check.interval.ms=200",
 ];
+
+thread_local! {
+    /// A cluster that takes the place of the shared server, to show that a test expects what Kafka does.
+    pub static PEER: RefCell<Option<String>> = const { RefCell::new(None) };
+}
 
 /// The server of all tests that run at the moment. They must not stop it.
 pub fn shared_server() -> Arc<Server> {
@@ -49,6 +56,9 @@ impl Queue {
         topic_configs: &[(&str, &str)],
         group_configs: &[(&str, &str)],
     ) -> Self {
+        if let Some(bootstrap) = PEER.with_borrow(Clone::clone) {
+            return Self::on(&bootstrap, name, partitions, topic_configs, group_configs);
+        }
         let server = shared_server();
         let queue = Self::on(&server.bootstrap(), name, partitions, topic_configs, group_configs);
         Self { server: Some(server), ..queue }
@@ -92,6 +102,26 @@ impl Queue {
         eventually("all records are finished", || self.progress() == (end, 0));
     }
 
+    /// Creates the topic `dlq.NAME`, and makes it the group's dead-letter topic.
+    pub fn add_dead_letter_topic(&self, partitions: i32, copies: bool) -> String {
+        let target = format!("dlq.{}", self.name);
+        self.brokers.create(&target, partitions, -1, &[("errors.deadletterqueue.group.enable", "true")]);
+        let configs = [
+            ("errors.deadletterqueue.topic.name", target.as_str()),
+            ("errors.deadletterqueue.copy.record.enable", if copies { "true" } else { "false" }),
+        ];
+        self.brokers.configure_group(&self.name, &configs);
+        target
+    }
+
+    /// The sum of a metric of the shared server over the series of this group.
+    pub fn metric(&self, metric: &str) -> f64 {
+        let server = self.server.as_ref().expect("a queue on the shared server");
+        let (page, label) = (http_get(server.addresses().http, "/metrics").1, format!("\"{}\"", self.name));
+        let series = page.lines().filter(|line| line.starts_with(metric) && line.contains(&label));
+        series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    }
+
     /// Runs `loggos` with the words of `line` against the cluster; it must succeed.
     pub fn cli(&self, line: &str) -> String {
         loggos_ok(&line.split_whitespace().chain(["--bootstrap", &self.bootstrap]).collect::<Vec<_>>())
@@ -101,4 +131,18 @@ impl Queue {
 /// Each of `offsets` with the same delivery count.
 pub fn attempt(offsets: impl IntoIterator<Item = i64>, count: i16) -> Vec<(i64, i16)> {
     offsets.into_iter().map(|offset| (offset, count)).collect()
+}
+
+/// The header `__dlq.errors.NAME` of a dead letter.
+pub fn letter_header(letter: &Record, name: &str) -> String {
+    let header = letter.headers.iter().rfind(|header| header.key_text() == format!("__dlq.errors.{name}"));
+    let value = header.and_then(|header| header.value.as_ref());
+    String::from_utf8_lossy(value.unwrap_or_else(|| panic!("no header {name} in {letter:?}"))).into_owned()
+}
+
+/// The values of records as text.
+pub fn values(records: &[Record]) -> Vec<String> {
+    let text =
+        |record: &Record| String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned();
+    records.iter().map(text).collect()
 }

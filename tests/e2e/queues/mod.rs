@@ -1,4 +1,14 @@
 //! Share groups: delivery, retries and dead letters, with bare members and real clients.
 
+mod acknowledgements;
+mod beside_kafka;
+mod dead_letters;
 mod delivery;
+mod failover;
 pub mod fixture;
+mod logs;
+mod real_clients;
+mod retries;
+mod secured;
+mod sessions;
+pub mod versions;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, Record, RecordView, records, split};
 use loggos_protocol::ids::{Timestamp, TopicId};
 use loggos_protocol::kafka::messages::*;
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
@@ -124,6 +124,34 @@ impl Brokers {
             let listed = &response.topics[0].partitions[0];
             (listed.error_code == 0).then_some(listed.offset)
         })
+    }
+
+    /// All records of a partition below its end, whether committed or not.
+    pub fn read(&self, topic: &str, partition: i32) -> Vec<Record> {
+        use fetch_request::{FetchPartition, FetchTopic};
+        let (mut next, end) =
+            (self.list_offset(topic, partition, -2), self.list_offset(topic, partition, -1));
+        let mut found = Vec::new();
+        while next < end {
+            let requested = FetchPartition::default()
+                .with_partition(partition)
+                .with_fetch_offset(next)
+                .with_partition_max_bytes(1 << 20);
+            let requested = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![requested]);
+            let request =
+                FetchRequest::default().with_min_bytes(1).with_max_wait_ms(500).with_topics(vec![requested]);
+            let batches = until("the leader has records", || {
+                let mut response = self.try_leader(topic, partition)?.try_call(12, &request).ok()?;
+                response.responses.pop()?.partitions.pop()?.records.filter(|batches| !batches.is_empty())
+            });
+            for batch in split(batches).map(|batch| batch.expect("a batch")) {
+                next = batch.header.next_offset().raw();
+                if !batch.header.is_control() {
+                    found.extend(records(&batch).expect("records").map(|record| record.expect("a record")));
+                }
+            }
+        }
+        found
     }
 
     /// Deletes a partition's records below `offset`.

@@ -1,0 +1,164 @@
+//! Queues on transactional, compacted and tiered topics, and under retention.
+
+use std::time::Duration;
+
+use loggos_harness::brokers::now;
+use loggos_harness::share::{ACCEPT, GAP, Member, RELEASE, ack};
+use loggos_harness::{DEADLINE, eventually};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+
+use super::fixture::{Queue, attempt, values};
+use crate::compaction::topic::COMPACT;
+use crate::tiering::fixture::{Tiered, value};
+
+struct Transactions(ThreadedProducer<DefaultProducerContext>, String);
+
+impl Transactions {
+    fn new(queue: &Queue, id: &str) -> Self {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", &queue.bootstrap).set("transactional.id", id);
+        let producer: ThreadedProducer<_> = config.create().expect("a producer");
+        producer.init_transactions(DEADLINE).expect("a producer id");
+        producer.client().fetch_metadata(Some(&queue.name), DEADLINE).expect("metadata");
+        Self(producer, queue.name.clone())
+    }
+
+    /// Opens a transaction with one record.
+    fn begin(&self, value: &str) {
+        self.0.begin_transaction().expect("a transaction");
+        self.0.send(BaseRecord::<(), _>::to(&self.1).payload(value)).expect("a free queue");
+        self.0.flush(DEADLINE).expect("the record is written");
+    }
+
+    fn end(&self, commits: bool) {
+        let ended =
+            if commits { self.0.commit_transaction(DEADLINE) } else { self.0.abort_transaction(DEADLINE) };
+        ended.expect("the transaction ends");
+    }
+}
+
+/// Accepts records and reports gaps as a client does, until all is finished below `end`. Returns the values.
+fn drain(queue: &Queue, member: &mut Member, end: i64) -> Vec<String> {
+    let mut all = Vec::new();
+    eventually("all records are finished", || {
+        let fetched = member.poll(500);
+        let records = fetched.records();
+        let kind =
+            |offset| if records.iter().any(|record| record.offset.raw() == offset) { ACCEPT } else { GAP };
+        let acks: Vec<_> =
+            fetched.offsets().into_iter().map(|offset| ack(offset..=offset, kind(offset))).collect();
+        if !acks.is_empty() {
+            member.acknowledge(&acks);
+        }
+        all.extend(values(&records));
+        queue.progress() == (end, 0)
+    });
+    all
+}
+
+fn produce_keyed(queue: &Queue, keys: &[&str], value: &str) {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for key in keys {
+        let (key, value) = (Some(key.as_bytes()), Some(value.as_bytes()));
+        builder.push(&RecordView { timestamp: now(), key, value, headers: &[] });
+    }
+    queue.brokers.produce(&queue.name, 0, &builder.build().to_bytes());
+}
+
+#[test]
+pub fn read_committed_delivers_nothing_open_or_aborted() {
+    let queue = Queue::new("committed", &[("share.isolation.level", "read_committed")]);
+    let [one, two] = ["committed-1", "committed-2"].map(|id| Transactions::new(&queue, id));
+    let mut member = queue.join();
+    queue.produce(0..1);
+    one.begin("aborted");
+    two.begin("kept");
+    queue.produce(3..4);
+    two.end(true);
+    assert_eq!(member.fetch(10).offsets(), [0]);
+    member.acknowledge(&[ack(0..=0, ACCEPT)]);
+    assert_eq!(member.poll(10).acquired, []);
+    one.end(false);
+    one.begin("kept too");
+    one.end(true);
+    queue.produce(8..9);
+    assert_eq!(drain(&queue, &mut member, 9), ["kept", "3", "kept too", "8"]);
+}
+
+#[test]
+fn read_uncommitted_delivers_aborted_records_and_the_leader_finishes_markers() {
+    let queue = Queue::new("markers", &[]);
+    let (producer, mut member) = (Transactions::new(&queue, "markers"), queue.join());
+    for commits in [false, true] {
+        producer.begin("value");
+        producer.end(commits);
+    }
+    assert_eq!(member.acquire(2), [(0, 1), (2, 1)]);
+    member.acknowledge(&[ack(0..=0, ACCEPT), ack(2..=2, ACCEPT)]);
+    eventually("the last marker is no lag", || {
+        member.poll(10).acquired.is_empty() && queue.progress() == (4, 0)
+    });
+}
+
+#[test]
+fn the_start_passes_a_released_batch_that_compaction_has_removed() {
+    let queue = Queue::with_topic("compacted", 1, &COMPACT, &[]);
+    produce_keyed(&queue, &["a", "b"], "old");
+    produce_keyed(&queue, &["c", "d", "e"], "old");
+    let mut member = queue.join();
+    assert_eq!(member.acquire(5), attempt(0..5, 1));
+    member.acknowledge(&[ack(0..=4, RELEASE)]);
+    produce_keyed(&queue, &["a", "b", "d"], "new");
+    eventually("the old values are removed", || {
+        std::thread::sleep(Duration::from_millis(100));
+        queue.brokers.read(&queue.name, 0).len() == 5
+    });
+    let fetched = member.fetch(1);
+    assert_eq!(fetched.deliveries(), [(2, 2)], "the leader finishes a batch without records");
+    member.acknowledge(&fetched.all(ACCEPT));
+    assert_eq!(drain(&queue, &mut member, 8), ["old", "new", "new", "new"]);
+}
+
+#[test]
+pub fn a_holder_may_acknowledge_what_retention_has_removed() {
+    let queue = Queue::new("held-past-retention", &[]);
+    [0..5, 5..10, 10..15].into_iter().for_each(|batch| queue.produce(batch));
+    let (mut holder, mut other) = (queue.join(), queue.join());
+    holder.acquire(5);
+    holder.acknowledge(&[ack(4..=4, RELEASE)]);
+    queue.brokers.delete_records(&queue.name, 0, 10);
+    assert_eq!(other.acquire(5), attempt(10..15, 1));
+    holder.acknowledge(&[ack(0..=1, ACCEPT), ack(2..=3, RELEASE)]);
+    other.acknowledge(&[ack(10..=14, ACCEPT)]);
+    assert_eq!(drain(&queue, &mut other, 15), [""; 0]);
+}
+
+#[test]
+fn records_lost_to_retention_are_counted_and_logged_and_are_no_lag() {
+    let queue = Queue::new("expired", &[]);
+    queue.produce(0..10);
+    let mut member = queue.join();
+    member.acquire(4);
+    member.acknowledge(&[ack(0..=0, RELEASE), ack(1..=3, ACCEPT)]);
+    queue.brokers.delete_records(&queue.name, 0, 7);
+    assert_eq!(queue.progress(), (7, 3));
+    assert_eq!(member.fetch(10).deliveries(), attempt(7..10, 1));
+    eventually("they are counted", || queue.metric("loggos_share_records_expired_total") == 4.0);
+    queue.server.as_ref().expect("the shared server").logs(&["expired", "retention"]);
+}
+
+#[test]
+fn a_queue_delivers_and_copies_records_that_only_the_tier_has() {
+    let tiered = Tiered::lone(&[]);
+    tiered.create("cold", "");
+    let end = tiered.produce("cold", 350);
+    tiered.wait_until_evicted("cold");
+    let queue = Queue::on(&tiered.bootstrap(), "cold", 1, &[], &[]);
+    let (target, mut member) = (queue.add_dead_letter_topic(1, true), queue.join());
+    assert_eq!(member.acquire(150), attempt(0..150, 1));
+    member.acknowledge(&[ack(0..=0, loggos_harness::share::REJECT), ack(1..=149, RELEASE)]);
+    assert!(drain(&queue, &mut member, end) == Vec::from_iter((1..end).map(value)));
+    assert_eq!(values(&queue.brokers.read(&target, 0)), [value(0)]);
+}
