@@ -1,47 +1,69 @@
-//! Avro.
+//! Avro, with the text and the verdicts of its Java library, which Confluent's schema registry uses.
+//!
+//! | file | job |
+//! |---|---|
+//! | `model` | the types of a schema |
+//! | `parse`, `print` | from JSON, and back |
+//! | `compatibility` | whether a reader can read a writer's data |
+//! | `decode`, `encode` | the binary encoding |
+//! | `shape` | the types of decoded values |
 
+mod compatibility;
+mod decode;
+mod encode;
+mod model;
+mod parse;
+mod print;
+mod shape;
+
+use self::model::{Kind, Types};
 use crate::error::{DecodeError, EncodeError, Incompatibility, ParseError, TooComplex};
 use crate::options::{JsonEncoding, Referenced, Strictness};
 use crate::shape::Shape;
 use crate::value::Value;
 
 #[derive(Debug)]
-pub enum Schema {}
+pub struct Schema {
+    types: Types,
+    text: String,
+}
 
 impl Schema {
     pub fn parse(
-        _text: &str,
-        _references: &[Referenced<'_>],
-        _strictness: Strictness,
+        text: &str,
+        references: &[Referenced<'_>],
+        strictness: Strictness,
     ) -> Result<Self, ParseError> {
-        Err(ParseError::Invalid("Avro is not supported".into()))
+        let types = parse::parse(text, references, strictness)?;
+        Ok(Self { text: print::print(&types, false)?, types })
     }
 
     pub fn text(&self) -> &str {
-        match *self {}
+        &self.text
     }
 
     pub fn normalized(&self) -> String {
-        match *self {}
+        print::print(&self.types, true).expect("it is as deep as the text, which was printed")
     }
 
-    pub fn incompatibilities(&self, _writer: &Self) -> Result<Vec<Incompatibility>, TooComplex> {
-        match *self {}
+    pub fn incompatibilities(&self, writer: &Self) -> Result<Vec<Incompatibility>, TooComplex> {
+        compatibility::check(&self.types, &writer.types)
     }
 
     pub fn record_name(&self) -> Option<String> {
-        match *self {}
+        let root = self.types.resolve(&self.types.root);
+        matches!(root.kind, Kind::Record { .. }).then(|| root.full_name().to_owned())
     }
 
-    pub fn decode<'a>(&'a self, _bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
-        match *self {}
+    pub fn decode<'a>(&'a self, bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
+        decode::decode(&self.types, bytes)
     }
 
-    pub fn encode(&self, _json: &str, _encoding: JsonEncoding) -> Result<Vec<u8>, EncodeError> {
-        match *self {}
+    pub fn encode(&self, json: &str, encoding: JsonEncoding) -> Result<Vec<u8>, EncodeError> {
+        encode::encode(&self.types, &Value::from_json(json)?, encoding)
     }
 
     pub fn shape(&self) -> Shape {
-        match *self {}
+        shape::shape(&self.types)
     }
 }
