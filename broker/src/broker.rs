@@ -43,6 +43,7 @@ use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
+use crate::share::Shares;
 use crate::tier::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
 
@@ -211,6 +212,13 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Arc::clone(&groups),
         Peers::new(dialer.clone(), metadata.clone()),
     );
+    let (shares, delivering) = Shares::new(
+        registry.clone(),
+        metadata.clone(),
+        (Arc::clone(&table), Arc::clone(tier.cold())),
+        (admin.clone(), Peers::new(dialer.clone(), metadata.clone())),
+    );
+    tasks.push(tokio::spawn(delivering));
     let facts = Arc::new(Collector::new(
         registry.clone(),
         metadata.clone(),
@@ -239,6 +247,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),
         groups,
+        shares,
         offsets_topic,
         transactions: Arc::clone(&transactions),
         listeners: listeners.clone(),

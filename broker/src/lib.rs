@@ -12,6 +12,7 @@
 //! | `repair` | finds and repairs corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
 //! | [`tier`] | tiered storage: uploads, eviction, cold reads and snapshots |
+//! | [`share`] | delivery to share groups: locks, retries and dead letters |
 //! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
@@ -36,6 +37,7 @@ mod orphans;
 pub mod partition;
 mod repair;
 mod server;
+pub mod share;
 pub mod tier;
 
 pub use broker::{Broker, BrokerHandle};

@@ -16,6 +16,7 @@ use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
 use crate::group::ClientConnection;
 use crate::security::{Identity, Throttle};
+use crate::share::{Session, SessionGuard};
 
 /// A client's connection, without its socket.
 pub struct Connection {
@@ -32,6 +33,7 @@ pub struct Connection {
     pub(super) fetch_sessions: FetchSessions,
     pub(super) fetch_pipeline: FetchPipeline,
     pub(super) backlog: Backlog,
+    share_sessions: Mutex<Vec<SessionGuard>>,
 }
 
 impl Drop for Connection {
@@ -55,6 +57,7 @@ impl Connection {
             fetch_sessions: FetchSessions::default(),
             fetch_pipeline: FetchPipeline::default(),
             backlog: Backlog::new(round_trip),
+            share_sessions: Mutex::default(),
         }
     }
 
@@ -68,7 +71,16 @@ impl Connection {
         *self.identity.lock() = Arc::new(identity);
     }
 
+    /// Makes a share session end with this connection.
+    pub(super) fn keep_share_session(&self, guard: SessionGuard) -> Arc<Session> {
+        let (session, mut guards) = (Arc::clone(&guard.session), self.share_sessions.lock());
+        guards.retain(|known| !known.session.has_ended());
+        guards.push(guard);
+        session
+    }
+
     pub fn hang_up(&self) {
         self.presence.close();
+        self.share_sessions.lock().clear();
     }
 }

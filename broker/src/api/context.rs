@@ -23,6 +23,7 @@ use crate::offsets_topic::{self, OffsetsTopic};
 use crate::partition::{Partition, Table};
 use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
+use crate::share::Shares;
 use crate::tier::{Reporter, Tier, disabling};
 use crate::transaction::Transactions;
 
@@ -45,6 +46,7 @@ pub struct Context {
     /// Delays producers while the disk lags.
     pub backpressure: Backpressure,
     pub groups: Arc<Groups>,
+    pub shares: Arc<Shares>,
     pub(crate) offsets_topic: Arc<OffsetsTopic>,
     pub transactions: Arc<Transactions>,
     pub(crate) validation: Arc<super::Validation>,

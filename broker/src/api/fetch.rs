@@ -43,7 +43,7 @@ const FINAL_EPOCH: i32 = -1;
 const DEBUGGING_REPLICA: i32 = -2;
 /// The first version with a top-level error code.
 const TOP_LEVEL_ERROR: i16 = 7;
-const MAX_WAIT: Duration = Duration::from_secs(120);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(120);
 /// A response keeps its segment files open, so it may use only this fraction of the limit on open files.
 const OPEN_FILES_SHARE: usize = 4;
 /// The most partitions with records for a follower, which acknowledges none before it has written all.

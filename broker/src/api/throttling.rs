@@ -19,7 +19,7 @@ const FETCH_HOLD: Duration = Duration::from_secs(1);
 const fn quota_of(header: &RequestHeader) -> QuotaType {
     match header.key() {
         ApiKey::Produce => QuotaType::Produce,
-        ApiKey::Fetch => QuotaType::Fetch,
+        ApiKey::Fetch | ApiKey::ShareFetch => QuotaType::Fetch,
         ApiKey::CreateTopics | ApiKey::DeleteTopics | ApiKey::CreatePartitions => QuotaType::Mutation,
         _ => QuotaType::Request,
     }

@@ -53,7 +53,7 @@ impl FetchWatch {
         }
     }
 
-    fn advanced(&self, token: u32) {
+    pub(crate) fn advanced(&self, token: u32) {
         let mut moved = self.moved.lock();
         if moved.known.insert(token) {
             moved.order.push(token);

@@ -256,7 +256,9 @@ impl Parser {
                 Some("descending") => Some("descending"),
                 Some("ignore") => Some("ignore"),
                 _ => {
-                    return invalid(format!("the \"order\" of {name} is not ascending, descending or ignore"));
+                    return invalid(format!(
+                        "the \"order\" of {name} is not ascending, descending or ignore"
+                    ));
                 }
             },
         };

@@ -1,0 +1,142 @@
+//! ShareAcknowledge: a member's acknowledgements without a fetch, and the redrive of dead letters.
+
+use bytes::Bytes;
+use loggos_protocol::ids::GroupId;
+use loggos_protocol::kafka::messages::share_acknowledge_response::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
+};
+use loggos_protocol::kafka::messages::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+use loggos_protocol::kafka::{ErrorCode, redrive};
+use loggos_share::Acknowledgements;
+use tokio::time::Instant;
+
+use super::guard::{Check, Verdict};
+use super::share_requests::{self, Applied, FINAL_EPOCH, Requested, Results, code_and_message};
+use super::{Call, EarlyExit, Progress, RequestContext, leader_hints};
+use crate::share::Failure;
+
+pub(super) fn guard(
+    request: &ShareAcknowledgeRequest,
+    check: &mut Check<'_>,
+) -> Verdict<ShareAcknowledgeResponse> {
+    let topics = request.topics.iter().map(|topic| topic.topic_id);
+    share_requests::deny(check, request.group_id.as_ref(), topics).map_or(Verdict::Pass, |denial| {
+        Verdict::Deny(
+            ShareAcknowledgeResponse::default()
+                .with_error_code(denial.code)
+                .with_error_message(denial.message),
+        )
+    })
+}
+
+enum Work {
+    Acknowledge(Applied),
+    Redrive(Vec<Requested>),
+}
+
+/// Acknowledgements apply at once, so that they don't wait behind a fetch on the same connection.
+pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+    let (request, responder) = call.admit::<ShareAcknowledgeRequest>()?;
+    let (context, arrived) = (call.context.clone(), Instant::now());
+    let work = apply(&context, &request);
+    Ok(Progress::pending(async move {
+        let response = match work {
+            Ok((group, Work::Acknowledge(applied))) => {
+                respond(&context, &group, applied.results(arrived).await)
+            }
+            Ok((group, Work::Redrive(requested))) => {
+                let results = reopen(&context, &group, requested, arrived).await;
+                respond(&context, &group, results).with_unknown_tagged_field(redrive::TAG, Bytes::new())
+            }
+            Err(failure) => {
+                let (code, message) = code_and_message(Err(failure));
+                ShareAcknowledgeResponse::default().with_error_code(code).with_error_message(message)
+            }
+        };
+        responder.reply(&context, response)
+    }))
+}
+
+fn apply(context: &RequestContext, request: &ShareAcknowledgeRequest) -> Result<(GroupId, Work), Failure> {
+    let mut requested = Vec::new();
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let batches = partition.acknowledgement_batches.iter();
+            let batches =
+                batches.map(|batch| (batch.first_offset, batch.last_offset, &batch.acknowledge_types[..]));
+            let key = share_requests::key(topic.topic_id, partition.partition_index);
+            requested.push((key, Acknowledgements::parse(batches, request.is_renew_ack)));
+        }
+    }
+    let (group, epoch) = (share_requests::group_id(request.group_id.as_ref())?, request.share_session_epoch);
+    if request.unknown_tagged_fields.contains_key(&redrive::TAG) {
+        return Ok((group, Work::Redrive(requested)));
+    }
+    let member = share_requests::member_id(request.member_id.as_ref())?;
+    if epoch == 0 {
+        return Err(Failure::new(
+            ErrorCode::INVALID_SHARE_SESSION_EPOCH,
+            "only a ShareFetch opens a session",
+        ));
+    }
+    let session = context.shares.resume_session(group.clone(), member, epoch)?;
+    let applied = context.acknowledge(&session, requested);
+    if epoch == FINAL_EPOCH {
+        context.shares.close_session(&session);
+    }
+    Ok((group, Work::Acknowledge(applied)))
+}
+
+async fn reopen(
+    context: &RequestContext,
+    group: &GroupId,
+    requested: Vec<Requested>,
+    arrived: Instant,
+) -> Results {
+    let mut results = Results::new();
+    for (key, ranges) in requested {
+        let reopened = async {
+            let claim = context.shares.claim(group, &context.readable_replica(key)?)?;
+            let ranges = ranges?;
+            claim.redrive(&ranges, arrived).await
+        };
+        if results.get(&key).is_none_or(Result::is_ok) {
+            results.insert(key, reopened.await);
+        }
+    }
+    results
+}
+
+fn respond(context: &RequestContext, group: &GroupId, results: Results) -> ShareAcknowledgeResponse {
+    let (mut topics, mut leaders) = (Vec::<ShareAcknowledgeTopicResponse>::new(), Vec::new());
+    for (key @ (topic, partition), result) in results {
+        let (code, message) = code_and_message(result);
+        let leader = context.share_leader(key, &[code]);
+        let (id, epoch) = leader.map_or((-1, -1), |(id, epoch)| (id.raw(), epoch.raw()));
+        leaders.extend(leader.map(|(id, _)| id));
+        let data = PartitionData::default()
+            .with_partition_index(partition.raw())
+            .with_error_code(code)
+            .with_error_message(message)
+            .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch));
+        match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
+            Some(last) => last.partitions.push(data),
+            None => topics.push(
+                ShareAcknowledgeTopicResponse::default()
+                    .with_topic_id(topic.raw())
+                    .with_partitions(vec![data]),
+            ),
+        }
+    }
+    let endpoints = leader_hints::endpoints(context, leaders.into_iter(), |endpoint| {
+        NodeEndpoint::default()
+            .with_node_id(endpoint.id)
+            .with_host(endpoint.host)
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack)
+    });
+    ShareAcknowledgeResponse::default()
+        .with_acquisition_lock_timeout_ms(context.lock_timeout_ms(group))
+        .with_responses(topics)
+        .with_node_endpoints(endpoints)
+}

@@ -1,0 +1,220 @@
+//! ShareFetch: applies a member's acknowledgements, and acquires records for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::fetch_response::encode_share_fetch;
+use loggos_protocol::kafka::messages::share_fetch_response::{
+    AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
+};
+use loggos_protocol::kafka::messages::{ShareFetchRequest, ShareFetchResponse};
+use loggos_protocol::quota::QuotaType;
+use loggos_share::Acknowledgements;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::fetch::MAX_WAIT;
+use super::guard::{Check, Verdict};
+use super::share_requests::{self, Applied, FINAL_EPOCH, Results, code_and_message, invalid};
+use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, throttling};
+use crate::partition::tier::cold::Unready;
+use crate::share::{Budget, Delivery, Failure, PartitionKey, Session};
+
+/// The acquire mode in which MaxRecords is exact (KIP-1206).
+const RECORD_LIMIT: i8 = 1;
+/// A fetch waits at least this long for a claim or for the tier, so that no client spins.
+const PENDING_WAIT_MIN: Duration = Duration::from_secs(1);
+/// Partitions that are pending or have an error are tried again this often.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+type Fetched = BTreeMap<PartitionKey, Result<Delivery, ErrorCode>>;
+
+pub(super) fn guard(request: &ShareFetchRequest, check: &mut Check<'_>) -> Verdict<ShareFetchResponse> {
+    let topics = request.topics.iter().map(|topic| topic.topic_id);
+    share_requests::deny(check, request.group_id.as_ref(), topics).map_or(Verdict::Pass, |denial| {
+        Verdict::Deny(
+            ShareFetchResponse::default().with_error_code(denial.code).with_error_message(denial.message),
+        )
+    })
+}
+
+pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+    let (request, responder) = call.admit::<ShareFetchRequest>()?;
+    let (context, arrived) = (call.context.clone(), Instant::now());
+    let deadline =
+        arrived + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
+    let applied = apply(&context, &request);
+    Ok(Progress::pending(async move {
+        let (session, applied) = match applied {
+            Ok(applied) => applied,
+            Err(failure) => {
+                if failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED {
+                    // Clients repeat the request at once.
+                    sleep_until(deadline).await;
+                }
+                let (code, message) = code_and_message(Err(failure));
+                let response =
+                    ShareFetchResponse::default().with_error_code(code).with_error_message(message);
+                return responder.reply(&context, response);
+            }
+        };
+        let acknowledged = applied.results(arrived).await;
+        let mut fetched = fetch(&context, &session, &request, deadline).await;
+        if request.share_session_epoch == 0 {
+            for key in session.partitions() {
+                fetched.entry(key).or_insert_with(|| Ok(Delivery::default()));
+            }
+        }
+        respond(&context, &session, acknowledged, fetched)
+    }))
+}
+
+/// Updates the session and applies the acknowledgements, in the order of the connection's requests.
+fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<Session>, Applied), Failure> {
+    let group = share_requests::group_id(request.group_id.as_ref())?;
+    let (member, epoch) =
+        (share_requests::member_id(request.member_id.as_ref())?, request.share_session_epoch);
+    let limits = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
+    if request.is_renew_ack && limits != [0; 4] {
+        return Err(invalid("with IsRenewAck, MaxBytes, MinBytes, MaxRecords and MaxWaitMs must be 0"));
+    }
+    let (mut added, mut requested) = (Vec::new(), Vec::new());
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let key = share_requests::key(topic.topic_id, partition.partition_index);
+            let batches = partition.acknowledgement_batches.iter();
+            if batches.len() > 0 {
+                let batches = batches
+                    .map(|batch| (batch.first_offset, batch.last_offset, &batch.acknowledge_types[..]));
+                requested.push((key, Acknowledgements::parse(batches, request.is_renew_ack)));
+            }
+            added.push(key);
+        }
+    }
+    let session = match epoch {
+        0 if !requested.is_empty() => {
+            return Err(invalid("the request that opens a session can't acknowledge"));
+        }
+        0 => context.connection.keep_share_session(context.shares.open_session(group, member)?),
+        _ => context.shares.resume_session(group, member, epoch)?,
+    };
+    if epoch != FINAL_EPOCH {
+        let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|partition| share_requests::key(topic.topic_id, *partition))
+        });
+        context.shares.update_session(&session, added.into_iter(), forgotten)?;
+    }
+    let applied = context.acknowledge(&session, requested);
+    if epoch == FINAL_EPOCH {
+        context.shares.close_session(&session);
+    }
+    Ok((session, applied))
+}
+
+/// Acquires from the session's partitions, and waits until one has records or a new error.
+async fn fetch(
+    context: &RequestContext,
+    session: &Session,
+    request: &ShareFetchRequest,
+    deadline: Instant,
+) -> Fetched {
+    let allowance = throttling::fetch_allowance(&context.throttle).await.unwrap_or(0);
+    let max_bytes = usize::try_from(request.max_bytes)
+        .unwrap_or(0)
+        .min(allowance)
+        .min(context.table.configs().fetch_max_bytes);
+    let mut budget = Budget::new(request.max_records, request.share_acquire_mode == RECORD_LIMIT, max_bytes);
+    let (partitions, pending_deadline) =
+        (session.partitions(), deadline.max(Instant::now() + PENDING_WAIT_MIN));
+    let mut fetched = Fetched::new();
+    // The client may lose its rights while it waits.
+    while !session.has_ended() && context.access.allows(Read, Resource::group(session.group.as_str())) {
+        session.watch.take_moved();
+        fetched.clear();
+        let (mut is_pending, mut has_new_error) = (false, false);
+        for &key in &partitions {
+            if budget.is_spent() {
+                break;
+            }
+            let acquired = match context.readable_replica(key) {
+                Ok(partition) => context.shares.acquire(session, &partition, &mut budget).await,
+                Err(code) => Err(code.into()),
+            };
+            let error = if let Err(Unready::Failed(code)) = acquired { Some(code) } else { None };
+            has_new_error |= session.is_new_error(key, error);
+            match acquired {
+                Ok(delivery) if delivery.acquired.is_empty() => {}
+                Ok(delivery) => drop(fetched.insert(key, Ok(delivery))),
+                Err(Unready::Failed(code)) => drop(fetched.insert(key, Err(code))),
+                Err(Unready::Pending) => is_pending = true,
+            }
+        }
+        let (now, deadline) = (Instant::now(), if is_pending { pending_deadline } else { deadline });
+        let is_enough = budget.bytes > 0 || budget.is_spent() || request.min_bytes <= 0 && !is_pending;
+        if is_enough || has_new_error || partitions.is_empty() || now >= deadline {
+            break;
+        }
+        let must_retry = is_pending || !fetched.is_empty();
+        let until = if must_retry { deadline.min(now + RETRY_PAUSE) } else { deadline };
+        let _ = timeout_at(until, session.watch.moved()).await;
+    }
+    context.throttle.charge(QuotaType::Fetch, budget.bytes as f64);
+    fetched
+}
+
+fn respond(
+    context: &RequestContext,
+    session: &Session,
+    mut acknowledged: Results,
+    mut fetched: Fetched,
+) -> Outcome {
+    for key in acknowledged.keys() {
+        fetched.entry(*key).or_insert_with(|| Ok(Delivery::default()));
+    }
+    let (mut topics, mut records, mut leaders) =
+        (Vec::<ShareFetchableTopicResponse>::new(), Vec::new(), Vec::new());
+    for (key @ (topic, partition), result) in fetched {
+        let code = result.as_ref().map_or_else(|code| code.raw(), |_| 0);
+        let (acknowledge_code, message) = code_and_message(acknowledged.remove(&key).unwrap_or(Ok(())));
+        let leader = context.share_leader(key, &[code, acknowledge_code]);
+        let (id, epoch) = leader.map_or((-1, -1), |(id, epoch)| (id.raw(), epoch.raw()));
+        leaders.extend(leader.map(|(id, _)| id));
+        let delivery = result.unwrap_or_default();
+        let acquired = delivery.acquired.iter().map(|acquired| {
+            AcquiredRecords::default()
+                .with_first_offset(acquired.offsets.start)
+                .with_last_offset(acquired.offsets.end - 1)
+                .with_delivery_count(i16::try_from(acquired.delivery_count).unwrap_or(i16::MAX))
+        });
+        let data = PartitionData::default()
+            .with_partition_index(partition.raw())
+            .with_error_code(code)
+            .with_acknowledge_error_code(acknowledge_code)
+            .with_acknowledge_error_message(message)
+            .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch))
+            .with_acquired_records(acquired.collect());
+        records.push(delivery.records);
+        match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
+            Some(last) => last.partitions.push(data),
+            None => topics.push(
+                ShareFetchableTopicResponse::default().with_topic_id(topic.raw()).with_partitions(vec![data]),
+            ),
+        }
+    }
+    let endpoints = leader_hints::endpoints(context, leaders.into_iter(), |endpoint| {
+        NodeEndpoint::default()
+            .with_node_id(endpoint.id)
+            .with_host(endpoint.host)
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack)
+    });
+    let response = ShareFetchResponse::default()
+        .with_throttle_time_ms(throttling::time_ms(&context.throttle, &context.header))
+        .with_acquisition_lock_timeout_ms(context.lock_timeout_ms(&session.group))
+        .with_responses(topics)
+        .with_node_endpoints(endpoints);
+    Outcome::Reply(encode_share_fetch(&context.header, &response, records))
+}

@@ -1,0 +1,142 @@
+//! What ShareFetch and ShareAcknowledge have in common: authorization, the member, and acknowledgements.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
+use loggos_protocol::ids::{BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::kafka::{ErrorCode, StrBytes, messages};
+use loggos_share::{AcknowledgeError, Acknowledgements, MemberId};
+use tokio::time::Instant;
+
+use super::guard::{Check, Denial};
+use super::replicas::Topic;
+use super::{RequestContext, leader_hints};
+use crate::offsets_topic;
+use crate::partition::Partition;
+use crate::share::{Claim, Failure, PartitionKey, Session};
+
+/// The epoch of the request that closes a session.
+pub(super) const FINAL_EPOCH: i32 = -1;
+/// Kafka's limit, the length of a UUID.
+const MEMBER_ID_MAX: usize = 36;
+
+/// The acknowledgements of one partition, as a request has them.
+pub(super) type Requested = (PartitionKey, Result<Acknowledgements, AcknowledgeError>);
+pub(super) type Results = BTreeMap<PartitionKey, Result<(), Failure>>;
+
+/// Denies the group. Denied topics are only reported: a session outlives its request, so each use is checked.
+pub(super) fn deny(
+    check: &mut Check<'_>,
+    group: Option<&messages::GroupId>,
+    topics: impl Iterator<Item = uuid::Uuid>,
+) -> Option<Denial> {
+    let denial = check.deny(Read, Resource::group(group.map_or("", |group| group.as_str())));
+    for id in topics.filter(|_| denial.is_none()) {
+        if let Some(name) = check.topic_name(id) {
+            check.deny_topic(Read, name.as_str());
+        }
+    }
+    denial
+}
+
+pub(super) fn key(topic: uuid::Uuid, partition: i32) -> PartitionKey {
+    (TopicId::new(topic), PartitionId::new(partition))
+}
+
+pub(super) fn group_id(group: Option<&messages::GroupId>) -> Result<GroupId, Failure> {
+    let group = group.filter(|group| !group.is_empty());
+    Ok(GroupId::new(group.ok_or_else(|| invalid("the group id is empty"))?.as_str()))
+}
+
+pub(super) fn member_id(member: Option<&StrBytes>) -> Result<MemberId, Failure> {
+    let member = member.filter(|member| (1..=MEMBER_ID_MAX).contains(&member.len()));
+    Ok(member.ok_or_else(|| invalid("the member id must have 1 to 36 bytes"))?.as_str().into())
+}
+
+pub(super) fn invalid(message: &str) -> Failure {
+    Failure::new(ErrorCode::INVALID_REQUEST, message)
+}
+
+pub(super) fn code_and_message(result: Result<(), Failure>) -> (i16, Option<StrBytes>) {
+    result.map_or_else(
+        |failure| (failure.code.raw(), failure.message.map(StrBytes::from_string)),
+        |()| (0, None),
+    )
+}
+
+/// Acknowledgements that are applied, each with the write that makes it durable.
+pub(super) struct Applied(Vec<(PartitionKey, Result<(Arc<Claim>, u64), Failure>)>);
+
+impl Applied {
+    /// Waits until they are durable. A partition that is named twice gets its first error.
+    pub async fn results(self, arrived: Instant) -> Results {
+        let mut results = Results::new();
+        for (key, applied) in self.0 {
+            let result = match applied {
+                Ok((claim, sequence)) => {
+                    claim.wait_until_durable(sequence, arrived).await.map_err(Failure::from)
+                }
+                Err(failure) => Err(failure),
+            };
+            let known = results.entry(key).or_insert(Ok(()));
+            if known.is_ok() {
+                *known = result;
+            }
+        }
+        results
+    }
+}
+
+impl RequestContext {
+    /// The local replica of a partition, if the client may read it.
+    pub(super) fn readable_replica(&self, (topic, id): PartitionKey) -> Result<Arc<Partition>, ErrorCode> {
+        let replica = self.replica(Topic::Id(topic), id);
+        let name = match &replica {
+            Ok(partition) => Some(partition.topic().clone()),
+            Err(_) => {
+                offsets_topic::listed_by_id(&self.metadata.view(), topic).map(|topic| topic.name.clone())
+            }
+        };
+        if name.is_some_and(|name| !self.access.allows(Read, Resource::topic(name.as_str()))) {
+            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
+        Ok(replica?)
+    }
+
+    pub(super) fn acknowledge(&self, session: &Session, requested: Vec<Requested>) -> Applied {
+        let apply = |key, acknowledgements: Result<Acknowledgements, AcknowledgeError>| {
+            let (acknowledgements, partition) = (acknowledgements?, self.readable_replica(key)?);
+            let claim = self.shares.existing_claim(&session.group, &partition)?;
+            let sequence = claim.acknowledge(&session.member, &acknowledgements)?;
+            Ok::<_, Failure>((claim, sequence))
+        };
+        Applied(
+            requested
+                .into_iter()
+                .map(|(key, acknowledgements)| (key, apply(key, acknowledgements)))
+                .collect(),
+        )
+    }
+
+    /// The leader to name in the response for a partition with these errors (KIP-951).
+    pub(super) fn share_leader(
+        &self,
+        (topic, id): PartitionKey,
+        errors: &[i16],
+    ) -> Option<(BrokerId, LeaderEpoch)> {
+        if !errors.contains(&ErrorCode::NOT_LEADER_OR_FOLLOWER.raw()) {
+            return None;
+        }
+        match self.replica(Topic::Id(topic), id) {
+            Ok(partition) => leader_hints::successor(&partition, self.me),
+            Err(absent) => absent.leader,
+        }
+    }
+
+    pub(super) fn lock_timeout_ms(&self, group: &GroupId) -> i32 {
+        i32::try_from(self.shares.group_config(group).share_record_lock_duration.as_millis())
+            .unwrap_or(i32::MAX)
+    }
+}

@@ -1,0 +1,252 @@
+//! Reads a partition's batches for a share fetch, and acquires their records. The state is locked for one
+//! batch at a time, and never while the disk is read.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use loggos_protocol::batch::BatchHeader;
+use loggos_protocol::ids::{LeaderEpoch, Offset};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::fetch_response::Part;
+use loggos_share::{Acquired, LogBatch, Offsets, Portion};
+
+use super::claim::{Claim, LOST};
+use super::excerpts::Excerpt;
+use super::{Session, Shares, now};
+use crate::config::IsolationLevel;
+use crate::log::{AbortedTransaction, LogSlice};
+use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::{FetchOrigin, Partition, Read, ReadRequest};
+
+/// One read covers at most so much of the log, which may have to be checked first.
+const READ_BYTES: usize = 1 << 20;
+/// The most reads for one response. Each may keep a segment's file open.
+const READS_MAX: usize = 128;
+
+/// What a response may still take.
+pub(crate) struct Budget {
+    portion: Portion,
+    max_bytes: usize,
+    /// The bytes of the records so far.
+    pub bytes: usize,
+    reads: usize,
+}
+
+impl Budget {
+    pub const fn new(max_records: i32, is_strict: bool, max_bytes: usize) -> Self {
+        Self { portion: Portion::new(max_records as i64, is_strict), max_bytes, bytes: 0, reads: 0 }
+    }
+
+    pub const fn is_spent(&self) -> bool {
+        self.portion.is_full() || self.bytes >= self.max_bytes || self.reads >= READS_MAX
+    }
+}
+
+/// The records of one partition in a response.
+#[derive(Default)]
+pub(crate) struct Delivery {
+    pub records: Vec<Part<LogSlice>>,
+    pub acquired: Vec<Acquired>,
+}
+
+/// Checked batches from the one with `offset` on. The offsets before the first of them have no record.
+struct Window {
+    offset: i64,
+    slice: LogSlice,
+    aborted: Vec<AbortedTransaction>,
+}
+
+/// Consecutive batches with acquired records.
+struct Piece {
+    bytes: Range<usize>,
+    /// For a single batch, if only its acquired records are to be sent.
+    excerpt: Option<Excerpt>,
+}
+
+/// Reads from either tier, as a consumer does. The slice is not checked yet.
+pub(super) fn read(
+    cold: &ColdReads,
+    claim: &Claim,
+    offset: i64,
+    max_bytes: usize,
+    read_committed: bool,
+) -> Result<Read, Unready> {
+    let request = ReadRequest {
+        offset: Offset::new(offset),
+        last_epoch: LeaderEpoch::NONE,
+        is_ahead: false,
+        log_start: Offset::new(-1),
+        max_bytes,
+        at_least_one: true,
+        origin: FetchOrigin::Consumer,
+        read_committed,
+    };
+    match cold.read(&claim.partition, request, claim.epoch) {
+        Ok(read) if !read.is_pending => Ok(read),
+        Ok(_) | Err(ErrorCode::FENCED_LEADER_EPOCH) => Err(Unready::Pending),
+        Err(code) => Err(code.into()),
+    }
+}
+
+impl Shares {
+    /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if none
+    /// were acquired; the next fetch meets it again.
+    pub(crate) async fn acquire(
+        &self,
+        session: &Session,
+        partition: &Arc<Partition>,
+        budget: &mut Budget,
+    ) -> Result<Delivery, Unready> {
+        let claim = self.ready_claim(session, partition)?;
+        self.configure(&claim, false);
+        let (mut delivery, bytes_before) = (Delivery::default(), budget.bytes);
+        let result = self.fill(session, &claim, budget, &mut delivery).await;
+        if delivery.acquired.is_empty() {
+            return match result {
+                Err(Unready::Failed(LOST)) if claim.is_current() => Err(Unready::Pending),
+                result => result.map(|()| delivery),
+            };
+        }
+        if session.has_ended() {
+            // It has ended during this call, after it released its records.
+            let _ = claim.change(|state| state.release_all(&session.member, now()));
+            return Ok(Delivery::default());
+        }
+        partition.traffic.fetched(budget.bytes - bytes_before, false);
+        Ok(delivery)
+    }
+
+    async fn fill(
+        &self,
+        session: &Session,
+        claim: &Arc<Claim>,
+        budget: &mut Budget,
+        delivery: &mut Delivery,
+    ) -> Result<(), Unready> {
+        let mut from = Some(0);
+        while let Some(at_least) = from.filter(|_| !budget.is_spent())
+            && let Some(window) = self.window(claim, at_least, budget).await?
+        {
+            let mut pieces = Vec::new();
+            let walked = walk(&window, (session, claim), budget, &mut delivery.acquired, &mut pieces);
+            for Piece { bytes, excerpt } in pieces {
+                let slice = window.slice.narrow(bytes);
+                let excerpt = match excerpt {
+                    Some(excerpt) => self.excerpts.encode(&claim.partition, &slice, &excerpt).await,
+                    None => None,
+                };
+                delivery.records.push(excerpt.map_or(Part::Records(slice), Part::Bytes));
+            }
+            from = walked?;
+        }
+        Ok(())
+    }
+
+    /// The batches at the first offset from `from` on that can be acquired.
+    async fn window(
+        &self,
+        claim: &Arc<Claim>,
+        from: i64,
+        budget: &mut Budget,
+    ) -> Result<Option<Window>, Unready> {
+        let (partition, now) = (&claim.partition, now());
+        let log_start = partition.log_start().raw();
+        let offset = claim.change(|state| {
+            state.advance(now);
+            if state.next_offset(from).is_some_and(|next| next < log_start) {
+                state.retain_from(log_start);
+            }
+            state.next_offset(from)
+        })?;
+        let Some(offset) = offset.filter(|offset| *offset < partition.high_watermark().raw()) else {
+            return Ok(None);
+        };
+        let read_committed =
+            matches!(claim.config.lock().share_isolation_level, IsolationLevel::ReadCommitted);
+        let Read { slice, aborted, .. } = match read(&self.cold, claim, offset, READ_BYTES, read_committed) {
+            // Retention has just moved the log start, which wakes the fetch.
+            Err(Unready::Failed(ErrorCode::OFFSET_OUT_OF_RANGE)) => return Err(Unready::Pending),
+            read => read?,
+        };
+        let Some(mut slice) = slice else { return Ok(None) };
+        budget.reads += 1;
+        if !slice.trim() {
+            let partition = Arc::clone(partition);
+            let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
+            slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
+            // The check may have taken longer than the lease.
+            claim.partition.check_leader(claim.epoch).or(Err(Unready::Pending))?;
+        }
+        Ok(Some(Window { offset, slice, aborted }))
+    }
+}
+
+/// Acquires from a window's batches. Returns the offset at which the fetch may go on.
+fn walk(
+    window: &Window,
+    (session, claim): (&Session, &Arc<Claim>),
+    budget: &mut Budget,
+    acquired: &mut Vec<Acquired>,
+    pieces: &mut Vec<Piece>,
+) -> Result<Option<i64>, ErrorCode> {
+    let (mut position, now) = (window.offset, now());
+    for batch in window.slice.batches() {
+        let (header, bytes) = batch.map_err(|_| {
+            // The next read then checks the bytes, and reports the corruption.
+            window.slice.invalidate();
+            ErrorCode::KAFKA_STORAGE_ERROR
+        })?;
+        if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
+            return Ok(None);
+        }
+        let (offsets, leader_epoch) =
+            (header.base_offset.raw()..header.next_offset().raw(), header.leader_epoch.raw());
+        let is_deliverable = window.is_deliverable(&header);
+        let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
+        let (batch, mut taken) = (LogBatch { offsets: offsets.clone(), leader_epoch }, Vec::new());
+        let next = claim.change(|state| {
+            if !skipped.is_empty() {
+                state.skip(&LogBatch { offsets: skipped, leader_epoch });
+            }
+            let goes_on = !is_deliverable
+                || state.acquire(&session.member, &batch, &mut budget.portion, &mut taken, now);
+            state.next_offset(offsets.end).filter(|_| goes_on)
+        })?;
+        if !taken.is_empty() {
+            let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()));
+            budget.bytes += excerpt.as_ref().map_or(bytes.len(), Excerpt::estimated_len);
+            match pieces.last_mut() {
+                Some(last)
+                    if last.bytes.end == bytes.start && last.excerpt.is_none() && excerpt.is_none() =>
+                {
+                    last.bytes.end = bytes.end;
+                }
+                _ => pieces.push(Piece { bytes, excerpt }),
+            }
+        }
+        for Acquired { offsets: Offsets { start, end }, delivery_count } in taken {
+            match acquired.last_mut() {
+                Some(last) if (last.offsets.end, last.delivery_count) == (start, delivery_count) => {
+                    last.offsets.end = end;
+                }
+                _ => acquired.push(Acquired { offsets: start..end, delivery_count }),
+            }
+        }
+        position = offsets.end;
+        if next != Some(position) {
+            return Ok(next);
+        }
+    }
+    Ok(Some(position))
+}
+
+impl Window {
+    fn is_deliverable(&self, header: &BatchHeader) -> bool {
+        let is_its_own = |aborted: &AbortedTransaction| {
+            aborted.producer_id == header.producer_id
+                && aborted.overlaps(&(header.base_offset..header.next_offset()))
+        };
+        let is_aborted = header.is_transactional() && self.aborted.iter().any(is_its_own);
+        header.record_count > 0 && !header.is_control() && !is_aborted
+    }
+}

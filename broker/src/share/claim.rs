@@ -1,0 +1,243 @@
+//! One group's state of one partition in one leader epoch. Every change goes through [`Claim::change`], which
+//! queues the write and wakes the fetches.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use loggos_protocol::ids::{GroupId, LeaderEpoch};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Write};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::dead_letters::Attempts;
+use super::now;
+use crate::config::GroupConfig;
+use crate::partition::Partition;
+use crate::partition::waiters::FetchWatch;
+
+/// How long an acknowledgement waits for the registry; less than the request timeout of clients.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Ends a claim that is worth trying again.
+pub(super) const LOST: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+
+/// The error of a request or of one of its partitions.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    pub code: ErrorCode,
+    pub message: Option<String>,
+}
+
+impl Failure {
+    pub fn new(code: ErrorCode, message: impl ToString) -> Self {
+        Self { code, message: Some(message.to_string()) }
+    }
+}
+
+impl From<ErrorCode> for Failure {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None }
+    }
+}
+
+impl From<AcknowledgeError> for Failure {
+    fn from(error: AcknowledgeError) -> Self {
+        let code = match error {
+            AcknowledgeError::NotHeld(_) | AcknowledgeError::RenewalDisabled => {
+                ErrorCode::INVALID_RECORD_STATE
+            }
+            AcknowledgeError::TooManyWaiting => ErrorCode::THROTTLING_QUOTA_EXCEEDED,
+            _ => ErrorCode::INVALID_REQUEST,
+        };
+        Self::new(code, error)
+    }
+}
+
+#[derive(Default)]
+struct Inner {
+    /// The state and its node's path; `None` while it loads, and after the claim has ended.
+    loaded: Option<(SharePartition, String)>,
+    is_queued: bool,
+    /// Sessions wait for the writes up to this one.
+    awaited: u64,
+    watches: Vec<Weak<FetchWatch>>,
+}
+
+pub(crate) struct Claim {
+    pub(super) group: GroupId,
+    pub(super) partition: Arc<Partition>,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) config: Mutex<Arc<GroupConfig>>,
+    /// The version of the view that `config` is from.
+    pub(super) configured_at: AtomicU64,
+    pub(super) letters: Mutex<Attempts>,
+    inner: Mutex<Inner>,
+    /// The last durable sequence, which is 0 until the node is claimed; or why the claim has ended.
+    durable: watch::Sender<Result<u64, ErrorCode>>,
+    writes: mpsc::UnboundedSender<Arc<Self>>,
+}
+
+impl Claim {
+    pub(super) fn new(
+        group: GroupId,
+        partition: Arc<Partition>,
+        epoch: LeaderEpoch,
+        config: Arc<GroupConfig>,
+        writes: mpsc::UnboundedSender<Arc<Self>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            group,
+            partition,
+            epoch,
+            config: Mutex::new(config),
+            configured_at: AtomicU64::new(0),
+            letters: Mutex::default(),
+            inner: Mutex::default(),
+            durable: watch::Sender::new(Ok(0)),
+            writes,
+        })
+    }
+
+    /// Runs `change` on the state, which must not wait for the disk.
+    ///
+    /// # Errors
+    /// Why the claim has ended, or `INVALID_RECORD_STATE` while it loads.
+    pub(super) fn change<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut SharePartition) -> T,
+    ) -> Result<T, ErrorCode> {
+        let inner = &mut *self.inner.lock();
+        let Some((state, _)) = &mut inner.loaded else {
+            return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
+        };
+        let next = |state: &SharePartition| state.next_offset(0).unwrap_or(i64::MAX);
+        let (before, result) = (next(state), change(state));
+        let has_more = next(state) < before;
+        if state.can_write() && !std::mem::replace(&mut inner.is_queued, true) {
+            // The receiver is gone only at shutdown.
+            let _ = self.writes.send(Arc::clone(self));
+        }
+        if has_more {
+            inner.wake();
+        }
+        Ok(result)
+    }
+
+    /// Applies acknowledgements, and returns the sequence that must be durable before they are confirmed.
+    pub fn acknowledge(
+        self: &Arc<Self>,
+        member: &MemberId,
+        acknowledgements: &Acknowledgements,
+    ) -> Result<u64, Failure> {
+        let now = now();
+        let applied = self.change(|state| {
+            state.advance(now);
+            state.acknowledge(member, acknowledgements, now)
+        });
+        Ok(applied??)
+    }
+
+    /// Reopens offsets, and waits until that is durable.
+    pub async fn redrive(
+        self: &Arc<Self>,
+        ranges: &Acknowledgements,
+        arrived: Instant,
+    ) -> Result<(), Failure> {
+        self.wait_until_durable(1, arrived).await?;
+        let log_start = self.partition.log_start().raw();
+        if let Some(first) = ranges.ranges().next().filter(|first| first.start < log_start) {
+            let message = format!("offset {} is deleted; the log starts at {log_start}", first.start);
+            return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
+        }
+        let sequence = self.change(|state| state.redrive(ranges, now()))??;
+        Ok(self.wait_until_durable(sequence, arrived).await?)
+    }
+
+    pub async fn wait_until_durable(&self, sequence: u64, arrived: Instant) -> Result<(), ErrorCode> {
+        let mut durable = self.durable.subscribe();
+        let is_decided = |durable: &Result<u64, ErrorCode>| !matches!(durable, Ok(last) if *last < sequence);
+        match timeout_at(arrived + WRITE_TIMEOUT, durable.wait_for(is_decided)).await {
+            Ok(Ok(durable)) => durable.map(drop),
+            _ => Err(ErrorCode::REQUEST_TIMED_OUT),
+        }
+    }
+
+    pub(super) fn durable(&self) -> Result<u64, ErrorCode> {
+        *self.durable.borrow()
+    }
+
+    /// Registers a session's watch, and returns the sequence that the session must await: the write that
+    /// shows that the group's offsets were not reset while it had no members.
+    pub(super) fn attach(self: &Arc<Self>, watch: &Arc<FetchWatch>) -> u64 {
+        let mut inner = self.inner.lock();
+        let watch = Arc::downgrade(watch);
+        inner.watches.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&watch));
+        inner.watches.push(watch);
+        let sequence = inner.loaded.as_mut().map_or(1, |(state, _)| state.recheck());
+        inner.awaited = inner.awaited.max(sequence);
+        drop(inner);
+        let _ = self.change(|_| ());
+        sequence
+    }
+
+    pub(super) fn activate(self: &Arc<Self>, state: SharePartition, path: String) {
+        let mut inner = self.inner.lock();
+        inner.awaited = state.durable() + 1;
+        inner.loaded = Some((state, path));
+        drop(inner);
+        let _ = self.change(|_| ());
+    }
+
+    /// The next write, and the path of its node.
+    pub(super) fn take_write(&self) -> Option<(Write, String)> {
+        let mut inner = self.inner.lock();
+        inner.is_queued = false;
+        let (state, path) = inner.loaded.as_mut()?;
+        Some((state.take_write()?, path.clone()))
+    }
+
+    pub(super) fn written(self: &Arc<Self>, sequence: u64) {
+        if self.change(|state| state.written(sequence)).is_ok() {
+            let _ = self.durable.send_replace(Ok(sequence));
+            let mut inner = self.inner.lock();
+            if sequence <= inner.awaited {
+                inner.wake();
+            }
+        }
+    }
+
+    /// Drops the state, and fails the acknowledgements that wait.
+    pub(super) fn end(self: &Arc<Self>, code: ErrorCode) {
+        super::report::record(self);
+        let mut inner = self.inner.lock();
+        let _ = self.durable.send_replace(Err(code));
+        inner.loaded = None;
+        inner.wake();
+    }
+
+    pub(super) fn wake(&self) {
+        self.inner.lock().wake();
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.durable().is_err()
+    }
+
+    /// Whether this broker still leads in the claim's epoch.
+    pub(super) fn is_current(&self) -> bool {
+        self.partition.check_committed(self.epoch).is_ok()
+    }
+
+    /// Whether nothing is locked, archiving or unwritten.
+    pub(super) fn is_idle(&self) -> bool {
+        self.inner.lock().loaded.as_ref().map_or_else(|| self.has_ended(), |(state, _)| state.is_idle())
+    }
+}
+
+impl Inner {
+    fn wake(&mut self) {
+        self.watches.retain(|watch| watch.upgrade().inspect(|watch| watch.advanced(0)).is_some());
+    }
+}

@@ -1,0 +1,145 @@
+//! Reads the stored states of new claims, and fits them to the log. The claim itself is the first write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::try_join_all;
+use loggos_limits::LineBudget;
+use loggos_protocol::ids::{LeaderEpoch, Offset};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_registry::{RegistryError, Znode, clock};
+use loggos_share::{SharePartition, Stored, StoredError};
+use tokio::sync::mpsc;
+
+use super::claim::{Claim, LOST};
+use super::{Shares, now};
+use crate::config::OffsetReset;
+use crate::partition::tier::cold::{ColdReads, Unready};
+
+/// The claims that one request reads, each with a base of up to a few hundred KiB.
+const ROUND_CLAIMS: usize = 64;
+
+struct Nodes {
+    path: String,
+    node: Znode,
+    base: Option<Znode>,
+}
+
+pub(super) async fn run(shares: &Arc<Shares>, mut queue: mpsc::UnboundedReceiver<Arc<Claim>>) {
+    let (mut claims, mut lines) = (Vec::new(), LineBudget::default());
+    while queue.recv_many(&mut claims, ROUND_CLAIMS).await > 0 {
+        let claims = std::mem::take(&mut claims);
+        let nodes = match read(shares, &claims).await {
+            Ok(nodes) => nodes,
+            Err(error) => {
+                if !error.retriable() && lines.take(Instant::now()) {
+                    tracing::warn!(%error, "can't read the states of share groups; retrying");
+                }
+                claims.iter().for_each(|claim| claim.end(LOST));
+                continue;
+            }
+        };
+        for (claim, nodes) in claims.into_iter().zip(nodes) {
+            let Some(nodes) = nodes else {
+                claim.end(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+                continue;
+            };
+            match Stored::decode(&nodes.node.data, nodes.base.as_ref().map(|base| &base.data[..])) {
+                Ok(stored) => activate(shares, claim, stored, nodes).await,
+                Err(error) => {
+                    if lines.take(Instant::now()) {
+                        tracing::warn!(path = nodes.path, %error, "can't deliver to a share group; if this lasts, reset its offsets");
+                    }
+                    claim.end(if error == StoredError::OtherBase {
+                        LOST
+                    } else {
+                        ErrorCode::UNKNOWN_SERVER_ERROR
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// Each claim's nodes, if its group coordinator has created them.
+async fn read(shares: &Shares, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes>>, RegistryError> {
+    let session = shares.registry.session();
+    session.sync().await?;
+    let groups: BTreeSet<_> = claims.iter().map(|claim| &claim.group).collect();
+    let parents: Vec<_> = groups.iter().map(|group| path::shares(group)).collect();
+    let listings: Vec<_> = parents.iter().map(|parent| session.children(parent)).collect();
+    let topics: BTreeMap<_, _> = groups.into_iter().zip(try_join_all(listings).await?).collect();
+    let path_of = |claim: &Arc<Claim>| {
+        let is_its_own = |name: &&String| path::share_topic_of(name) == Some(claim.partition.topic_id());
+        let name = topics.get(&claim.group)?.iter().find(is_its_own)?;
+        Some(path::share_partition(&claim.group, name, claim.partition.id()))
+    };
+    let paths: Vec<_> = claims.iter().map(path_of).collect();
+    let both: Vec<_> =
+        paths.iter().flatten().flat_map(|path| [path.clone(), path::share_base(path)]).collect();
+    let mut found = if both.is_empty() { Vec::new() } else { session.get_many(&both).await? }.into_iter();
+    let nodes = paths.into_iter().map(|path| {
+        let (path, node, base) = (path?, found.next()?, found.next()?);
+        Some(Nodes { path, node: node?, base })
+    });
+    Ok(nodes.collect())
+}
+
+async fn activate(shares: &Shares, claim: Arc<Claim>, stored: Option<Stored>, nodes: Nodes) {
+    let (cold, theirs) = (Arc::clone(&shares.cold), Arc::clone(&claim));
+    // A lookup by time reads files.
+    let fitted = tokio::task::spawn_blocking(move || match stored {
+        Some(stored) => fit(&cold, &theirs, stored),
+        None => resolve_start(&cold, &theirs),
+    });
+    match fitted.await {
+        Ok(Ok(stored)) => {
+            let policy = shares.policy(&shares.group_config(&claim.group), &claim.partition);
+            let node = (nodes.node.version, nodes.base.is_some());
+            claim.activate(SharePartition::new(stored, node, claim.epoch.raw(), policy, now()), nodes.path);
+        }
+        Ok(Err(Unready::Failed(code))) => claim.end(code),
+        Ok(Err(Unready::Pending)) | Err(_) => claim.end(LOST),
+    }
+}
+
+/// Applies `share.auto.offset.reset`.
+fn resolve_start(cold: &ColdReads, claim: &Claim) -> Result<Stored, Unready> {
+    let (partition, reset) = (&claim.partition, claim.config.lock().share_auto_offset_reset);
+    partition.check_leader(claim.epoch).or(Err(Unready::Pending))?;
+    let start = match reset {
+        OffsetReset::Earliest => partition.log_start(),
+        _ if !partition.knows_high_watermark() => return Err(Unready::Pending),
+        OffsetReset::Latest => partition.high_watermark(),
+        OffsetReset::ByDuration(age) => {
+            let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+            let time = loggos_protocol::ids::Timestamp::new(clock::now().raw().saturating_sub(age).max(0));
+            let end = partition.high_watermark();
+            cold.offset_at(partition, time, end)?.map_or(end, |found| found.offset)
+        }
+    };
+    let end_epoch = partition.log().epoch_of(Offset::new(start.raw() - 1)).unwrap_or(LeaderEpoch::NONE).raw();
+    Ok(Stored { end_epoch, ..Stored::starting_at(start.raw()) })
+}
+
+/// Forgets what an unclean election has truncated, so that the records that reuse those offsets are delivered.
+fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
+    let partition = &claim.partition;
+    let mut end = partition.log().log_end();
+    if stored.end_epoch >= 0 && stored.end_epoch < claim.epoch.raw() {
+        end = end.min(cold.epoch_end(partition, LeaderEpoch::new(stored.end_epoch))?.1);
+    }
+    if end.raw() < stored.end {
+        // A leader that is about to yield to a longer log knows nothing about the end.
+        partition.check_latest(claim.epoch).or(Err(Unready::Pending))?;
+        if !partition.knows_high_watermark() {
+            return Err(Unready::Pending);
+        }
+        let (group, topic) = (&claim.group, partition.topic());
+        tracing::warn!(%group, %topic, partition = %partition.id(), stored = stored.end, log = %end, "a share group is ahead of the log, which was truncated; delivery continues at the truncation");
+        stored.truncate(end.raw());
+    }
+    Ok(stored)
+}

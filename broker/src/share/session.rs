@@ -1,0 +1,212 @@
+//! Share sessions: the partitions that a member fetches from this broker. When a session or its connection
+//! ends, the member's records return at once.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use loggos_protocol::ids::GroupId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_share::MemberId;
+use parking_lot::Mutex;
+
+use super::claim::{Claim, Failure, LOST};
+use super::{PartitionKey, Shares, now};
+use crate::partition::Partition;
+use crate::partition::tier::cold::Unready;
+use crate::partition::waiters::FetchWatch;
+
+/// How many more partitions than this broker has a session may name.
+const UNKNOWN_PARTITIONS_MAX: usize = 1000;
+
+pub(super) type Sessions = Mutex<HashMap<(GroupId, MemberId), Arc<Session>>>;
+
+#[derive(Default)]
+struct Entry {
+    /// The claim, and the sequence that must be durable before this session acquires.
+    claim: Option<(Arc<Claim>, u64)>,
+    /// Whether it has left the session, and stays only because the member may hold records.
+    is_forgotten: bool,
+    last_error: Option<ErrorCode>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The epoch of the last request.
+    epoch: i32,
+    has_ended: bool,
+    entries: BTreeMap<PartitionKey, Entry>,
+    /// Counts the fetches, each of which begins with another partition.
+    turn: usize,
+}
+
+pub(crate) struct Session {
+    pub group: GroupId,
+    pub member: MemberId,
+    /// Notified when a partition may have records to acquire.
+    pub watch: Arc<FetchWatch>,
+    state: Mutex<State>,
+}
+
+/// Closes a session when it is dropped with its connection.
+pub(crate) struct SessionGuard {
+    sessions: Arc<Sessions>,
+    pub session: Arc<Session>,
+}
+
+impl Drop for SessionGuard {
+    fn drop(&mut self) {
+        self.session.close(&self.sessions);
+    }
+}
+
+impl Shares {
+    /// Opens a session. One that it replaces leaves the member its locks.
+    pub(crate) fn open_session(&self, group: GroupId, member: MemberId) -> Result<SessionGuard, Failure> {
+        let (key, limit) =
+            ((group.clone(), member.clone()), self.table.configs().group_share_max_share_sessions);
+        let mut sessions = self.sessions.lock();
+        if sessions.len() >= limit && !sessions.contains_key(&key) {
+            let message =
+                format!("this broker has {limit} share sessions; see group.share.max.share.sessions");
+            return Err(Failure::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
+        }
+        let mut entries = sessions.get(&key).map(|replaced| replaced.end()).unwrap_or_default();
+        entries.values_mut().for_each(|entry| entry.is_forgotten = true);
+        let state = Mutex::new(State { entries, ..State::default() });
+        let session = Arc::new(Session { group, member, watch: Arc::default(), state });
+        sessions.insert(key, Arc::clone(&session));
+        Ok(SessionGuard { sessions: Arc::clone(&self.sessions), session })
+    }
+
+    /// The session of a request with this epoch, which is the next one or -1.
+    pub(crate) fn resume_session(
+        &self,
+        group: GroupId,
+        member: MemberId,
+        epoch: i32,
+    ) -> Result<Arc<Session>, ErrorCode> {
+        let session = self.sessions.lock().get(&(group, member)).cloned();
+        let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
+        let mut state = session.state.lock();
+        if epoch != -1 && epoch != state.epoch.checked_add(1).unwrap_or(1) {
+            return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
+        }
+        state.epoch = epoch;
+        drop(state);
+        Ok(session)
+    }
+
+    pub(crate) fn close_session(&self, session: &Arc<Session>) {
+        session.close(&self.sessions);
+    }
+
+    /// Adds partitions to a session and removes others.
+    pub(crate) fn update_session(
+        &self,
+        session: &Session,
+        added: impl Iterator<Item = PartitionKey>,
+        forgotten: impl Iterator<Item = PartitionKey>,
+    ) -> Result<(), Failure> {
+        let entries = &mut session.state.lock().entries;
+        let mut limit = None;
+        for key in added {
+            if entries.len() >= UNKNOWN_PARTITIONS_MAX
+                && !entries.contains_key(&key)
+                && entries.len()
+                    >= *limit.get_or_insert_with(|| self.table.all().len() + UNKNOWN_PARTITIONS_MAX)
+            {
+                let message = "the session names too many partitions that this broker doesn't have";
+                return Err(Failure::new(ErrorCode::INVALID_REQUEST, message));
+            }
+            let entry = entries.entry(key).or_default();
+            if std::mem::take(&mut entry.is_forgotten)
+                && let Some((claim, _)) = &entry.claim
+            {
+                entry.claim = Some(session.attach(Arc::clone(claim)));
+            }
+        }
+        for key in forgotten {
+            entries.entry(key).and_modify(|entry| entry.is_forgotten = true);
+        }
+        entries.retain(|_, Entry { claim, is_forgotten, .. }| {
+            let Some((claim, _)) = claim.as_ref().filter(|_| *is_forgotten) else { return !*is_forgotten };
+            claim.partition.unwatch(&session.watch, 0);
+            claim.is_current() && !claim.is_idle()
+        });
+        Ok(())
+    }
+
+    /// The claim from which a session may acquire now. That needs the lease, or a replaced leader would go on
+    /// delivering what its successor has finished.
+    pub(super) fn ready_claim(
+        &self,
+        session: &Session,
+        partition: &Arc<Partition>,
+    ) -> Result<Arc<Claim>, Unready> {
+        let mut state = session.state.lock();
+        let entry = state.entries.get_mut(&(partition.topic_id(), partition.id())).ok_or(Unready::Pending)?;
+        let is_usable =
+            |claim: &Claim| !claim.has_ended() && claim.partition.check_leader(claim.epoch).is_ok();
+        if !entry.claim.as_ref().is_some_and(|(claim, _)| is_usable(claim)) {
+            let claim = self.claim(&session.group, partition)?;
+            entry.claim = Some(session.attach(claim));
+        }
+        let (claim, sequence) = entry.claim.as_ref().ok_or(Unready::Pending)?;
+        match claim.durable() {
+            Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
+            Ok(_) | Err(LOST) => Err(Unready::Pending),
+            Err(code) => Err(code.into()),
+        }
+    }
+}
+
+impl Session {
+    /// Its partitions, beginning with another one at each call so that none starves.
+    pub fn partitions(&self) -> Vec<PartitionKey> {
+        let mut state = self.state.lock();
+        let mut keys: Vec<_> =
+            state.entries.iter().filter(|(_, entry)| !entry.is_forgotten).map(|(key, _)| *key).collect();
+        state.turn = state.turn.wrapping_add(1);
+        let first = state.turn.checked_rem(keys.len()).unwrap_or(0);
+        keys.rotate_left(first);
+        keys
+    }
+
+    /// Notes a partition's error or its absence, and returns whether that is an error that it didn't have.
+    pub fn is_new_error(&self, key: PartitionKey, error: Option<ErrorCode>) -> bool {
+        let mut state = self.state.lock();
+        let last =
+            state.entries.get_mut(&key).and_then(|entry| std::mem::replace(&mut entry.last_error, error));
+        error.is_some() && error != last
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.state.lock().has_ended
+    }
+
+    fn attach(&self, claim: Arc<Claim>) -> (Arc<Claim>, u64) {
+        claim.partition.unwatch(&self.watch, 0);
+        claim.partition.watch(&self.watch, 0, false);
+        let sequence = claim.attach(&self.watch);
+        (claim, sequence)
+    }
+
+    /// Ends its waiting fetch, and returns its entries.
+    fn end(&self) -> BTreeMap<PartitionKey, Entry> {
+        let mut state = self.state.lock();
+        state.has_ended = true;
+        self.watch.advanced(0);
+        std::mem::take(&mut state.entries)
+    }
+
+    fn close(self: &Arc<Self>, sessions: &Sessions) {
+        let (key, mut sessions) = ((self.group.clone(), self.member.clone()), sessions.lock());
+        if sessions.get(&key).is_some_and(|current| Arc::ptr_eq(current, self)) {
+            sessions.remove(&key);
+        }
+        // Under the lock, so that a new session of the member loses no record to this release.
+        for (claim, _) in self.end().into_values().filter_map(|entry| entry.claim) {
+            let _ = claim.change(|state| state.release_all(&self.member, now()));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Writes the claims' states to the registry in rounds: while one `multi` is in flight, the changes of all
+//! partitions accumulate for the next. A claim that is fenced doesn't affect the others.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_limits::{LineBudget, TokenBucket};
+use loggos_protocol::registry::path;
+use loggos_registry::{Op, RegistryError};
+use loggos_share::{BaseChange, Outcome, Write};
+use tokio::sync::mpsc;
+
+use super::Shares;
+use super::claim::{Claim, LOST};
+
+loggos_metrics::declare! {
+    WRITE_SECONDS: Histogram(Seconds) = "loggos_share_state_write_seconds",
+        "How long the registry takes for a round of share groups' states";
+    WRITTEN_BYTES: Counter(Bytes) = "loggos_share_state_written_bytes_total",
+        "Bytes of share groups' states that were written to the registry";
+}
+
+const ROUND_NODES: usize = 512;
+/// A round ends with the write that passes this size.
+const ROUND_BYTES: usize = 64 << 10;
+/// The nodes per second that all brokers share, so that the registry has time left for leases and elections.
+const CLUSTER_BUDGET: f64 = 40_000.0;
+/// Shorter debts are carried over, as a timer can't wait that briefly.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+struct Pending {
+    claim: Arc<Claim>,
+    write: Write,
+    path: String,
+}
+
+pub(super) async fn run(shares: &Shares, mut queue: mpsc::UnboundedReceiver<Arc<Claim>>) {
+    let (mut budget, mut lines) = (TokenBucket::paced(CLUSTER_BUDGET, Instant::now()), LineBudget::default());
+    while let Some(first) = queue.recv().await {
+        let (mut round, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+        while let Some(claim) = next.take() {
+            if let Some((write, path)) = claim.take_write() {
+                bytes += write.bytes() + path.len();
+                round.push(Pending { claim, write, path });
+            }
+            if round.len() < ROUND_NODES && bytes < ROUND_BYTES {
+                next = queue.try_recv().ok();
+            }
+        }
+        let (began, cost) = (Instant::now(), round.len().max(bytes * ROUND_NODES / ROUND_BYTES));
+        while !round.is_empty() {
+            match attempt(shares, &mut round).await {
+                Ok(()) => {}
+                Err(error) if error.retriable() => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(error) => {
+                    if lines.take(Instant::now()) {
+                        tracing::warn!(%error, "can't write the states of share groups; their records will be delivered again");
+                    }
+                    round.drain(..).for_each(|pending| pending.claim.end(LOST));
+                }
+            }
+        }
+        WRITE_SECONDS.handle().record(began.elapsed().as_secs_f64());
+        WRITTEN_BYTES.increment(bytes as u64);
+        budget.set_rate(CLUSTER_BUDGET / shares.metadata.view().brokers.len().max(1) as f64, Instant::now());
+        let pause = budget.take(cost as f64, Instant::now());
+        if pause >= PAUSE_MIN {
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// Sends a round once, and removes the writes whose outcome is then known. A repetition is safe, because each
+/// write needs its node's version.
+async fn attempt(shares: &Shares, round: &mut Vec<Pending>) -> Result<(), RegistryError> {
+    let (session, mut ops, mut owners) = (shares.registry.session(), Vec::new(), Vec::new());
+    for (at, pending) in round.iter().enumerate() {
+        ops.extend(pending.ops());
+        owners.resize(ops.len(), at);
+    }
+    let refused = match session.multi(&ops).await {
+        Ok(_) => {
+            round.drain(..).for_each(|pending| pending.claim.written(pending.write.sequence));
+            return Ok(());
+        }
+        Err(RegistryError::Refused { part, .. }) => owners.get(part).copied().unwrap_or(0),
+        Err(error) => return Err(error),
+    };
+    // An earlier attempt may have succeeded without a response, and other nodes may have changed as well.
+    session.sync().await?;
+    let paths: Vec<_> = round.iter().map(|pending| pending.path.clone()).collect();
+    let nodes = session.get_many(&paths).await?;
+    for (at, (pending, node)) in std::mem::take(round).into_iter().zip(nodes).enumerate() {
+        match pending.write.outcome(node.as_ref().map(|node| (node.version, &node.data[..]))) {
+            Outcome::Written => pending.claim.written(pending.write.sequence),
+            Outcome::NotWritten if at != refused && pending.claim.is_current() => round.push(pending),
+            Outcome::NotWritten | Outcome::Fenced => pending.claim.end(LOST),
+        }
+    }
+    Ok(())
+}
+
+impl Pending {
+    fn ops(&self) -> impl Iterator<Item = Op> {
+        let Self { claim, write, path } = self;
+        let node = Op::Set { path: path.clone(), data: write.node.clone(), version: Some(write.version) };
+        let base = match &write.base {
+            BaseChange::None => None,
+            BaseChange::Create(data) => Some(Op::create(path::share_base(path), data.clone())),
+            BaseChange::Set(data) => {
+                Some(Op::Set { path: path::share_base(path), data: data.clone(), version: None })
+            }
+            BaseChange::Delete => Some(Op::Delete { path: path::share_base(path), version: None }),
+        };
+        let leadership = write.is_claim.then(|| {
+            let (partition, role) = (&claim.partition, claim.partition.role());
+            // No node has the version that a claim of an earlier epoch asks for.
+            let version = if role.leader_epoch == claim.epoch { role.version } else { i32::MAX };
+            Op::Check { path: path::state(partition.topic(), partition.id()), version }
+        });
+        [Some(node), base, leadership].into_iter().flatten()
+    }
+}
