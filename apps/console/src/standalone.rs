@@ -38,16 +38,19 @@ pub struct Options {
     console: super::options::Options,
 }
 
-impl Backend for Cluster {
+/// The cluster that the options name, in which every user is a guest.
+struct Remote(Cluster);
+
+impl Backend for Remote {
     fn user(&self, _request: &Extensions) -> User {
         User::GUEST
     }
 
     fn connect(&self, _user: &User) -> Result<Cluster, BrokerStopping> {
         // The other brokers too, so that the console outlives the one that it was given.
-        let mut bootstrap = self.config().bootstrap.clone();
-        bootstrap.extend(self.known().brokers.values().map(|node| node.address()));
-        Ok(Self::with_security(cluster_config(bootstrap), self.security().clone()))
+        let mut bootstrap = self.0.config().bootstrap.clone();
+        bootstrap.extend(self.0.known().brokers.values().map(|node| node.address()));
+        Ok(Cluster::with_security(cluster_config(bootstrap), self.0.security().clone()))
     }
 }
 
@@ -66,7 +69,7 @@ async fn serve(options: Options) -> Result<(), Failure> {
         .map_err(|error| Failure::of_start(&error, error.is_transient()))?;
     let address = listener.local_addr()?;
     let ensemble = Ensemble { connect_string: options.coordinator, ..Ensemble::default() };
-    let routes = routes(Console::new(Box::new(cluster), policy, address, ensemble));
+    let routes = routes(Console::new(Box::new(Remote(cluster)), policy, address, ensemble));
     let names = Names { own: Vec::new(), given: options.http_host };
     writeln!(std::io::stdout(), "console at http://{address}/")?;
     tokio::select! {
