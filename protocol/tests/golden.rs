@@ -83,6 +83,9 @@ fn kafka_s_frames_are_read_and_written_as_they_were() {
             22 => both::<InitProducerIdRequest>(&name, version),
             27 => both::<WriteTxnMarkersRequest>(&name, version),
             32 => both::<DescribeConfigsRequest>(&name, version),
+            78 => both::<ShareFetchRequest>(&name, version),
+            79 => both::<ShareAcknowledgeRequest>(&name, version),
+            90 => both::<DescribeShareGroupOffsetsRequest>(&name, version),
             other => panic!("{name}: no type for key {other}"),
         }
     }
@@ -192,4 +195,28 @@ fn zookeeper_s_replies_are_written_as_it_wrote_them() {
     let event = WatchEvent { event: EventType::NodeDataChanged, path: text(&frame[28..]) };
     encode_notification(&mut again, Zxid::new(-1), &event);
     assert_eq!(again.to_vec(), framed(&frame));
+}
+
+#[test]
+fn the_fields_that_kafka_4_2_added_to_the_share_messages_have_their_values() {
+    use loggos_protocol::kafka::Encodable;
+
+    let request = |name| decode_request(golden(name)).expect("a header");
+    let fetch: ShareFetchRequest = request("kafka-78-v02-request").decode().expect("a body");
+    assert_eq!(
+        (fetch.max_records, fetch.batch_size, fetch.share_acquire_mode, fetch.is_renew_ack),
+        (7, 8, 1, false)
+    );
+    assert!(
+        request("kafka-79-v02-request").decode::<ShareAcknowledgeRequest>().expect("a body").is_renew_ack
+    );
+    let (_, renewed) =
+        decode_response::<ShareAcknowledgeRequest>(golden("kafka-79-v02-response"), 2).expect("read");
+    assert_eq!(renewed.acquisition_lock_timeout_ms, 30_000);
+    let offsets = decode_response::<DescribeShareGroupOffsetsRequest>(golden("kafka-90-v01-response"), 1);
+    assert_eq!(offsets.expect("read").1.groups[0].topics[0].partitions[0].lag, 42);
+    let frame = golden("kafka-78-v02-response");
+    let (_, fetched) = decode_response::<ShareFetchRequest>(frame.clone(), 2).expect("read");
+    // The header has a correlation id and no tagged fields.
+    assert_eq!(fetched.compute_size(2).expect("a size"), frame.len() - 5);
 }
