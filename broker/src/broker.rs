@@ -225,6 +225,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Arc::clone(&table),
         Arc::clone(tier.cold()),
         Arc::clone(&groups),
+        Arc::clone(&shares),
     ));
     transactions.try_enable().await;
     let offsets_topic =

@@ -42,7 +42,7 @@ loggos_metrics::declare! {
     SHARE_ARCHIVING: Gauge(Count) = "loggos_share_archiving_records",
         "Records of a topic whose dead letter is not written yet";
     SHARE_OLDEST_OPEN: Gauge(Seconds) = "loggos_share_oldest_open_seconds",
-        "The age of the oldest record that a share group was delivered and has not finished; 0 without one";
+        "How long ago a share group's oldest open record was first delivered; 0 without one";
 }
 
 /// Topics with series of their own.

@@ -180,7 +180,7 @@ impl Inspector {
             for row in &mut group.partitions {
                 row.outage = outages.get(&row.id).cloned();
             }
-            if group.facts.is_none() || group.is_share() {
+            if group.facts.is_none() {
                 self.recall_commits(group);
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `shares` | the open records of share partitions |
 //! | `query` | serves a client's query with what that client may see |
 //! | `clients` | connections, their software and their fetch positions |
 //! | `meter` | traffic totals and rates |
@@ -16,6 +17,7 @@ mod history;
 mod meter;
 mod next_record;
 pub(crate) mod query;
+mod shares;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,6 +38,7 @@ use crate::group::ownership::table::Groups;
 use crate::metadata::Metadata;
 use crate::partition::Table;
 use crate::partition::tier::cold::ColdReads;
+use crate::share::Shares;
 
 pub use self::meter::{TopicTotals, Totals};
 
@@ -62,6 +65,7 @@ pub struct Collector {
     table: Arc<Table>,
     cold: Arc<ColdReads>,
     groups: Arc<Groups>,
+    shares: Arc<Shares>,
     started: Timestamp,
     meter: Mutex<Meter>,
     next_records: NextRecords,
@@ -78,6 +82,7 @@ impl Collector {
         table: Arc<Table>,
         cold: Arc<ColdReads>,
         groups: Arc<Groups>,
+        shares: Arc<Shares>,
     ) -> Self {
         Self {
             clients: Clients::default(),
@@ -87,6 +92,7 @@ impl Collector {
             table,
             cold,
             groups,
+            shares,
             started: clock::now(),
             meter: Mutex::new(Meter::new()),
             next_records: NextRecords::default(),

@@ -10,7 +10,7 @@ use loggos_protocol::facts::{
 use loggos_protocol::ids::GroupId;
 use loggos_registry::clock;
 
-use super::{Collector, history};
+use super::{Collector, history, shares};
 
 /// Series of one query: each is a pass over the history.
 const SERIES_MAX: usize = 8;
@@ -40,6 +40,9 @@ impl Collector {
                 paces.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
                 extra.paces.insert(id.clone(), paces);
             }
+            let mut partitions = Vec::from_iter(self.shares.statuses(id).into_iter().map(shares::facts));
+            partitions.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
+            extra.shares.extend((!partitions.is_empty()).then(|| (id.clone(), partitions)));
         }
         extra
     }

@@ -201,8 +201,17 @@ fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) ->
 }
 
 fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag], now: Timestamp) -> Markup {
-    let numbers =
-        ["Lag", "Behind", "Start", "Acquired", "Waiting", "Archiving", "Oldest open", "Age", "Deliveries"];
+    let numbers = [
+        "Lag",
+        "Behind",
+        "Start",
+        "Acquired",
+        "Waiting",
+        "Archiving",
+        "Oldest open",
+        "Open for",
+        "Deliveries",
+    ];
     let columns =
         Vec::from_iter([Text("Partition")].into_iter().chain(numbers.map(Number)).chain([Text("Holder")]));
     let rows = html! {

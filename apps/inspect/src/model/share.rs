@@ -17,10 +17,10 @@ pub const REDRIVE_SUFFIX: &str = ".redrive";
 /// The part of `retention.ms` at which an unfinished record is in danger.
 const RETENTION_PERCENT: i64 = 80;
 
-/// The age of the oldest record that was delivered and is not finished.
+/// How long ago the oldest unfinished record was first delivered.
 pub fn oldest_open_seconds(row: &PartitionLag, now: Timestamp) -> Option<i64> {
-    let written = row.share.as_ref()?.oldest.as_ref()?.timestamp.filter(|at| at.raw() >= 0)?;
-    Some(elapsed_ms(written, now).max(0) / 1000)
+    let delivered = row.share.as_ref()?.oldest.as_ref()?.timestamp.filter(|at| at.raw() >= 0)?;
+    Some(elapsed_ms(delivered, now).max(0) / 1000)
 }
 
 /// The client that holds that record, or its member id if the group no longer lists it.
@@ -105,8 +105,8 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
     let message =
         format!("Members hold {held} of {}, which is all they may.{}", row.id, oldest.unwrap_or_default());
     let remedy = "If they are slow, let each fetch fewer. Otherwise raise share.partition.max.record.locks.";
-    // A busy group fills its window too, so only one whose start offset stands still is stuck.
-    let is_stuck = row.commit.is_some_and(|commit| elapsed_ms(commit.since, now) >= stall_ms(group));
+    // A busy group fills its window too, so it is stuck only if a record stays open.
+    let is_stuck = oldest_open_seconds(row, now).is_some_and(|seconds| seconds * 1000 >= stall_ms(group));
     Some(Finding::new(if is_stuck { Warning } else { Info }, "window_full", message, remedy))
 }
 
@@ -125,7 +125,7 @@ fn no_members(group: &Group) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use loggos_client::group_admin::{GroupDescription, GroupMember};
-    use loggos_protocol::facts::{Commit, OpenRecord, ShareFacts};
+    use loggos_protocol::facts::{OpenRecord, ShareFacts};
     use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, TopicPartition};
 
     use super::*;
@@ -156,13 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_names_the_holder_and_is_stuck_only_while_the_start_stands_still() {
+    fn a_full_window_names_the_holder_and_is_stuck_only_while_a_record_stays_open() {
         let busy = diagnosed(|_, facts| facts.is_window_full = true);
         assert!(stuck::reasons(&busy).is_empty());
         let message = &busy.summary.findings[0].message;
         assert!(message.ends_with("7, is with worker@10.0.0.1 (m1). The same goes for jobs-1."), "{message}");
-        let still = diagnosed(|row, facts| {
-            (facts.is_window_full, row.commit) = (true, Some(Commit::new(Offset::new(7), Timestamp::new(0))));
+        let still = diagnosed(|_, facts| {
+            facts.is_window_full = true;
+            facts.oldest.as_mut().unwrap().timestamp = Some(Timestamp::new(0));
         });
         assert!(stuck::reasons(&still).into_iter().eq(["window_full"]));
     }

@@ -1,0 +1,26 @@
+//! The facts about a share partition.
+
+use loggos_protocol::facts::{OpenRecord, ShareFacts};
+use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
+
+use crate::share::ShareStatus;
+
+pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
+    let ShareStatus { partition, status, dead_letter_error } = share;
+    let mut facts = ShareFacts::default();
+    (facts.start_offset, facts.delivery_end) = (Offset::new(status.start), Offset::new(status.end));
+    [facts.acquired, facts.waiting, facts.archiving] =
+        [status.acquired, status.waiting, status.archiving].map(i64::unsigned_abs);
+    let undelivered =
+        partition.high_watermark().raw() - facts.delivery_end.max(partition.log().log_start()).raw();
+    facts.lag = facts.acquired + facts.waiting + facts.archiving + undelivered.max(0).unsigned_abs();
+    (facts.is_window_full, facts.is_waiting_full) = (status.is_window_full, status.is_waiting_full);
+    facts.dead_letter_error = dead_letter_error;
+    facts.oldest = status.oldest.map(|open| {
+        let mut record = OpenRecord::default();
+        (record.offset, record.timestamp) = (Offset::new(open.offset), Some(Timestamp::new(open.since)));
+        (record.holder, record.delivery_count) = (open.holder.map(|id| id.to_string()), open.delivery_count);
+        record
+    });
+    (TopicPartition::new(partition.topic().clone(), partition.id()), facts)
+}
