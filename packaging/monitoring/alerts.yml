@@ -44,6 +44,18 @@ groups:
         annotations:
           summary: 'Group {{ $labels.group }} is stuck ({{ $labels.reason }}).'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosQueueRecordsDropped
+        expr: sum by (job, group, topic) (increase(loggos_share_records_dropped_total[10m]) > 0 or (loggos_share_records_dropped_total unless loggos_share_records_dropped_total offset 10m) > 0)
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Group {{ $labels.group }} gave up on records of {{ $labels.topic }}. A dead-letter topic would keep them.'
+          console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosQueueRecordsExpired
+        expr: sum by (job, group, topic) (increase(loggos_share_records_expired_total[10m]) > 0 or (loggos_share_records_expired_total unless loggos_share_records_expired_total offset 10m) > 0)
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Records of {{ $labels.topic }} were deleted before group {{ $labels.group }} had finished them.'
+          console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
       - alert: LoggosGroupBehind
         expr: max by (job, group, topic) (loggos_group_lag_seconds) > 600
         for: 5m

@@ -228,3 +228,26 @@ tests:
             exp_annotations:
               summary: Consumers of a need a missing or corrupt object. loggos tier verify names it.
               console: http://127.0.0.1:9644/ui/
+  # Records of a queue are lost: one counter grows, and the other is above 0 in its first sample.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_share_records_dropped_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: 0x19 3x60}
+      - {series: 'loggos_share_records_expired_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: _x20 5x60}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 15m, exp_samples: []}
+      - {expr: ALERTS, eval_time: 60m, exp_samples: []}
+    alert_rule_test:
+      - alertname: LoggosQueueRecordsDropped
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, group: mail, topic: jobs}
+            exp_annotations:
+              summary: Group mail gave up on records of jobs. A dead-letter topic would keep them.
+              console: http://127.0.0.1:9644/ui/groups/mail
+      - alertname: LoggosQueueRecordsExpired
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, group: mail, topic: jobs}
+            exp_annotations:
+              summary: Records of jobs were deleted before group mail had finished them.
+              console: http://127.0.0.1:9644/ui/groups/mail
