@@ -11,4 +11,6 @@ mod real_clients;
 mod retries;
 mod secured;
 mod sessions;
+mod share_consumer;
+mod tools;
 pub mod versions;
