@@ -1,0 +1,88 @@
+//! A request's path, query and body. Pure.
+
+use axum::http::Uri;
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::error::Error;
+use crate::state::Selector;
+use crate::subject;
+
+pub struct Call {
+    /// That of a path which starts with `/contexts/NAME/`.
+    context: String,
+    segments: Vec<String>,
+    query: Vec<(String, String)>,
+    body: Bytes,
+}
+
+impl Call {
+    pub fn new(uri: &Uri, body: Bytes) -> Result<Self, Error> {
+        let decoded = uri
+            .path()
+            .trim_matches('/')
+            .split('/')
+            .map(|segment| percent_decode_str(segment).decode_utf8().map(String::from));
+        let mut segments: Vec<String> =
+            decoded.collect::<Result<_, _>>().map_err(|_| Error::InvalidSubject)?;
+        let mut context = String::new();
+        if let [first, name, _, ..] = &segments[..]
+            && first == "contexts"
+        {
+            context = subject::qualify("", &format!(":.{}:", name.trim_matches(':').trim_start_matches('.')));
+            segments.drain(..2);
+        }
+        let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
+        Ok(Self { context, segments, query, body })
+    }
+
+    pub fn path(&self) -> Vec<&str> {
+        self.segments.iter().map(String::as_str).collect()
+    }
+
+    /// The qualified form of a subject; of the empty one, the request's context.
+    pub fn subject(&self, name: &str) -> String {
+        if name.starts_with(subject::ALL_CONTEXTS) {
+            name.to_owned()
+        } else {
+            subject::qualify(&self.context, name)
+        }
+    }
+
+    pub fn parameters<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    /// A parameter's value; empty if it is absent.
+    pub fn parameter<'a>(&'a self, name: &'a str) -> &'a str {
+        self.parameters(name).next().unwrap_or_default()
+    }
+
+    /// Python sends `True`.
+    pub fn flag(&self, name: &str) -> bool {
+        self.parameter(name).eq_ignore_ascii_case("true")
+    }
+
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
+        serde_json::from_slice(body).map_err(|error| Error::BadRequest(error.to_string()))
+    }
+
+    /// The part of a list that `offset` and `limit` select.
+    pub fn page(&self, json: Value) -> Value {
+        let Value::Array(items) = json else { return json };
+        let (offset, limit) =
+            (self.parameter("offset").parse().unwrap_or(0), self.parameter("limit").parse());
+        items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX)).collect()
+    }
+}
+
+pub fn selector(text: &str) -> Result<Selector, Error> {
+    match text.parse() {
+        Ok(number @ 1..) => Ok(Selector::Number(number)),
+        _ if text == "-1" || text.eq_ignore_ascii_case("latest") => Ok(Selector::Latest),
+        _ => Err(Error::InvalidVersion(text.to_owned())),
+    }
+}

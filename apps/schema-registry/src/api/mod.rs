@@ -1,0 +1,79 @@
+//! Confluent's REST API: reads a request, and hands it to `read` or `write`.
+
+mod call;
+mod read;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{HttpBody, to_bytes};
+use axum::extract::Request;
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use self::call::Call;
+use crate::error::{CONTENT_TYPE, Error};
+use crate::rights::Rights;
+use crate::store::Store;
+
+/// The first segments of the routes' paths.
+pub const PATHS: [&str; 8] =
+    ["subjects", "schemas", "config", "mode", "compatibility", "contexts", "associations", "v1"];
+/// Enough for the largest schema, escaped as a JSON string.
+const BODY_BYTES_MAX: usize = 3 << 20;
+/// The bodies of all requests in progress.
+const IN_FLIGHT_BYTES_MAX: usize = 24 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The routes. They expect an `Arc<dyn Rights>` among a request's extensions.
+pub fn routes(store: Store) -> Router {
+    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
+    let handler = any(move |request: Request| {
+        let (store, in_flight) = (store.clone(), Arc::clone(&in_flight));
+        async move { handle(&store, &in_flight, request).await }
+    });
+    let paths = PATHS
+        .iter()
+        .flat_map(|first| [format!("/{first}"), format!("/{first}/"), format!("/{first}/{{*rest}}")]);
+    paths.fold(Router::new(), |router, path| router.route(&path, handler.clone()))
+}
+
+async fn handle(store: &Store, in_flight: &Semaphore, request: Request) -> Result<Response, Error> {
+    let (head, body) = request.into_parts();
+    let rights = head.extensions.get::<Arc<dyn Rights>>().ok_or(Error::NoRoute)?;
+    let too_large = || Error::TooLarge("The request is larger than 3 MiB; a schema may have 1 MB");
+    let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
+    let receiving = async {
+        // An empty body must not queue behind large ones.
+        let permit = if bytes > 0 { in_flight.acquire_many(bytes as u32).await.ok() } else { None };
+        to_bytes(body, BODY_BYTES_MAX).await.map(|body| (permit, body)).map_err(|_| too_large())
+    };
+    let late = |_| Error::Unavailable("receiving the request takes too long".to_owned());
+    let (_permit, body) = timeout(BODY_TIMEOUT, receiving).await.map_err(late)??;
+    let call = Call::new(&head.uri, body)?;
+    let mut outcome = respond(store, &head.method, &call, &**rights).await;
+    if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
+        && rights.recheck(denied).await
+    {
+        outcome = respond(store, &head.method, &call, &**rights).await;
+    }
+    let body = match outcome? {
+        Value::String(schema) => schema,
+        json => json.to_string(),
+    };
+    Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], body).into_response())
+}
+
+/// The response's JSON; a string is the whole body.
+async fn respond(store: &Store, method: &Method, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
+    match method.as_str() {
+        "GET" | "HEAD" => read::respond(store, call, rights).await.map(|json| call.page(json)),
+        method => write::respond(store, method, call, rights).await,
+    }
+}

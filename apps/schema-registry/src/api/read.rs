@@ -1,0 +1,177 @@
+//! The routes of `GET`. All but those by id catch up first.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use loggos_schema::{Format, Guid, SchemaId};
+use serde_json::{Value, json};
+
+use super::call::{Call, selector};
+use crate::error::Error;
+use crate::model::{NewSchema, Version};
+use crate::rights::{Permission, Rights};
+use crate::state::{Selector, State};
+use crate::store::Store;
+use crate::subject;
+
+/// The most schemas in one response of `/schemas`, as in Confluent.
+const SCHEMAS_MAX: usize = 1000;
+
+pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
+    let with_deleted = call.flag("deleted") || call.flag("deletedOnly");
+    let is_listed = |one: &&Version| {
+        (if call.flag("deletedOnly") { one.is_deleted } else { with_deleted || !one.is_deleted })
+            && Permission::describe(&one.subject).is_in(rights)
+    };
+    let path = call.path();
+    Ok(match path[..] {
+        ["schemas", "types"] => json!([Format::Json, Format::Protobuf, Format::Avro]),
+        ["v1", "metadata", "version"] => {
+            json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "loggos" })
+        }
+        ["schemas", kind @ ("ids" | "guids"), id, ref rest @ ..] => {
+            let id = if kind == "ids" {
+                id.parse().ok().map(SchemaId::Id)
+            } else {
+                Guid::parse(id).map(SchemaId::Guid)
+            };
+            let id = id.ok_or(Error::SchemaNotFound)?;
+            let found = store.resolve(id, &call.subject(call.parameter("subject")), rights).await?;
+            let context = &found.schema.context;
+            match rest {
+                [] => {
+                    let mut json = json!(NewSchema { deleted: None, ..render(store, call, &found).await? });
+                    if call.flag("fetchMaxId") {
+                        json["maxId"] = json!(store.current().await?.greatest_ids.get(context));
+                    }
+                    json
+                }
+                ["schema"] => render(store, call, &found).await?.schema.into(),
+                ["subjects"] => {
+                    let state = store.current().await?;
+                    json!(
+                        state
+                            .with_id(context, id)
+                            .filter(is_listed)
+                            .map(|one| &one.subject)
+                            .collect::<BTreeSet<_>>()
+                    )
+                }
+                ["versions"] => {
+                    let state = store.current().await?;
+                    let versions = state.with_id(context, id).filter(is_listed);
+                    versions.map(|one| json!({ "subject": one.subject, "version": one.version })).collect()
+                }
+                _ => return Err(Error::NoRoute),
+            }
+        }
+        ["subjects"] | ["schemas"] | ["contexts"] => {
+            let state = store.current().await?;
+            let prefix = match call.parameters("subjectPrefix").next() {
+                Some(prefix) if !prefix.is_empty() => call.subject(prefix),
+                _ => Some(call.subject(""))
+                    .filter(|context| !context.is_empty())
+                    .unwrap_or(subject::ALL_CONTEXTS.to_owned()),
+            };
+            let listed =
+                state.all().filter(|one| subject::has_prefix(&one.subject, &prefix)).filter(is_listed);
+            list(&state, path[0], call, listed.collect())
+        }
+        ["subjects", name, "versions"] => {
+            let (subject, state) = (call.subject(name), store.current().await?);
+            Permission::describe(&subject).require(rights)?;
+            state.select(&subject, Selector::Latest, with_deleted)?;
+            state.versions(&subject).filter(is_listed).map(|one| one.version).collect()
+        }
+        ["subjects", name, "versions", version, ref rest @ ..] => {
+            let state = store.current().await?;
+            let found = state.select_for(&call.subject(name), selector(version)?, with_deleted, rights)?;
+            match rest {
+                [] => json!(render(store, call, found).await?),
+                ["schema"] => render(store, call, found).await?.schema.into(),
+                ["referencedby"] => json!(
+                    state
+                        .referrers(found)
+                        .filter(is_listed)
+                        .map(|one| one.schema.id)
+                        .collect::<BTreeSet<_>>()
+                ),
+                _ => return Err(Error::NoRoute),
+            }
+        }
+        ["subjects", name, "metadata"] => {
+            let (subject, state) = (call.subject(name), store.current().await?);
+            Permission::describe(&subject).require(rights)?;
+            let has_all = |one: &&Version| {
+                let properties = &one.schema.metadata.as_ref().unwrap_or(&Value::Null)["properties"];
+                call.parameters("key")
+                    .zip(call.parameters("value"))
+                    .all(|(key, value)| properties[key] == value)
+            };
+            let found =
+                state.versions(&subject).filter(is_listed).rfind(has_all).ok_or(Error::SchemaNotFound)?;
+            json!(render(store, call, found).await?)
+        }
+        [kind @ ("config" | "mode"), ref name @ ..] if name.len() <= 1 => {
+            let (scope, state) = (call.subject(name.first().unwrap_or(&"")), store.current().await?);
+            let is_subject = !subject::split(&scope).1.is_empty();
+            if is_subject {
+                Permission::describe(&scope).require(rights)?;
+            }
+            let needs_own = is_subject && !call.flag("defaultToGlobal");
+            match kind {
+                "config" if needs_own && !state.configs.contains_key(&scope) => {
+                    return Err(Error::NoConfig(scope));
+                }
+                "config" => json!(state.config(&scope)),
+                _ if needs_own && !state.modes.contains_key(&scope) => return Err(Error::NoMode(scope)),
+                _ => json!({ "mode": state.mode(&scope) }),
+            }
+        }
+        // Serializers ask `/associations` first, and go on by the topic's name only after a 404.
+        _ => return Err(Error::NoRoute),
+    })
+}
+
+/// The subjects, the contexts or the schemas of some versions.
+fn list(state: &State, kind: &str, call: &Call, mut versions: Vec<&Version>) -> Value {
+    match kind {
+        "subjects" => {
+            let is_live = |one: &Version| state.select(&one.subject, Selector::Latest, false).is_ok();
+            versions.dedup_by(|one, previous| one.subject == previous.subject);
+            versions.retain(|one| !(call.flag("deletedOnly") && is_live(one)));
+            versions.iter().map(|one| one.subject.as_str()).collect()
+        }
+        "contexts" => {
+            let named = versions
+                .iter()
+                .map(|one| one.schema.context.trim_matches(':'))
+                .filter(|name| !name.is_empty());
+            json!(named.chain(["."]).collect::<BTreeSet<_>>())
+        }
+        _ => {
+            if call.flag("latestOnly") {
+                versions = versions
+                    .chunk_by(|one, next| one.subject == next.subject)
+                    .filter_map(|all| all.last().copied())
+                    .collect();
+            }
+            // The page is taken later; what precedes it isn't copied.
+            let offset: usize = call.parameter("offset").parse().unwrap_or(0);
+            let page = versions.iter().take(offset.saturating_add(SCHEMAS_MAX)).enumerate();
+            page.map(|(index, one)| if index < offset { Value::Null } else { json!(one.to_json()) }).collect()
+        }
+    }
+}
+
+/// A version in the format that the request asks for.
+pub async fn render(store: &Store, call: &Call, version: &Version) -> Result<NewSchema, Error> {
+    let mut json = version.to_json();
+    if call.parameter("format") == "serialized" && version.schema.format == Format::Protobuf {
+        let stored = Arc::clone(&version.schema);
+        let descriptor =
+            store.compute(store.state(), move |view| Ok((view.parsed)(&stored)?.descriptor())).await?;
+        json.schema = descriptor.unwrap_or(json.schema);
+    }
+    Ok(json)
+}

@@ -1,0 +1,108 @@
+//! The routes of `POST`, `PUT` and `DELETE`.
+
+use loggos_protocol::acl::Operation;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+
+use super::call::{Call, selector};
+use super::read::render;
+use crate::change;
+use crate::error::Error;
+use crate::model::{Config, Mode, NewSchema};
+use crate::register::Request;
+use crate::rights::{Permission, Rights};
+use crate::store::Store;
+
+pub async fn respond(store: &Store, method: &str, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
+    let path = call.path();
+    Ok(match (method, &path[..]) {
+        ("POST", ["subjects", name]) => {
+            let (request, with_deleted) = (request(store, call, name, rights).await?, call.flag("deleted"));
+            let found = store.compute(store.state(), move |view| request.look_up(view, with_deleted)).await?;
+            json!(render(store, call, &found).await?)
+        }
+        ("POST", ["subjects", name, "versions"]) => {
+            let request = request(store, call, name, rights).await?;
+            let version = store.write(rights, move |view| request.register(view)).await?;
+            let stored = &version.schema;
+            // Clients cache a returned text in place of their own, which may be a descriptor.
+            if stored.metadata.is_some() || stored.rule_set.is_some() {
+                json!(NewSchema { schema: call.json::<NewSchema>()?.schema, ..version.to_json() })
+            } else {
+                json!({ "id": stored.id, "guid": stored.guid.to_string(), "version": version.version })
+            }
+        }
+        ("POST", ["compatibility", "subjects", name, "versions", version @ ..]) if version.len() <= 1 => {
+            let selector = version.first().map(|text| selector(text)).transpose()?;
+            let request = request(store, call, name, rights).await?;
+            let messages = store.compute(store.state(), move |view| request.check(view, selector)).await?;
+            match call.flag("verbose") {
+                true => json!({ "is_compatible": messages.is_empty(), "messages": messages }),
+                false => json!({ "is_compatible": messages.is_empty() }),
+            }
+        }
+        ("DELETE", ["subjects", name, rest @ ..]) => {
+            let selector = match rest {
+                [] => None,
+                ["versions", version] => Some(selector(version)?),
+                _ => return Err(Error::NoRoute),
+            };
+            let (subject, is_permanent) = (call.subject(name), call.flag("permanent"));
+            Permission::on(Operation::Delete, &subject).require(rights)?;
+            store.catch_up().await?;
+            let numbers = store
+                .write(rights, move |view| change::delete(view.state, &subject, selector, is_permanent))
+                .await?;
+            if selector.is_some() { json!(numbers.first()) } else { json!(numbers) }
+        }
+        ("PUT" | "DELETE", [kind @ ("config" | "mode"), name @ ..]) if name.len() <= 1 => {
+            let scope = call.subject(name.first().unwrap_or(&""));
+            Permission::configure(&scope).require(rights)?;
+            let body: Option<Map<String, Value>> = (method == "PUT").then(|| call.json()).transpose()?;
+            store.catch_up().await?;
+            if *kind == "config" {
+                let update = body.clone().map(config).transpose()?;
+                let before = store
+                    .write(rights, move |view| change::set_config(view.state, &scope, update.as_ref()))
+                    .await?;
+                body.map_or_else(|| json!(before), Value::Object)
+            } else {
+                let mode =
+                    body.map(|body| named::<Mode>(body.get("mode")).ok().flatten().ok_or(Error::InvalidMode));
+                let (mode, force) = (mode.transpose()?, call.flag("force"));
+                let before = store
+                    .write(rights, move |view| change::set_mode(view.state, &scope, mode, force))
+                    .await?;
+                json!({ "mode": mode.unwrap_or(before) })
+            }
+        }
+        _ => return Err(Error::NoRoute),
+    })
+}
+
+/// The schema in the body, after catching up.
+async fn request(store: &Store, call: &Call, name: &str, rights: &dyn Rights) -> Result<Request, Error> {
+    let (json, state) = (call.json()?, store.current().await?);
+    Request::new(&state, &call.subject(name), json, call.flag("normalize"), rights)
+}
+
+/// The variant with this name, in any letter case.
+fn named<T: DeserializeOwned>(name: Option<&Value>) -> Result<Option<T>, serde_json::Error> {
+    let name = name.unwrap_or(&Value::Null);
+    serde_json::from_value(name.as_str().map_or_else(|| name.clone(), |name| name.to_uppercase().into()))
+}
+
+fn config(body: Map<String, Value>) -> Result<Config, Error> {
+    let level = body.get("compatibility").filter(|level| !level.is_null()).or(body.get("compatibilityLevel"));
+    let config = Config {
+        compatibility_level: named(level).map_err(|_| Error::InvalidLevel)?,
+        compatibility_policy: named(body.get("compatibilityPolicy"))
+            .map_err(|error| Error::BadRequest(error.to_string()))?,
+        normalize: body.get("normalize").and_then(Value::as_bool),
+        other: body,
+    };
+    let unsupported = config.unsupported().next();
+    unsupported.map_or(Ok(config), |name| {
+        Err(Error::NotPermitted(format!("Loggos does not support {name} in a config")))
+    })
+}

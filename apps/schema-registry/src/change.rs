@@ -1,0 +1,163 @@
+//! The records that deletions, configs and modes append. Pure.
+
+use loggos_protocol::acl::Operation;
+use serde_json::json;
+
+use crate::error::Error;
+use crate::model::{Config, Mode, Version};
+use crate::record::{Entry, Key, KeyType};
+use crate::rights::Permission;
+use crate::state::{Selector, State};
+use crate::subject;
+
+/// The most configs, and the most modes.
+const SCOPES_MAX: usize = 100_000;
+
+/// What a request does to one state.
+pub struct Decision<T> {
+    /// The response, once `entries` are appended right after that state.
+    pub outcome: T,
+    pub entries: Vec<Entry>,
+    /// What appending them needs, if only the state could tell.
+    pub needs: Option<Permission>,
+}
+
+impl<T> Decision<T> {
+    pub const fn new(outcome: T, entries: Vec<Entry>) -> Self {
+        Self { outcome, entries, needs: None }
+    }
+}
+
+/// The subject's mode, unless that is read-only.
+pub fn writable_mode(state: &State, subject: &str) -> Result<Mode, Error> {
+    match state.mode(subject) {
+        Mode::ReadOnly | Mode::ReadOnlyOverride => {
+            Err(Error::NotPermitted(format!("Subject '{subject}' is in read-only mode")))
+        }
+        mode => Ok(mode),
+    }
+}
+
+pub fn entry_of(version: &Version) -> Entry {
+    Key::of_version(&version.subject, version.version).with_value(&version.to_json())
+}
+
+/// Deletes one version or all of a subject; the outcome is their numbers.
+pub fn delete(
+    state: &State,
+    subject: &str,
+    selector: Option<Selector>,
+    is_permanent: bool,
+) -> Result<Decision<Vec<i32>>, Error> {
+    writable_mode(state, subject)?;
+    let (last, name) = (state.select(subject, Selector::Latest, true)?.version, subject.to_owned());
+    let mut chosen: Vec<&Version> = match selector {
+        Some(one) => vec![state.select(subject, one, is_permanent || one != Selector::Latest)?],
+        None => state.versions(subject).collect(),
+    };
+    let (has_live, number) = (chosen.iter().any(|one| !one.is_deleted), chosen[0].version);
+    match (is_permanent, has_live, selector) {
+        (true, true, None) => return Err(Error::SubjectNotDeleted(name)),
+        (true, true, Some(_)) => return Err(Error::VersionNotDeleted(name, number)),
+        (false, false, None) => return Err(Error::SubjectDeleted(name)),
+        (false, false, Some(_)) => return Err(Error::VersionDeleted(name, number)),
+        _ => chosen.retain(|one| one.is_deleted == is_permanent),
+    }
+    // The id of a soft-deleted referrer still resolves, so it keeps what it needs.
+    let stays =
+        |one: &&Version| (is_permanent || !one.is_deleted) && (selector.is_some() || one.subject != name);
+    for one in &chosen {
+        if let Some(referrer) = state.referrers(one).find(stays) {
+            return Err(Error::Referenced(name.clone(), one.version, referrer.schema.id));
+        }
+    }
+    let mut entries = Vec::new();
+    if is_permanent {
+        entries.push(greatest_id(state, subject::context(subject), 0));
+        entries
+            .extend(chosen.iter().flat_map(|one| state.tombstones(&Key::of_version(subject, one.version))));
+    } else {
+        entries.push(match selector {
+            Some(_) => entry_of(&Version { is_deleted: true, ..chosen[0].clone() }),
+            None => Key::new(KeyType::DeleteSubject, subject)
+                .with_value(&json!({ "subject": subject, "version": last })),
+        });
+        if state.versions(subject).filter(|one| !one.is_deleted).count() == chosen.len() {
+            let own = [
+                (KeyType::Config, state.configs.contains_key(subject)),
+                (KeyType::Mode, state.modes.contains_key(subject)),
+            ];
+            let own = own.into_iter().filter(|(_, is_set)| *is_set);
+            entries.extend(own.flat_map(|(keytype, _)| state.tombstones(&Key::new(keytype, subject))));
+        }
+    }
+    let needs = Some(Permission::on(Operation::Delete, subject));
+    Ok(Decision { outcome: chosen.iter().map(|one| one.version).collect(), entries, needs })
+}
+
+/// The record that keeps a context's ids, and `margin` more, from being given again.
+fn greatest_id(state: &State, context: &str, margin: i32) -> Entry {
+    let greatest = state.greatest_ids.get(context).copied().unwrap_or(0).saturating_add(margin);
+    Key::new(KeyType::Noop, context).with_value(&json!({ "greatestId": greatest }))
+}
+
+/// Skips `margin` ids in every context; the outcome is the greatest id of the default context before.
+pub fn skip_ids(state: &State, margin: i32) -> Decision<i32> {
+    let named = state.greatest_ids.keys().map(String::as_str).filter(|context| !context.is_empty());
+    let entries = named.chain([""]).map(|context| greatest_id(state, context, margin)).collect();
+    Decision::new(state.greatest_ids.get("").copied().unwrap_or(0), entries)
+}
+
+fn check_scope(scope: &str, existing: usize) -> Result<(), Error> {
+    if existing >= SCOPES_MAX {
+        return Err(Error::TooLarge("100,000 subjects have a config or a mode of their own already"));
+    }
+    let is_context = subject::split(scope).1.is_empty() && subject::is_valid(&format!("{scope}_"));
+    if is_context || subject::is_valid(scope) { Ok(()) } else { Err(Error::InvalidSubject) }
+}
+
+/// Changes the settings that `update` has, or without it deletes the config. The outcome is the one before.
+pub fn set_config(state: &State, scope: &str, update: Option<&Config>) -> Result<Decision<Config>, Error> {
+    writable_mode(state, scope)?;
+    let (key, own) = (Key::new(KeyType::Config, scope), state.configs.get(scope));
+    let entries = match update {
+        Some(update) => {
+            check_scope(scope, own.map_or(state.configs.len(), |_| 0))?;
+            let own = own.map(|own| Config::clone(own)).unwrap_or_default();
+            let mut config = Config { other: own.other.clone(), ..update.clone() }.or(&own);
+            config.other.insert("subject".to_owned(), json!(Some(scope).filter(|scope| !scope.is_empty())));
+            vec![key.with_value(&config)]
+        }
+        None if own.is_none() && !scope.is_empty() => return Err(Error::SubjectNotFound(scope.to_owned())),
+        None => state.tombstones(&key),
+    };
+    Ok(Decision::new(state.config(scope), entries))
+}
+
+/// Sets a mode, or without one deletes it. The outcome is the one before.
+pub fn set_mode(
+    state: &State,
+    scope: &str,
+    mode: Option<Mode>,
+    force: bool,
+) -> Result<Decision<Mode>, Error> {
+    let (key, own) = (Key::new(KeyType::Mode, scope), state.modes.get(scope));
+    let starts_import = mode == Some(Mode::Import) && state.mode(scope) != Mode::Import;
+    if starts_import && !force && state.within(scope).any(|one| !one.is_deleted) {
+        return Err(Error::NotPermitted(
+            "Cannot import since found existing subjects; add force=true".to_owned(),
+        ));
+    }
+    let entries = match mode {
+        Some(mode) => {
+            check_scope(scope, own.map_or(state.modes.len(), |_| 0))?;
+            vec![key.with_value(
+                &json!({ "subject": Some(scope).filter(|scope| !scope.is_empty()), "mode": mode }),
+            )]
+        }
+        None if own.is_none() && !scope.is_empty() => return Err(Error::SubjectNotFound(scope.to_owned())),
+        None => state.tombstones(&key),
+    };
+    let needs = (mode == Some(Mode::Import)).then_some(Permission::ALTER_CLUSTER);
+    Ok(Decision { outcome: state.mode(scope), entries, needs })
+}

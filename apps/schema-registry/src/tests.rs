@@ -1,0 +1,1 @@
+//! The pure modules together, as a log of records.

@@ -1,0 +1,136 @@
+//! Reads, creates and appends to `_schemas` over Kafka's protocol. Nothing here retries.
+
+use std::slice::from_ref;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use loggos_client::admin::{ConfigOwner, LATEST, NewTopic};
+use loggos_client::{
+    Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, Fetched, Isolation, Lane, Offset,
+    PartitionId, SimpleConsumer, TopicId, TopicName, TopicPartition,
+};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::kafka::StrBytes;
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use loggos_protocol::kafka::messages::{self, MetadataRequest, ProduceRequest};
+use loggos_runtime::options::now;
+
+use crate::record::Entry;
+
+pub const TOPIC: &str = "_schemas";
+/// The topic config without which schemas are read-only. Brokers add the configs that go with it.
+pub const WRITABLE: &str = "loggos.schemas.writable";
+const FETCH_BYTES: usize = 1 << 20;
+const APPEND_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub struct Topic(pub Cluster);
+
+fn partition() -> TopicPartition {
+    TopicPartition { topic: TopicName::from(TOPIC), partition: PartitionId::new(0) }
+}
+
+fn wire_name() -> messages::TopicName {
+    StrBytes::from_static_str(TOPIC).into()
+}
+
+fn refused(code: ErrorCode) -> ClientError {
+    ClientError::refused(format!("topic '{TOPIC}'"), code)
+}
+
+impl Topic {
+    /// The topic's id, and an offset after all acknowledged records; `None` if there is no such topic.
+    pub async fn end(&self) -> Result<Option<(TopicId, i64)>, ClientError> {
+        let partition = partition();
+        let metadata = self.0.refresh_now(from_ref(&partition.topic)).await?;
+        let id = match metadata.topics.get(&partition.topic).map(|topic| (topic.error, topic.id)) {
+            Some((ErrorCode::NONE, id)) => id,
+            None | Some((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
+                // One broker may not have heard of a new topic yet, but its leader has.
+                try_join_all(metadata.brokers.keys().map(|broker| self.confirm_absence(*broker))).await?;
+                return Ok(None);
+            }
+            Some((code, _)) => return Err(refused(code)),
+        };
+        let (admin, leader) = (Admin::new(self.0.clone()), self.0.leader(&partition).await?);
+        let mut ends = admin
+            .broker(leader)
+            .list_offsets(from_ref(&partition), LATEST, Isolation::ReadUncommitted)
+            .await?;
+        let (end, _) = ends.remove(&partition).ok_or_else(|| refused(ErrorCode::LEADER_NOT_AVAILABLE))??;
+        Ok(Some((id, end.raw())))
+    }
+
+    async fn confirm_absence(&self, broker: BrokerId) -> Result<(), ClientError> {
+        let topics = vec![MetadataRequestTopic::default().with_name(Some(wire_name()))];
+        let request =
+            MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
+        let response = Admin::new(self.0.clone()).broker(broker).call(&request).await?;
+        match response
+            .topics
+            .iter()
+            .all(|topic| topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw())
+        {
+            true => Ok(()),
+            false => Err(refused(ErrorCode::LEADER_NOT_AVAILABLE)),
+        }
+    }
+
+    /// The records from `offset` on, or from the log start if that is later.
+    pub async fn fetch(&self, offset: i64, max_wait: Duration) -> Result<Fetched, ClientError> {
+        let (consumer, partition) =
+            (SimpleConsumer::with_cluster(self.0.clone(), ConsumerConfig::default()), partition());
+        match consumer.fetch(&partition, Offset::new(offset), FETCH_BYTES, max_wait).await {
+            Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start.raw() > offset => {
+                consumer.fetch(&partition, log_start, FETCH_BYTES, max_wait).await
+            }
+            fetched => fetched,
+        }
+    }
+
+    /// Creates the topic, unless another broker has just done so.
+    pub async fn create(&self) -> Result<(), ClientError> {
+        let configs = [(WRITABLE.to_owned(), true.to_string())].into();
+        let topic = NewTopic { name: TOPIC.into(), partitions: Some(1), replication_factor: None, configs };
+        match Admin::new(self.0.clone()).create_topic(&topic).await {
+            Err(error) if error.code() != Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub async fn is_writable(&self) -> Result<bool, ClientError> {
+        let configs = Admin::new(self.0.clone()).describe_configs(&ConfigOwner::Topic(TOPIC.into())).await?;
+        // A broker of an older release doesn't report it; the next attempt starts at the local one.
+        let config = configs.iter().find(|config| config.name == WRITABLE);
+        Ok(config.ok_or_else(|| refused(ErrorCode::INVALID_CONFIG))?.value.as_deref() == Some("true"))
+    }
+
+    /// Appends one batch at `offset`. Returns false if the log ends elsewhere.
+    pub async fn append(&self, offset: i64, entries: &[Entry]) -> Result<bool, ClientError> {
+        let (mut builder, timestamp) = (BatchBuilder::new(BatchOptions::default()), now());
+        for Entry { key, value } in entries {
+            builder.push(&RecordView {
+                timestamp,
+                key: Some(&key[..]),
+                value: value.as_deref(),
+                headers: &[],
+            });
+        }
+        let mut batch = builder.build();
+        batch.header.give_offset(Offset::new(offset));
+        let data = PartitionProduceData::default().with_records(Some(batch.to_bytes()));
+        let topic = TopicProduceData::default().with_name(wire_name()).with_partition_data(vec![data]);
+        let request =
+            ProduceRequest::default().with_acks(-1).with_timeout_ms(APPEND_TIMEOUT.as_millis() as i32);
+        let connection = self.0.connection(self.0.leader(&partition()).await?, Lane::Produce).await?;
+        let response = connection.call(&request.with_topic_data(vec![topic]), 2 * APPEND_TIMEOUT).await?;
+        let partition = response.responses.iter().flat_map(|topic| &topic.partition_responses).next();
+        match partition
+            .map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |partition| ErrorCode::new(partition.error_code))
+        {
+            ErrorCode::NONE => Ok(true),
+            ErrorCode::INVALID_RECORD => Ok(false),
+            code => Err(refused(code)),
+        }
+    }
+}
