@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsRe
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, admin_timeout, code_and_message, names, no_topic};
-use crate::controller::AdminError;
+use crate::controller::{AdminError, schemas};
 use crate::offsets_topic;
 
 pub(super) fn guard(
@@ -100,10 +100,12 @@ async fn delete(context: &RequestContext, name: &TopicName, id: Option<TopicId>)
         let message = format!("Cannot delete internal topic {name}");
         return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
     }
-    let partitions = context.metadata.view().topics.get(name).ok_or_else(|| no_topic(name))?.partitions.len();
+    let view = context.metadata.view();
+    let topic = view.topics.get(name).ok_or_else(|| no_topic(name))?;
+    schemas::check_unprotected(&topic.configs)?;
     context.check_mutation_quota()?;
     context.admin.delete_topic(name, id).await?;
-    context.charge_mutations(partitions);
+    context.charge_mutations(topic.partitions.len());
     tracing::info!(topic = %name, "topic deleted");
     Ok(())
 }

@@ -10,7 +10,7 @@ use loggos_protocol::registry::path;
 use tokio::time::Instant;
 
 use super::durability::{ClusterSize, GROW, MIN_INSYNC_REPLICAS, REPLICAS, require_two_in_sync};
-use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, racks};
+use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, racks, schemas};
 use crate::metadata::{TopicView, View};
 use loggos_config::{Configs, keys};
 
@@ -33,13 +33,14 @@ impl Admin {
             given => given,
         };
         let (mut size, mut configs, mut grows) = (ClusterSize::default(), spec.configs.clone(), false);
+        let is_own = spec.is_internal || schemas::is_writable(&spec.configs);
         let factor = if factor != -1 {
             factor
-        } else if !spec.is_internal && brokers.sources().is_set(keys::broker::default_replication_factor) {
+        } else if !is_own && brokers.sources().is_set(keys::broker::default_replication_factor) {
             i16::try_from(brokers.default_replication_factor).unwrap_or(1)
         } else {
             (size, view) = self.cluster_size().await?;
-            let is_replicated = spec.is_internal || size.may_be_replicated();
+            let is_replicated = is_own || size.may_be_replicated();
             grows = is_replicated && size.live < REPLICAS;
             if is_replicated { size.widest() as i16 } else { 1 }
         };

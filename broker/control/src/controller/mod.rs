@@ -8,6 +8,7 @@
 //! | `defaults` | A new topic's defaults; replicas that are added later |
 //! | `tiering` | Which topics may be tiered, and which are by default |
 //! | `upgrade` | What waits until all brokers support it |
+//! | `schemas` | What protects a writable `_schemas` (pure) |
 //! | `active` | The controller's loop |
 //! | `states` | The partition states that elections lead to (pure) |
 //! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
@@ -20,6 +21,7 @@ pub mod election;
 mod moves;
 pub mod placement;
 pub mod reassignment;
+pub mod schemas;
 pub mod states;
 mod tiering;
 mod upgrade;
@@ -88,6 +90,12 @@ impl From<RegistryError> for AdminError {
 
 impl From<ChangeError> for AdminError {
     fn from(error: ChangeError) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}
+
+impl From<schemas::SchemasError> for AdminError {
+    fn from(error: schemas::SchemasError) -> Self {
         Self::new(error.code(), error.to_string())
     }
 }
@@ -172,6 +180,7 @@ impl Admin {
         self.check_tiering(&spec.name, &Configs::new(), &configs).await?;
         let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
+        schemas::pin(&spec.name, replicas.len(), &Configs::new(), &mut configs)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
     }
@@ -260,6 +269,7 @@ impl Admin {
         let view = self.metadata.view();
         let unknown = || AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "There is no such topic.");
         let topic = view.topics.get(name).ok_or_else(unknown)?;
+        schemas::check_unprotected(&topic.configs)?;
         let had = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let rejected = |message: String| Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
         if total == had {
@@ -344,8 +354,11 @@ impl Admin {
     ) -> Result<Option<Configs>, AdminError> {
         for _ in 0..ATTEMPTS {
             let (before, version) = self.registry.configs_at(path).await?;
-            let after = change(before.clone())?;
+            let mut after = change(before.clone())?;
             if let Some(topic) = topic {
+                let partitions =
+                    self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
+                schemas::pin(topic, partitions, &before, &mut after)?;
                 self.check_tiering(topic, &before, &after).await?;
             }
             if validate_only || (after == before && version.is_some()) {

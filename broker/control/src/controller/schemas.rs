@@ -1,0 +1,94 @@
+//! Protects `_schemas` while the schema registry writes it: a lost record would let an id be given twice.
+//! Pure.
+
+use loggos_config::Configs;
+use loggos_config::keys::topic::loggos_schemas_writable as WRITABLE;
+use loggos_protocol::ids::TopicName;
+use loggos_protocol::kafka::ErrorCode;
+
+const TOPIC: &str = "_schemas";
+/// They are stored with the topic, so that brokers of older releases obey them too, whatever their defaults.
+const PINNED: [(&str, &str); 5] = [
+    ("cleanup.policy", "compact"),
+    // A broker that has been away from the topic for half as long loads it again.
+    ("delete.retention.ms", "86400000"),
+    ("loggos.append.offsets", "given"),
+    ("loggos.expose", "flushed"),
+    ("unclean.leader.election.enable", "false"),
+];
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SchemasError {
+    #[error("loggos.schemas.writable is only for the topic _schemas, with one partition.")]
+    OtherTopic,
+    #[error("The schema registry needs {0}={1} on _schemas; set loggos.schemas.writable=false first.")]
+    Pinned(&'static str, &'static str),
+    #[error(
+        "The topic _schemas holds the schema registry's schemas; set loggos.schemas.writable=false first."
+    )]
+    Protected,
+}
+
+impl SchemasError {
+    pub const fn code(&self) -> ErrorCode {
+        match self {
+            Self::Protected => ErrorCode::POLICY_VIOLATION,
+            _ => ErrorCode::INVALID_CONFIG,
+        }
+    }
+}
+
+pub fn is_writable(configs: &Configs) -> bool {
+    configs.get(WRITABLE.name).is_some_and(|value| value == "true")
+}
+
+/// Rejects a deletion, a truncation or more partitions.
+pub fn check_unprotected(configs: &Configs) -> Result<(), SchemasError> {
+    if is_writable(configs) { Err(SchemasError::Protected) } else { Ok(()) }
+}
+
+/// Adds the pinned configs to a topic that becomes writable, and keeps them while it is.
+pub fn pin(
+    topic: &TopicName,
+    partitions: usize,
+    before: &Configs,
+    after: &mut Configs,
+) -> Result<(), SchemasError> {
+    match (is_writable(before), is_writable(after)) {
+        (false, true) if topic.as_str() != TOPIC || partitions != 1 => return Err(SchemasError::OtherTopic),
+        (false, true) => after.extend(PINNED.map(|(name, value)| (name.to_owned(), value.to_owned()))),
+        (true, true) => {
+            let changed = PINNED.into_iter().find(|(name, _)| after.get(*name) != before.get(*name));
+            return changed.map_or(Ok(()), |(name, value)| Err(SchemasError::Pinned(name, value)));
+        }
+        // AlterConfigs drops all that it doesn't name.
+        (true, false) if !after.contains_key(WRITABLE.name) => return Err(SchemasError::Protected),
+        (_, false) => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_explicit_false_ends_the_protection() {
+        let with = |configs: &Configs, name: &str, value: &str| {
+            configs.clone().into_iter().chain([(name.to_owned(), value.to_owned())]).collect::<Configs>()
+        };
+        let (topic, none) = (TopicName::from(TOPIC), Configs::new());
+        let mut writable = with(&with(&none, "cleanup.policy", "delete"), WRITABLE.name, "true");
+        assert_eq!(pin(&"orders".into(), 1, &none, &mut writable), Err(SchemasError::OtherTopic));
+        assert_eq!(pin(&topic, 2, &none, &mut writable), Err(SchemasError::OtherTopic));
+        assert_eq!(pin(&topic, 1, &none, &mut writable), Ok(()));
+        assert_eq!(writable["cleanup.policy"], "compact");
+        let change = |mut after: Configs| pin(&topic, 1, &writable, &mut after);
+        for (name, value) in PINNED {
+            assert_eq!(change(with(&writable, name, "other")), Err(SchemasError::Pinned(name, value)));
+        }
+        assert_eq!(change(with(&none, "retention.ms", "1")), Err(SchemasError::Protected));
+        assert_eq!(change(with(&writable, "segment.ms", "1")), Ok(()));
+        assert_eq!(change(with(&none, WRITABLE.name, "false")), Ok(()));
+    }
+}
