@@ -34,6 +34,9 @@ pub struct Addresses {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<SocketAddr>,
     pub http: SocketAddr,
+    /// The listener of `--api-listen`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api: Option<SocketAddr>,
     pub pid: u32,
 }
 

@@ -58,6 +58,18 @@ pub struct ServeOptions {
     )]
     pub replication_advertise: String,
 
+    /// A second HTTP port with only the schema registry and records over HTTP, which --http-listen has too;
+    /// empty means none
+    #[arg(
+        long,
+        env = "LOGGOS_API_LISTEN",
+        value_name = "ADDR:PORT",
+        default_value = "",
+        hide_default_value = true
+    )]
+    #[serde(default)]
+    pub api_listen: String,
+
     /// Run a broker alone, against this ensemble (Loggos' or ZooKeeper's, 3.5 or newer), as
     /// HOST:PORT,…[/chroot]
     #[arg(

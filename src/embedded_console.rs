@@ -13,8 +13,10 @@ use loggos_console::{Backend, BrokerStopping, Console, Ensemble, Policy, User, c
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_runtime::http::Port;
+use loggos_schema_registry::Store;
 use tokio::task::JoinHandle;
 
+use crate::embedded_api::api_routes;
 use crate::http_login::Caller;
 use crate::monitor::Sampler;
 
@@ -31,7 +33,7 @@ struct Local {
 pub struct Embedded(JoinHandle<()>);
 
 impl Embedded {
-    /// Adds the console and the broker's metrics to `port`, and starts sampling.
+    /// Adds the console, the routes for applications and the broker's metrics to `port`, and starts sampling.
     pub fn start(
         broker: &BrokerHandle,
         port: &Port,
@@ -53,6 +55,10 @@ impl Embedded {
             security: broker.security(),
         });
         let weak = Arc::downgrade(&local);
+        let server = Weak::clone(&weak);
+        let schemas =
+            Store::new(move || server.upgrade().map(|local| local.connect(local.dialer.client_id())));
+        port.add_api(api_routes(&schemas));
         port.add_console(routes(Console::new(
             Box::new(LocalBackend(Weak::clone(&weak))),
             policy,

@@ -29,6 +29,10 @@ pub enum StartError {
     ListenConflict { option: SocketAddr, config: SocketAddr },
     #[error("--bulk-listen: '{0}' is not ADDR:PORT, as in 0.0.0.0:3888")]
     BulkListen(String),
+    #[error("--api-listen: '{0}' is not ADDR:PORT, as in 0.0.0.0:8081")]
+    ApiAddress(String),
+    #[error("--api-listen: can't listen on {0}: {1}")]
+    ApiListen(SocketAddr, #[source] io::Error),
     #[error("--set {name}={value}: that is no config here, give {option}")]
     ConfigIsOption { name: &'static str, value: String, option: &'static str },
     #[error("--names: '{0}' is neither a host name nor an IP address; give it without a port or wildcard")]

@@ -1,9 +1,9 @@
 //! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators'
-//! routes. Every route finds the [`Caller`] among the request's extensions. A console response ends when its
-//! login does.
+//! routes. Every route finds the [`Caller`] among the request's extensions. Those that act as the caller also
+//! find its [`Rights`], and their responses end when the login does.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 
 use axum::body::{Body, HttpBody};
@@ -19,11 +19,14 @@ use loggos_broker::authentication::{Authentication, Authenticator, Grant, log_fa
 use loggos_broker::security::{Identity, Principal, Security};
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_runtime::http;
+use loggos_schema_registry::{Permission, Rights};
 use loggos_trust::stream::{Stream, starts_with_tls};
 use loggos_trust::{Mode, Subject, Trust};
 use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
+
+use crate::embedded_api;
 
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -39,6 +42,23 @@ impl Caller {
 
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+}
+
+/// A caller's ACLs. They don't keep the broker alive, and allow nothing once it has stopped.
+struct Acls(Caller, Weak<Security>);
+
+impl Rights for Acls {
+    fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let (principal, host) = (&self.0.identity.principal, self.0.address.ip());
+        self.1.upgrade().is_some_and(|security| security.allows(principal, host, operation, resource))
+    }
+
+    fn recheck<'a>(&'a self, denied: &'a Permission) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(security) = self.1.upgrade() else { return false };
+            security.authorize(&self.0.identity, self.0.address, denied.operation, denied.resource()).await
+        })
     }
 }
 
@@ -80,8 +100,8 @@ enum Route {
     Probe,
     /// What a browser requests first; any login is enough.
     Index,
-    /// The console, which acts as the caller.
-    Console,
+    /// The console and the routes for applications, which act as the caller.
+    AsCaller,
     Metrics,
     Cluster(Operation),
 }
@@ -92,7 +112,8 @@ impl Route {
         match (path, path.split('/').nth(1)) {
             ("/healthz" | "/readyz" | "/readyz/in-sync", _) => Self::Probe,
             ("/" | "/favicon.ico", _) => Self::Index,
-            (_, Some("ui" | "api")) => Self::Console,
+            (_, Some("ui" | "api")) => Self::AsCaller,
+            (_, Some(first)) if embedded_api::serves(first) => Self::AsCaller,
             _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
             ("/metrics", _) => Self::Metrics,
             _ => Self::Cluster(Operation::Describe),
@@ -208,10 +229,10 @@ impl Guard {
 
     /// Performs the TLS handshake, if the client begins one.
     async fn handshake(&self, tcp: TcpStream, address: SocketAddr) -> Option<(Stream, Peer)> {
+        tcp.set_nodelay(true).ok()?;
         if !starts_with_tls(&tcp).await.ok()? {
             return Some((tcp.into(), Peer::plain(address)));
         }
-        tcp.set_nodelay(true).ok()?;
         let peer = Peer { is_encrypted: true, ..Peer::plain(address) };
         if let Backend::Broker(broker) = self.backend() {
             let (stream, grant) = broker.authentication.http().accept_tls(tcp, address).await?;
@@ -238,7 +259,7 @@ impl Guard {
         match (self.backend(), subject) {
             (_, Some(Subject::Server)) => Ok(peer.caller_as(Principal::Server, "certificate")),
             (Backend::Broker(broker), _) => broker.admit(peer, route, login, is_required).await,
-            (Backend::Unavailable, _) if is_required || route == Route::Console => Err(Rejection::Starting),
+            (Backend::Unavailable, _) if is_required || route == Route::AsCaller => Err(Rejection::Starting),
             _ if !is_required => Ok(peer.caller_as(Principal::Guest, "none")),
             (
                 _,
@@ -285,9 +306,9 @@ impl Broker {
         is_required: bool,
     ) -> Result<Caller, Rejection> {
         let http = self.authentication.http();
-        // The console shows records, so it is no more open than Kafka's listeners.
+        // These routes show records, so they are no more open than Kafka's listeners.
         let is_closed = self.security.is_enforcing() || !self.authentication.admits_anonymous();
-        let needs_login = is_required || (route == Route::Console && is_closed);
+        let needs_login = is_required || (route == Route::AsCaller && is_closed);
         // On an open port, a plain request's header may be meant for a proxy in front.
         let caller = match (login.filter(|_| needs_login || peer.is_encrypted), &peer.grant) {
             (Some(login), _) => log_in(http, peer, login).await.ok_or(Rejection::NoLogin)?,
@@ -298,7 +319,7 @@ impl Broker {
             _ => peer.caller_as(Principal::Guest, "none"),
         };
         let operation = match route {
-            Route::Probe | Route::Index | Route::Console => return Ok(caller),
+            Route::Probe | Route::Index | Route::AsCaller => return Ok(caller),
             Route::Metrics => Operation::Describe,
             Route::Cluster(operation) => operation,
         };
@@ -341,18 +362,29 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
         Err(rejection) => return reject(rejection),
     };
     request.extensions_mut().insert(caller.clone());
-    if route == Route::Console {
+    let audited = match route {
+        Route::Cluster(Operation::Alter) => Some(request.uri().path().to_owned()),
+        Route::AsCaller if matches!(request.method().as_str(), "PUT" | "DELETE") => {
+            Some(format!("{} {}", request.method(), request.uri()))
+        }
+        _ => None,
+    };
+    let response = if route == Route::AsCaller {
+        if let Backend::Broker(broker) = guard.backend() {
+            let rights: Arc<dyn Rights> = Arc::new(Acls(caller.clone(), Arc::downgrade(&broker.security)));
+            request.extensions_mut().insert(rights);
+        }
         let mut ended = guard.watch_login(&caller);
-        return tokio::select! {
+        tokio::select! {
             response = next.run(request) => response.map(|body| until(ended, body)),
             rejection = &mut ended => reject(rejection.unwrap_or(Rejection::Starting)),
-        };
-    }
-    let uri = request.uri().clone();
-    let response = next.run(request).await;
-    if let (Route::Cluster(Operation::Alter), Backend::Broker(broker)) = (route, guard.backend()) {
+        }
+    } else {
+        next.run(request).await
+    };
+    if let (Some(command), Backend::Broker(broker)) = (audited, guard.backend()) {
         let error = (!response.status().is_success()).then(|| response.status().to_string());
-        broker.security.audit.http_command(&caller.identity, peer.address, uri.path(), error);
+        broker.security.audit.http_command(&caller.identity, peer.address, &command, error);
     }
     response
 }

@@ -7,6 +7,7 @@ mod banner;
 mod cli;
 mod config;
 mod config_check;
+mod embedded_api;
 mod embedded_console;
 mod endpoints;
 mod error;

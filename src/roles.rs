@@ -98,6 +98,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
     check_imported(&options, &mut broker_options, &trust)?;
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
     let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust).await?;
+    let api = open_api(&options.api_listen, &port).await?;
     let policy = options.console.policy()?;
     let coordinator = if external {
         tracing::info!(
@@ -141,7 +142,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
             .for_each(|one| warn_if_loopback(&given, one));
     }
     let broker = Some(BrokerPart::new(broker, given, policy));
-    Ok(Parts { data_dir: options.common.data_dir, trust, port, guard, coordinator, broker })
+    Ok(Parts { data_dir: options.common.data_dir, trust, port, api, guard, coordinator, broker })
 }
 
 /// Checks that a directory from `loggos import kafka` is started with the settings that it needs.
@@ -185,7 +186,15 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
             start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust).await?;
         let coordinator =
             Some(supervised(coordinator, &common.data_dir, options.ensemble.clone(), part, &trust));
-        Ok(Parts { data_dir: common.data_dir.clone(), trust, port, guard, coordinator, broker: None })
+        Ok(Parts {
+            data_dir: common.data_dir.clone(),
+            trust,
+            port,
+            api: None,
+            guard,
+            coordinator,
+            broker: None,
+        })
     };
     // One task makes all decisions, so a second thread would mostly hand it back and forth.
     let builder = thread_pool(common.threads.max(1), common.threads > 1)?;
@@ -231,6 +240,19 @@ async fn open_http(
     let names = Names { own, given: common.http_host.clone() };
     let (listener, guard) = (http::bind(common.http_listen).await?, Arc::new(Guard::new(trust.clone())));
     Ok((Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())?, guard))
+}
+
+/// Opens the port of `--api-listen`, if that is given.
+async fn open_api(text: &str, port: &Port) -> Result<Option<SocketAddr>, StartError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let address: SocketAddr = text.parse().map_err(|_| StartError::ApiAddress(text.to_owned()))?;
+    let failed = |error| StartError::ApiListen(address, error);
+    let listener = tokio::net::TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    port.serve_api(listener);
+    Ok(Some(bound))
 }
 
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.

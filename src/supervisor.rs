@@ -1,6 +1,7 @@
 //! The running parts of a server. A part whose disk has failed can't trust its state, so it is stopped, and
 //! goes through a normal start once the disk works again (docs/decisions/0029).
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,6 +145,8 @@ pub struct Parts {
     pub data_dir: PathBuf,
     pub trust: Trust,
     pub port: Port,
+    /// The address of `--api-listen`.
+    pub api: Option<SocketAddr>,
     pub guard: Arc<Guard>,
     pub coordinator: Option<CoordinatorPart>,
     pub broker: Option<BrokerPart>,
@@ -196,6 +199,7 @@ impl Parts {
             coordinator: coordinator.filter(|own| own.takes_clients()).map(CoordinatorHandle::client_addr),
             peer: coordinator.map(CoordinatorHandle::peer_addr),
             http: self.port.address(),
+            api: self.api,
             pid: std::process::id(),
         };
         addresses.save(&self.data_dir)?;
