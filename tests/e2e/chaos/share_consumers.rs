@@ -151,9 +151,9 @@ impl Group {
         while ended.len() < PARTITIONS as usize {
             match consumer.poll(TIMEOUT).expect("the topic is readable") {
                 Ok(message) => {
-                    drop(found.insert((message.partition(), message.offset()), hash(message.payload())))
+                    _ = found.insert((message.partition(), message.offset()), hash(message.payload()))
                 }
-                Err(KafkaError::PartitionEOF(partition)) => drop(ended.insert(partition)),
+                Err(KafkaError::PartitionEOF(partition)) => _ = ended.insert(partition),
                 Err(_) => {}
             }
         }
