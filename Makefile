@@ -70,6 +70,7 @@ packages: build
 # ensemble.
 sim:
 	LOGGOS_SIM_SEEDS=$${LOGGOS_SIM_SEEDS:-200} LOGGOS_GROUP_SEEDS=$${LOGGOS_GROUP_SEEDS:-20000} \
+	LOGGOS_STREAMS_SEEDS=$${LOGGOS_STREAMS_SEEDS:-20000} \
 	LOGGOS_TRANSACTION_SEEDS=$${LOGGOS_TRANSACTION_SEEDS:-10000} LOGGOS_OWNERSHIP_SEEDS=$${LOGGOS_OWNERSHIP_SEEDS:-5000} \
 	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
 	$(CARGO) test --release -p loggos-storage -p loggos-log -p loggos-control -p loggos-broker -p loggos-coordinator -- --nocapture
@@ -124,6 +125,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench scale -- $(BENCH_SCALE)
 	$(CARGO) bench -p loggos-benches --bench transactions -- loggos kafka
 	$(CARGO) bench -p loggos-benches --bench groups -- $(BENCH_GROUPS)
+	$(CARGO) bench -p loggos-benches --bench streams_groups -- --runs 3
 	for scenario in deliver single retry; do for servers in 1 3; do \
 	  $(CARGO) bench -p loggos-benches --bench queues -- $$scenario --servers $$servers || exit; done; done
 	for scenario in member-killed leader-killed write-budget; do $(CARGO) bench -p loggos-benches --bench queues -- $$scenario || exit; done

@@ -86,6 +86,8 @@ fn kafka_s_frames_are_read_and_written_as_they_were() {
             78 => both::<ShareFetchRequest>(&name, version),
             79 => both::<ShareAcknowledgeRequest>(&name, version),
             90 => both::<DescribeShareGroupOffsetsRequest>(&name, version),
+            88 => both::<StreamsGroupHeartbeatRequest>(&name, version),
+            89 => both::<StreamsGroupDescribeRequest>(&name, version),
             other => panic!("{name}: no type for key {other}"),
         }
     }

@@ -8,3 +8,4 @@ mod every_key;
 pub mod fixture;
 mod quotas;
 pub mod requests;
+mod streams_groups;

@@ -464,6 +464,15 @@ fn groups(client: &mut Client, id: [u8; 16]) {
             assert_eq!((response.groups[1].error_code, response.groups[2].error_code), (69, 69));
         },
     );
+    let topology = vec![loggos_harness::streams::subtopology("0", "swept", None)];
+    client.sweep(
+        |_| loggos_harness::streams::Member::new("tasks", "me", topology.clone()).request,
+        |_, response| assert_eq!((response.error_code, response.member_epoch), (0, 1)),
+    );
+    client.sweep(
+        |_| StreamsGroupDescribeRequest::default().with_group_ids(vec![group("tasks"), group("assigned")]),
+        |_, response| assert_eq!((response.groups[0].members.len(), response.groups[1].error_code), (1, 69)),
+    );
     client.sweep::<OffsetDeleteRequest>(
         |_| {
             let partition = offset_delete_request::OffsetDeleteRequestPartition::default();

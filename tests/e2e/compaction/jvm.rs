@@ -84,6 +84,7 @@ impl Cluster {
     pub fn start() -> Self {
         let dir = TempDir::with_prefix("loggos-").expect("a directory");
         let options = "--session-timeout-ms 4000 --set log.cleaner.backoff.ms=3000 \
+                       --set group.streams.min.session.timeout.ms=10000 \
                        --set log.cleaner.max.compaction.lag.ms=5000 --set log.cleaner.delete.retention.ms=20000";
         Self { servers: combined::cluster(&dir, &options.split(' ').collect::<Vec<_>>()), dir }
     }

@@ -1,6 +1,10 @@
 //! Kafka Streams' own system tests under `exactly_once_v2`, with processors and servers killed and stores
-//! restored from compacted changelogs.
+//! restored from compacted changelogs. Each runs with a classic group and with a streams group (KIP-1071).
 
+use loggos_harness::Server;
+use loggos_harness::brokers::Brokers;
+use loggos_harness::wire::{Client, text};
+use loggos_protocol::kafka::messages::FindCoordinatorRequest;
 use rustix::process::Signal;
 
 use super::jvm::{Cluster, Program, java};
@@ -13,23 +17,46 @@ struct Application {
     cluster: Cluster,
     peer: &'static str,
     main: &'static str,
+    /// The value of `group.protocol`.
+    protocol: &'static str,
 }
 
 impl Application {
-    fn new(peer: &'static str, main: &'static str, topics: &str) -> Self {
+    fn new(peer: &'static str, main: &'static str, protocol: &'static str, topics: &str) -> Self {
         let cluster = Cluster::start();
         for topic in topics.split(' ') {
             cli(&cluster.servers[0], &format!("topic create {topic} --partitions 2 --replication-factor 3"));
         }
-        Self { cluster, peer, main }
+        Self { cluster, peer, main, protocol }
+    }
+
+    /// Gives a streams group a standby, and a session timeout like that of the classic members.
+    fn configure(&self, group: &str) {
+        let bootstrap: Vec<_> = self.cluster.servers.iter().map(Server::bootstrap).collect();
+        let configs = [("streams.session.timeout.ms", "15000"), ("streams.num.standby.replicas", "1")];
+        Brokers::new(&bootstrap.join(",")).configure_group(group, &configs);
+    }
+
+    /// The index of the server that coordinates a group.
+    fn coordinator(&self, group: &str) -> usize {
+        let described = cli(&self.cluster.servers[0], &format!("group describe {group}"));
+        assert!(described.contains(&format!("protocol {}", self.protocol)), "{described}");
+        let request = FindCoordinatorRequest::default().with_key(text(group));
+        let port = Client::connect(&self.cluster.servers[0]).call(3, &request).port;
+        let is_it = |server: &Server| i32::from(server.addresses().kafka.port()) == port;
+        self.cluster.servers.iter().position(is_it).expect("a coordinator")
     }
 
     /// Starts an instance with an empty state directory.
     fn start(&self, name: &str, command: &str) -> Program {
         let dir = self.cluster.dir.path().display();
+        let group = match self.protocol {
+            "streams" => "group.protocol=streams",
+            _ => "session.timeout.ms=10000",
+        };
         let settings = format!(
-            "processing.guarantee=exactly_once_v2 replication.factor=3 commit.interval.ms=1000 \
-             session.timeout.ms=10000 state.dir={dir}/{name}"
+            "processing.guarantee=exactly_once_v2 replication.factor=3 commit.interval.ms=1000 {group} \
+             state.dir={dir}/{name}"
         );
         let (main, properties) = (
             format!("org.apache.kafka.streams.tests.{}", self.main),
@@ -62,12 +89,24 @@ impl Application {
 #[test]
 #[ignore = "needs Kafka Streams: make interop"]
 fn apache_kafka_streams_eos_test_passes_under_kills() {
+    eos_test("classic");
+}
+
+#[test]
+#[ignore = "needs Kafka Streams: make interop"]
+fn apache_kafka_streams_eos_test_passes_in_a_streams_group() {
+    eos_test("streams");
+}
+
+fn eos_test(protocol: &'static str) {
     let mut application =
-        Application::new("streams-eos", "StreamsEosTest", "data echo min sum repartition max cnt");
+        Application::new("streams-eos", "StreamsEosTest", protocol, "data echo min sum repartition max cnt");
+    application.configure("EosTest");
     let mut processor = application.start("first", "process-complex");
     let mut driver = application.start("driver", "run");
     processor.wait_for(PROGRESS);
-    for server in 0..3 {
+    let coordinator = application.coordinator("EosTest");
+    for server in (0..3).map(|turn| (coordinator + turn) % 3) {
         application.cluster.servers[server].kill();
         processor.wait_for_next(PROGRESS);
         application.cluster.servers[server].restart();
@@ -86,17 +125,29 @@ fn apache_kafka_streams_eos_test_passes_under_kills() {
 #[test]
 #[ignore = "needs Kafka Streams: make interop"]
 fn apache_kafka_streams_smoke_test_passes_under_kills() {
+    smoke_test("classic");
+}
+
+#[test]
+#[ignore = "needs Kafka Streams: make interop"]
+fn apache_kafka_streams_smoke_test_passes_in_a_streams_group() {
+    smoke_test("streams");
+}
+
+fn smoke_test(protocol: &'static str) {
     let topics = "data echo max min min-suppressed min-raw dif sum sws-raw sws-suppressed cnt avg tagg fk";
-    let mut application = Application::new("streams", "StreamsSmokeTest", topics);
+    let mut application = Application::new("streams", "StreamsSmokeTest", protocol, topics);
+    application.configure("SmokeTest");
     let (first, second) = (application.start("first", "process"), application.start("second", "process"));
     first.wait_for("-> RUNNING");
     second.wait_for("-> RUNNING");
     let mut driver = application.start("driver", "run");
     driver.wait_for(" 3000 records produced");
+    let coordinator = application.coordinator("SmokeTest");
     drop(second);
-    application.cluster.servers[1].kill();
+    application.cluster.servers[coordinator].kill();
     driver.wait_for(" 6000 records produced");
-    application.cluster.servers[1].restart();
+    application.cluster.servers[coordinator].restart();
     let last = application.replace(first, "third", "process");
     let verdict = driver.finish();
     assert!(verdict.contains("ALL-RECORDS-DELIVERED") && verdict.contains("\nSUCCESS"));

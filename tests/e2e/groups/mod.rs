@@ -6,5 +6,6 @@ mod member_run;
 mod paused_broker;
 mod pipelined_commits;
 mod rust_consumer;
+mod streams_groups;
 mod takeover;
 mod third_party_clients;

@@ -27,6 +27,36 @@ fn assert_nothing_was_denied(site: &Fixture) {
 #[test]
 #[ignore = "needs Kafka Streams: make interop"]
 fn apache_kafka_streams_is_denied_nothing() {
+    run_streams("classic");
+}
+
+#[test]
+#[ignore = "needs Kafka Streams: make interop"]
+fn apache_kafka_streams_group_is_denied_nothing_and_kafkas_tool_manages_it() {
+    let (site, mut processor) = run_streams("streams");
+    site.dir.ok("user create operator --admin");
+    let (config, bootstrap) =
+        (site.dir.path("operator.properties").display().to_string(), site.server.bootstrap());
+    let shows = |line: &str, expected: &str| {
+        let main = "org.apache.kafka.tools.streams.StreamsGroupCommand";
+        let common = [main, "--bootstrap-server", &bootstrap, "--command-config", &config];
+        let output =
+            Program::start(java(loggos_harness::kafka::PEER).args(common).args(line.split(' '))).finish();
+        assert!(output.contains(expected) && !output.contains("Error"), "{line}: {output}");
+    };
+    shows("--list --state", "Stable");
+    shows("--describe --group SmokeTest --members --verbose", "TARGET-ACTIVE");
+    shows("--describe --group SmokeTest --offsets", "SmokeTest-cntByCnt-repartition");
+    processor.signal(rustix::process::Signal::TERM);
+    processor.finish();
+    eventually_slow("the group is empty", || as_server(&site, "group list").contains("Empty"));
+    shows("--reset-offsets --group SmokeTest --input-topic data --to-earliest --execute", "NEW-OFFSET");
+    shows("--delete --group SmokeTest --delete-all-internal-topics", "was successful");
+    assert!(!as_server(&site, "group list").contains("SmokeTest"));
+}
+
+/// Runs Kafka's smoke test with this `group.protocol`, until it has pruned a repartition topic.
+fn run_streams(protocol: &str) -> (Fixture, Program) {
     let site = Fixture::start(Scratch::new(), "");
     let outputs = "echo,max,min,min-suppressed,min-raw,dif,sum,sws-raw,sws-suppressed,cnt,avg,tagg,fk";
     for topic in outputs.split(',').chain(["data"]) {
@@ -37,7 +67,8 @@ fn apache_kafka_streams_is_denied_nothing() {
     ));
     let directory = site.dir.path("").display().to_string();
     let settings = format!(
-        "processing.guarantee=exactly_once_v2 commit.interval.ms=1000 repartition.purge.interval.ms=1000 state.dir={directory}/state"
+        "processing.guarantee=exactly_once_v2 commit.interval.ms=1000 repartition.purge.interval.ms=1000 \
+         group.protocol={protocol} state.dir={directory}/state"
     );
     let file = properties(&site, &settings);
     let main = ["org.apache.kafka.streams.tests.StreamsSmokeTest", &file, "process"];
@@ -52,6 +83,7 @@ fn apache_kafka_streams_is_denied_nothing() {
         first_offset.expect("a partition") != "0"
     });
     assert_nothing_was_denied(&site);
+    (site, processor)
 }
 
 #[test]

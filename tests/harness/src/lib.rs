@@ -12,6 +12,7 @@
 //! | `minio`, `store_proxy` | an object store, and faults in front of it |
 //! | `wire`, `probes` | bare clients: Kafka's protocol, HTTP, four-letter words |
 //! | `brokers`, `share` | on top of `wire`: topics and group configs, and members of share groups |
+//! | `streams` | on top of `wire`: a member of a streams group |
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
 
@@ -37,6 +38,7 @@ mod server;
 pub mod share;
 mod skip;
 mod store_proxy;
+pub mod streams;
 mod wait;
 pub mod wire;
 pub mod zookeeper;
