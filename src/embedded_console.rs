@@ -16,9 +16,10 @@ use loggos_runtime::http::Port;
 use loggos_schema_registry::Store;
 use tokio::task::JoinHandle;
 
-use crate::embedded_api::api_routes;
+use crate::embedded_api::{Records, api_routes};
 use crate::http_login::Caller;
 use crate::monitor::Sampler;
+use crate::schema_validation::Validator;
 
 /// The broker of this process. Only the sampler's task owns it, so that open pages don't delay a shutdown.
 struct Local {
@@ -58,7 +59,10 @@ impl Embedded {
         let server = Weak::clone(&weak);
         let schemas =
             Store::new(move || server.upgrade().map(|local| local.connect(local.dialer.client_id())));
-        port.add_api(api_routes(&schemas));
+        broker.validate_with(Arc::new(Validator(schemas.clone())));
+        let (backend, is_on_loopback) =
+            (Box::new(LocalBackend(Weak::clone(&weak))), port.address().ip().is_loopback());
+        port.add_api(api_routes(&schemas, Records { backend, policy, is_on_loopback }));
         port.add_console(routes(Console::new(
             Box::new(LocalBackend(Weak::clone(&weak))),
             policy,

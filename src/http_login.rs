@@ -286,7 +286,14 @@ impl http::Guard for Guard {
 
     fn check(&self, mut peer: http::Peer, request: Request, next: Next) -> BoxFuture<'_, Response> {
         let peer = peer.0.remove().expect("this guard has opened the connection");
-        Box::pin(check(self, peer, request, next))
+        let streams =
+            request.uri().path().starts_with("/topics/") && loggos_proxy::wants_events(request.headers());
+        let response = check(self, peer, request, next);
+        Box::pin(
+            response.map(
+                move |response| if streams { loggos_proxy::reconnect_later(response) } else { response },
+            ),
+        )
     }
 
     fn shows_details(&self, request: &Extensions) -> bool {

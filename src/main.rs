@@ -19,6 +19,7 @@ mod http_login;
 mod monitor;
 mod reload;
 mod roles;
+mod schema_validation;
 mod security_options;
 mod settings;
 mod supervisor;

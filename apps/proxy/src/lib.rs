@@ -1,1 +1,30 @@
-//! Produce and consume over HTTP.
+//! Produce and consume over HTTP. See docs/guides/http.md.
+//!
+//! The proxy is a client of the cluster that acts as its user, so the brokers' ACLs and quotas apply. It
+//! keeps no state of a consumer: a cursor says all, and every server takes it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `routes`, `openapi.json` | URLs to handlers, and their description, with the schema registry's |
+//! | `state`, `call`, `error` | the limits that requests share; a request's user and parameters; errors |
+//! | `topics` | topics and partitions |
+//! | `produce`, `body`, `formats`, `writer` | the handlers; the body; its records; their batches |
+//! | `consume`, `cursor`, `reader`, `page` | the handlers; positions; fetches; records as JSON |
+
+mod body;
+mod call;
+mod consume;
+mod cursor;
+mod error;
+mod formats;
+mod page;
+mod produce;
+mod reader;
+mod routes;
+mod state;
+mod topics;
+mod writer;
+
+pub use consume::{reconnect_later, wants_events};
+pub use routes::routes;
+pub use state::{Access, Server};

@@ -9,12 +9,13 @@
 //! | `rights` | which ACLs a subject has |
 //! | `topic`, `store`, `cache` | reading and appending; the loaded state and its parsed schemas |
 //! | `api` | the routes |
-//! | `remote`, `resolver` | a client of such routes; the schemas of records, for tools |
+//! | `remote`, `resolver`, `line` | a client of such routes; the schemas of records, for tools; decoded JSON lines |
 
 mod api;
 mod cache;
 mod change;
 mod error;
+mod line;
 mod model;
 mod record;
 mod register;

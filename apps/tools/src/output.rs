@@ -2,11 +2,14 @@
 
 use std::io::{self, BufWriter, Write};
 
+use bytes::Bytes;
 use clap::Args;
 use loggos_client::Uncommitted;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::TopicPartition;
-use loggos_runtime::record_json::Line;
+use loggos_runtime::record_json::{Decoded, Line};
+use loggos_runtime::telemetry::complain;
+use loggos_schema_registry::Resolver;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::Failure;
@@ -45,12 +48,25 @@ fn has_reader() -> bool {
     poll(&mut polled, Some(&now)).is_err() || !polled[0].revents().contains(PollFlags::ERR)
 }
 
+/// The JSON that replaces a key or value in a template. Without any, the bytes stay and stderr has the reason.
+fn shown(decoded: Option<Decoded>, part: &str, id: &TopicPartition, record: &Record) -> Option<Bytes> {
+    match decoded? {
+        Decoded::Json { json, .. } => Some(Bytes::copy_from_slice(json.get().as_bytes())),
+        Decoded::Failed(reason) => {
+            complain(&format!("the {part} at offset {} of {id} is shown as bytes: {reason}", record.offset));
+            None
+        }
+    }
+}
+
 pub struct Output {
     out: BufWriter<io::Stdout>,
     /// `None` for JSON.
     template: Option<Template>,
     null: &'static str,
     left: u64,
+    /// Present with `--decode`.
+    pub resolver: Option<Resolver>,
 }
 
 impl Output {
@@ -70,6 +86,7 @@ impl Output {
             template,
             null: if options.show_null { "NULL" } else { "" },
             left: max.unwrap_or(u64::MAX),
+            resolver: None,
         })
     }
 
@@ -84,7 +101,7 @@ impl Output {
     }
 
     /// Prints a record, unless enough are printed.
-    pub fn print(
+    pub async fn print(
         &mut self,
         id: &TopicPartition,
         record: &Record,
@@ -94,10 +111,18 @@ impl Output {
             return Ok(());
         }
         self.left -= 1;
+        let [key, value] = match &self.resolver {
+            Some(resolver) => resolver.for_line(record).await.map_err(Failure::failed)?,
+            None => [None, None],
+        };
         if let Some(template) = &self.template {
-            return Ok(template.write(&mut self.out, id, record, self.null)?);
+            let key = shown(key.filter(|_| template.has_key()), "key", id, record);
+            let value = shown(value, "value", id, record);
+            let pair = [key.as_ref().or(record.key.as_ref()), value.as_ref().or(record.value.as_ref())];
+            return Ok(template.write_pair(&mut self.out, id, record, pair, self.null)?);
         }
-        let line = Line::new(id.topic.as_str(), id.partition, record, mark);
+        let line = Line::new(id.topic.as_str(), id.partition, record, mark)
+            .with_decoded(key.as_ref(), value.as_ref());
         // Only the write can fail here.
         serde_json::to_writer(&mut self.out, &line).map_err(io::Error::from)?;
         Ok(self.out.write_all(b"\n")?)

@@ -97,19 +97,13 @@ impl Template {
         Self(key.into_iter().flatten().chain(value).collect())
     }
 
-    /// Writes a record, with `null` for what is null.
-    pub fn write(
-        &self,
-        out: &mut impl Write,
-        id: &TopicPartition,
-        record: &Record,
-        null: &str,
-    ) -> io::Result<()> {
-        self.write_pair(out, id, record, [record.key.as_ref(), record.value.as_ref()], null)
+    pub fn has_key(&self) -> bool {
+        self.0.iter().any(|piece| matches!(piece, Piece::Bytes(Field::Key, _)))
     }
 
-    /// `%k` and `%s` stand for `pair`: the key and the value of the record, or of one of its headers.
-    fn write_pair(
+    /// Writes a record, with `null` for what is null. `%k` and `%s` stand for `pair`: the key and the value of
+    /// the record, or of one of its headers.
+    pub fn write_pair(
         &self,
         out: &mut impl Write,
         id: &TopicPartition,
@@ -210,7 +204,10 @@ mod tests {
             (r#"{"at":"%d{iso}","o":%o} 100%%"#, r#"{"at":"1970-01-01T00:00:01.500Z","o":3} 100%"#),
         ] {
             let (mut out, id) = (Vec::new(), TopicPartition::new("t", PartitionId::new(1)));
-            Template::parse(text).unwrap().write(&mut out, &id, &record, "-").unwrap();
+            Template::parse(text)
+                .unwrap()
+                .write_pair(&mut out, &id, &record, [None, record.value.as_ref()], "-")
+                .unwrap();
             assert_eq!(String::from_utf8(out).unwrap(), expected);
         }
         for bad in ["%", "%é", "%z", "%s{json}", "%s{hex", "%h{%h}"] {

@@ -49,8 +49,8 @@ pub trait SchemaValidator: Send + Sync {
     /// The check for the records of one batch.
     fn record_check<'a>(&'a self, topic: &'a TopicName, config: &'a TopicConfig) -> RecordCheck<'a>;
 
-    /// Loads all that was registered before this call, and returns whether it could. A first load goes on
-    /// if the future is dropped.
+    /// Loads all that was registered before this call, and returns whether it could. What is loaded
+    /// stays if the future is dropped.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
 }
 

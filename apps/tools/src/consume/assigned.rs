@@ -291,7 +291,7 @@ impl Reading {
                     has_ended = true;
                     break;
                 }
-                output.print(&id, record, marks.of(record.offset))?;
+                output.print(&id, record, marks.of(record.offset)).await?;
             }
             if has_ended {
                 self.reader.remove(&id);

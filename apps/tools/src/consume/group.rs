@@ -255,7 +255,7 @@ async fn print(
             Some(marker) => marker.of(&partition, record.offset).await?,
             None => None,
         };
-        output.print(&partition, &record, mark)?;
+        output.print(&partition, &record, mark).await?;
         if committed.elapsed() >= COMMIT_INTERVAL {
             output.flush()?;
             source.commit().await?;

@@ -120,7 +120,7 @@ pub async fn print(
         }
         // Compaction may have removed it since it was counted.
         if let Some(record) = records.pop_front_if(|record| record.offset <= offset) {
-            output.print(id, &record, marks.of(record.offset))?;
+            output.print(id, &record, marks.of(record.offset)).await?;
         }
     }
     output.flush()

@@ -18,6 +18,7 @@ use clap::Args;
 use loggos_client::{ConsumerConfig, Isolation, OffsetReset, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{GroupId, PartitionId};
 use loggos_runtime::options::{Bootstrap, now, partition, position};
+use loggos_schema_registry::DecodeOptions;
 
 use self::range::{Bounds, Start};
 use crate::Failure;
@@ -28,6 +29,7 @@ pub const EXAMPLES: &str = r"Examples:
   loggos consume orders --from 15m                  the last quarter of an hour, and what follows
   loggos consume orders --from '2024-01-31 12:00' --until '2024-01-31 13:00'
   loggos consume -r '^orders\.' -e -f '%t[%p]@%o %k=%s\n'
+  loggos consume orders -e --decode                 Avro, Protobuf or JSON Schema as JSON
   loggos consume jobs --share workers -n 1          take one record of a queue
   loggos consume dead-letters -e --json | loggos produce orders --json";
 
@@ -101,6 +103,9 @@ pub struct Options {
     output: output::Options,
 
     #[command(flatten)]
+    schemas: DecodeOptions,
+
+    #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
@@ -139,7 +144,11 @@ impl Options {
 pub async fn run(options: Options) -> Result<(), Failure> {
     let (topics, Bounds { start, until }) = (options.topics.topics()?, options.bounds()?);
     let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
-    let output = Output::new(options.output, options.max)?;
+    let mut output = Output::new(options.output, options.max)?;
+    if options.schemas.decode {
+        // Its own connections, on which no fetch waits for records.
+        output.resolver = options.schemas.resolver(&options.bootstrap.cluster().await?);
+    }
     if let Some(group) = options.share {
         let start = match (start, until) {
             (None, None) => None,

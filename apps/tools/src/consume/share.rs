@@ -149,7 +149,9 @@ impl Queue {
             {
                 records.push(next?);
             }
-            records.iter().try_for_each(|one| output.print(&one.partition, &one.record, None))?;
+            for one in &records {
+                output.print(&one.partition, &one.record, None).await?;
+            }
             output.flush()?;
             left -= records.len() as u64;
             records.into_iter().for_each(|record| drop(record.accept()));

@@ -45,11 +45,11 @@ pub struct Options {
 
     /// Send an empty value as null, which deletes its key from a compacted topic
     #[arg(long, short = 'Z', alias = "tombstones")]
-    tombstone: bool,
+    pub tombstone: bool,
 
     /// Leave out empty lines, which otherwise become empty records
     #[arg(long, aliases = ["skip-empty", "skip-empty-lines"])]
-    skip_blank_lines: bool,
+    pub skip_blank_lines: bool,
 
     /// Send each file, or all of stdin, as one record with its bytes unchanged
     #[arg(long, alias = "whole")]

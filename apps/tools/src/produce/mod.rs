@@ -5,8 +5,10 @@
 //! |---|---|
 //! | `lines` | splits the input into lines (pure) |
 //! | `decode` | turns a line into a record (pure) |
+//! | `encode` | encodes JSON by a schema |
 
 mod decode;
+mod encode;
 mod lines;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,6 +19,7 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::Args;
 use indicatif::ProgressBar;
 use loggos_client::admin::{Admin, ConfigOwner};
@@ -30,6 +33,7 @@ use rustix::fs::FileType;
 use tokio::sync::mpsc;
 
 use self::decode::{Addressed, Decoder};
+use self::encode::Encoder;
 use self::lines::{Line, Splitter};
 use crate::Failure;
 
@@ -48,6 +52,7 @@ const JSON_EXPANSION: usize = 6;
 pub const EXAMPLES: &str = r"Examples:
   printf 'tea\t3\n' | loggos produce prices -K '\t'
   echo | loggos produce prices --key tea --tombstone
+  loggos produce orders --encode orders.jsonl       by the latest schema of orders-value
   loggos produce images --whole-file --key logo logo.png
   loggos consume dead-letters -e --json | loggos produce orders --json";
 
@@ -68,6 +73,9 @@ pub struct Options {
 
     #[command(flatten)]
     input: decode::Options,
+
+    #[command(flatten)]
+    schemas: encode::Options,
 
     /// Split at LF only and keep every other byte: CR, byte-order marks, UTF-16
     #[arg(long)]
@@ -146,7 +154,7 @@ fn name(files: &[PathBuf], index: usize) -> String {
     files.get(index).map_or_else(|| "stdin".to_owned(), |file| file.display().to_string())
 }
 
-pub async fn run(options: Options) -> Result<(), Failure> {
+pub async fn run(mut options: Options) -> Result<(), Failure> {
     let started = Instant::now();
     let (topic, files) = match (options.topic, options.first) {
         (None, Some(first)) => {
@@ -169,18 +177,33 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         (topic, first) => (topic, first.into_iter().chain(options.files).collect()),
     };
     let (is_json, whole) = (options.input.is_json(), options.input.whole_file);
+    // An empty line is no JSON.
+    options.input.skip_blank_lines |= options.schemas.encodes_values() && !options.input.tombstone;
     let decoder = Decoder::new(options.input, topic.is_some()).map_err(Failure::usage)?;
     let bar = progress(&files)?;
     let cluster = options.bootstrap.cluster().await?;
+    let encoder = options.schemas.encoder(&cluster, topic.as_ref()).await?;
     let mut config = options.producer.config(&cluster);
     if let Some(limit) = options.max_record_bytes {
         config.max_request_bytes = limit as usize;
         config.batch_bytes = config.batch_bytes.min(limit as usize);
     }
     let (record_limit, raw) = (config.max_request_bytes, options.raw);
-    let framing = Framing { limit: record_limit * if is_json { JSON_EXPANSION } else { 1 }, raw, whole };
+    let framing = Framing {
+        limit: record_limit * if is_json || encoder.is_some() { JSON_EXPANSION } else { 1 },
+        raw,
+        whole,
+    };
     let producer = Producer::with_security(config, cluster.security().clone());
-    let mut sender = Sender { producer: &producer, topic, decoder, record_limit, tally: Tally::default() };
+    let mut sender = Sender {
+        producer: &producer,
+        topic,
+        decoder,
+        encoder,
+        is_json,
+        record_limit,
+        tally: Tally::default(),
+    };
     // Checks the topic first, so that a wrong name does not consume the input.
     if let Some(topic) = sender.topic.clone() {
         sender.open(&topic).await?;
@@ -245,6 +268,8 @@ struct Sender<'a> {
     producer: &'a Producer,
     topic: Option<TopicName>,
     decoder: Decoder,
+    encoder: Option<Encoder>,
+    is_json: bool,
     record_limit: usize,
     tally: Tally,
 }
@@ -269,11 +294,24 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// `None` if the line is left out.
+    fn record(&mut self, line: Bytes) -> Result<Option<Addressed>, Box<dyn std::error::Error>> {
+        let Some(encoder) = &self.encoder else { return Ok(self.decoder.decode(line)?) };
+        if self.is_json {
+            return Ok(self.decoder.decode(encoder.line(line)?)?);
+        }
+        let mut record = self.decoder.decode(line)?;
+        if let Some(record) = &mut record {
+            encoder.message(&mut record.message)?;
+        }
+        Ok(record)
+    }
+
     async fn send(&mut self, chunk: Chunk) -> Result<(), ClientError> {
         for (number, line) in (chunk.first.1..).zip(chunk.lines) {
             let position = (chunk.first.0, number);
             let decoded = match line {
-                Line::Text(text) => self.decoder.decode(text).map_err(|error| error.to_string()),
+                Line::Text(text) => self.record(text).map_err(|error| error.to_string()),
                 Line::TooLong => {
                     Err(format!("it is longer than {} bytes (--max-record-bytes)", self.record_limit))
                 }

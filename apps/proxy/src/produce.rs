@@ -1,0 +1,161 @@
+//! The handlers that write records: Confluent's v2, and plain bodies.
+
+use axum::Json;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use loggos_client::{Message, TopicName};
+use loggos_runtime::options;
+use loggos_schema::SchemaId;
+use loggos_schema_registry::NewSchema;
+use serde::Serialize;
+
+use crate::body::{self, off_thread};
+use crate::call::Call;
+use crate::error::{Error, Result};
+use crate::formats::{self, Addressed, Format, Registered, Schemas};
+use crate::writer::{self, Written};
+
+loggos_metrics::declare! {
+    PRODUCED_TOTAL: Counter(Count) = "loggos_http_produced_records_total", "Records that were written over HTTP";
+    FAILED_TOTAL: Counter(Count) = "loggos_http_failed_records_total",
+        "Records that were sent over HTTP, and that the brokers did not acknowledge";
+}
+
+/// Longer bodies are parsed on another thread.
+const INLINE_BYTES: usize = 64 << 10;
+const LINES_TYPES: [&str; 3] = ["application/x-ndjson", "application/ndjson", "application/jsonl"];
+const V2_TYPES: &str = "Content-Type must be application/vnd.kafka.FORMAT.v2+json, with json, binary, avro, \
+                        protobuf or jsonschema; POST /topics/TOPIC/records takes any body as a value";
+/// Confluent's codes for a record that must not be sent again, and for one that may.
+const REJECTED: u32 = 50002;
+const RETRIABLE: u32 = 50003;
+
+#[derive(Serialize)]
+struct Reply<'a> {
+    offsets: Vec<Outcome<'a>>,
+    key_schema_id: Option<i32>,
+    value_schema_id: Option<i32>,
+    #[serde(flatten)]
+    error: Option<serde_json::Value>,
+}
+
+#[derive(Clone, Default, Serialize)]
+struct Outcome<'a> {
+    partition: i32,
+    offset: Option<i64>,
+    error_code: Option<u32>,
+    error: Option<&'a str>,
+}
+
+pub async fn v2(call: Call, body: Body) -> Result<Response> {
+    call.accept_only(&[])?;
+    let (topic, partition) = (call.topic()?, call.partition()?);
+    let format = Format::of(&call.media_type()).ok_or(Error::MediaType(V2_TYPES))?;
+    let (body, mut schemas) = (body::read(&call, body).await?, [None, None]);
+    if let Format::Schema(format) = format {
+        let text = body.clone();
+        let named: Schemas = off_thread(move || formats::parse(&text)).await?;
+        schemas = [
+            schema(&call, format, format!("{topic}-key"), named.key_schema_id, named.key_schema).await?,
+            schema(&call, format, format!("{topic}-value"), named.value_schema_id, named.value_schema)
+                .await?,
+        ];
+    }
+    let ids = schemas.each_ref().map(|schema| schema.as_ref().map(|(id, _)| *id));
+    // `body` counts as in flight until the records are written, also if they are copies.
+    let text = body.clone();
+    let parse = move || formats::v2(&text, format, &schemas);
+    let is_light = body.len() <= INLINE_BYTES && ids == [None, None];
+    let mut records = if is_light { parse()? } else { off_thread(parse).await? };
+    for (index, (own, _)) in records.iter_mut().enumerate() {
+        if own.zip(partition).is_some_and(|(own, partition)| own != partition) {
+            return Err(Error::Record { index, part: "partition", why: "the path names another".to_owned() });
+        }
+        *own = partition.or(*own);
+    }
+    write(&call, &topic, &records, ids).await
+}
+
+/// The schema with this id, or else this text, which is registered if it is new.
+async fn schema(
+    call: &Call,
+    format: loggos_schema::Format,
+    subject: String,
+    id: Option<i32>,
+    text: Option<String>,
+) -> Result<Option<Registered>> {
+    let (store, rights) = (call.proxy.schemas.clone(), &*call.rights);
+    let stored = match (id, text) {
+        (Some(id), _) => store.schema(SchemaId::Id(id), rights).await?,
+        (None, Some(schema)) => {
+            let new = NewSchema { schema, schema_type: Some(format.to_string()), ..NewSchema::default() };
+            store.register(&subject, new, rights).await?.schema
+        }
+        (None, None) => return Ok(None),
+    };
+    if stored.format != format {
+        return Err(Error::Body(format!("schema {} is {}, not {format}", stored.id, stored.format)));
+    }
+    off_thread(move || Ok(Some((stored.id, store.parse(&stored)?)))).await
+}
+
+pub async fn plain(call: Call, body: Body) -> Result<Response> {
+    call.accept_only(&["key", "partition", "header"])?;
+    let (topic, media_type) = (call.topic()?, call.media_type());
+    if Format::of(&media_type).is_some() {
+        return Err(Error::MediaType("this route takes plain values; send v2 requests to /topics/TOPIC"));
+    }
+    let key = call.one("key", str::parse::<String>)?.map(Bytes::from);
+    let mut message = Message { key, ..Message::default() };
+    for header in call.all("header") {
+        let (key, value) = options::pair(header).map_err(|why| Error::parameter("header", why))?;
+        message = message.with_header(key, value);
+    }
+    let partition = call.one("partition", options::partition)?;
+    let body = body::read(&call, body).await?;
+    let records = match LINES_TYPES.contains(&media_type.as_str()) {
+        true => formats::lines(&body, &(partition, message))?,
+        false => vec![(partition, Message { value: Some(body), ..message })],
+    };
+    write(&call, &topic, &records, [None, None]).await
+}
+
+async fn write(
+    call: &Call,
+    topic: &TopicName,
+    records: &[Addressed],
+    ids: [Option<i32>; 2],
+) -> Result<Response> {
+    let written = writer::write(&call.cluster, topic, records).await?;
+    let reasons: Vec<String> = written.iter().map(reason).collect();
+    let mut offsets = vec![Outcome::default(); records.len()];
+    for (one, reason) in written.iter().zip(&reasons) {
+        PRODUCED_TOTAL.increment(one.offsets.len() as u64);
+        FAILED_TOTAL.increment((one.indexes.len() - one.offsets.len()) as u64);
+        let code = if one.failure.as_ref().is_some_and(Error::is_transient) { RETRIABLE } else { REJECTED };
+        for (nth, index) in one.indexes.iter().enumerate() {
+            let offset = one.offsets.get(nth).copied();
+            let error = offset.is_none().then(|| one.invalid.get(index).unwrap_or(reason).as_str());
+            let error_code = error.map(|_| code);
+            offsets[*index] = Outcome { partition: one.partition.raw(), offset, error_code, error };
+        }
+    }
+    // A client that goes by the status alone must retry as long as that can save a record.
+    let failure =
+        written.iter().filter_map(|one| one.failure.as_ref()).max_by_key(|error| error.is_transient());
+    let [key_schema_id, value_schema_id] = ids;
+    let reply = Json(Reply { offsets, key_schema_id, value_schema_id, error: failure.map(Error::json) });
+    Ok(match failure {
+        Some(error) => error.respond_with(reply),
+        None => reply.into_response(),
+    })
+}
+
+/// Why the records that the broker has not named were not written.
+fn reason(written: &Written) -> String {
+    match (&written.failure, written.invalid.keys().next()) {
+        (_, Some(index)) => format!("not written, because record {index} of the same partition is invalid"),
+        (failure, None) => failure.as_ref().map(Error::to_string).unwrap_or_default(),
+    }
+}

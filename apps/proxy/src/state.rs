@@ -1,0 +1,60 @@
+//! What the proxy keeps between requests: a client for each user, and its limits.
+
+use std::sync::Arc;
+
+use axum::http::Extensions;
+use loggos_runtime::http::{Backend, SharedClusters, Slots, User};
+use loggos_schema_registry::Store;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The bytes of the requests in flight, and likewise of the responses.
+const IN_FLIGHT_BYTES: usize = 64 << 20;
+/// Polls and streams at a time.
+const READERS_MAX: usize = 1_000;
+
+/// What a port allows, whatever a user's ACLs are.
+#[derive(Clone, Copy, Debug)]
+pub struct Access {
+    pub reads: bool,
+    pub writes: bool,
+}
+
+/// The server that the proxy runs in.
+pub trait Server: Send + Sync {
+    fn backend(&self) -> &dyn Backend;
+
+    fn access(&self, request: &Extensions, user: &User) -> Access;
+}
+
+pub struct Proxy {
+    pub server: Box<dyn Server>,
+    pub schemas: Store,
+    pub clusters: SharedClusters,
+    pub readers: Slots,
+    pub requests: Memory,
+    pub responses: Memory,
+}
+
+impl Proxy {
+    pub fn new(server: Box<dyn Server>, schemas: Store) -> Self {
+        let (clusters, requests, responses) = Default::default();
+        Self { server, schemas, clusters, readers: Slots::new(READERS_MAX), requests, responses }
+    }
+}
+
+/// A budget of bytes.
+#[derive(Clone)]
+pub struct Memory(Arc<Semaphore>);
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(IN_FLIGHT_BYTES)))
+    }
+}
+
+impl Memory {
+    /// It never waits: requests that each held a part and waited for more would block each other.
+    pub fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+    }
+}

@@ -1,0 +1,67 @@
+//! Looks topics up, and describes them as v2 does.
+
+use std::collections::BTreeMap;
+use std::slice::from_ref;
+
+use axum::Json;
+use loggos_client::admin::ConfigOwner;
+use loggos_client::metadata::{Metadata, PartitionMetadata, TopicMetadata};
+use loggos_client::{
+    Admin, BrokerId, ClientError, Cluster, ErrorCode, PartitionId, TopicName, TopicPartition,
+};
+use serde_json::{Value, json};
+
+use crate::call::Call;
+use crate::error::{Error, Result};
+
+/// A topic as it is now. Unlike [`Cluster::topic`], it does not wait for an unknown one to appear.
+pub async fn fresh(cluster: &Cluster, name: &TopicName) -> Result<TopicMetadata> {
+    find(&*cluster.refresh_now(from_ref(name)).await?, name).cloned()
+}
+
+pub fn find<'a>(metadata: &'a Metadata, name: &TopicName) -> Result<&'a TopicMetadata> {
+    match metadata.topics.get(name).filter(|topic| topic.error != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
+        Some(topic) if topic.error.is_none() => Ok(topic),
+        Some(topic) => Err(ClientError::refused(format!("topic '{name}'"), topic.error).into()),
+        None => Err(Error::UnknownTopic(name.clone())),
+    }
+}
+
+pub fn unknown_partition(topic: &TopicName, partition: PartitionId) -> Error {
+    ClientError::UnknownPartition { partition: TopicPartition { topic: topic.clone(), partition } }.into()
+}
+
+pub async fn list(call: Call) -> Result<Json<Vec<TopicName>>> {
+    Ok(Json(call.cluster.refresh_all().await?.topics.keys().cloned().collect()))
+}
+
+pub async fn topic(call: Call) -> Result<Json<Value>> {
+    let name = call.topic()?;
+    let topic = fresh(&call.cluster, &name).await?;
+    let configs = match Admin::new(call.cluster).describe_configs(&ConfigOwner::Topic(name.clone())).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Vec::new(),
+        configs => configs?,
+    };
+    let configs: BTreeMap<_, _> = configs.into_iter().map(|config| (config.name, config.value)).collect();
+    let partitions: Value = topic.partitions.iter().map(describe).collect();
+    Ok(Json(json!({ "name": name, "configs": configs, "partitions": partitions })))
+}
+
+/// All partitions, or the one in the path.
+pub async fn partitions(call: Call) -> Result<Json<Value>> {
+    let (name, wanted) = (call.topic()?, call.partition()?);
+    let partitions = fresh(&call.cluster, &name).await?.partitions;
+    Ok(Json(match wanted {
+        Some(id) => describe(partitions.get_key_value(&id).ok_or_else(|| unknown_partition(&name, id))?),
+        None => partitions.iter().map(describe).collect(),
+    }))
+}
+
+fn describe((id, partition): (&PartitionId, &PartitionMetadata)) -> Value {
+    let replica = |broker: &BrokerId| {
+        let (leads, is_in_sync) = (partition.leader == Some(*broker), partition.isr.contains(broker));
+        json!({ "broker": broker.raw(), "leader": leads, "in_sync": is_in_sync })
+    };
+    let replicas: Value = partition.replicas.iter().map(replica).collect();
+    json!({ "partition": id.raw(), "leader": partition.leader.map_or(-1, BrokerId::raw), "replicas": replicas })
+}

@@ -1,0 +1,203 @@
+//! Writes one request's records with `acks=all`, each partition's in order.
+//!
+//! A shared producer would put the records of several requests into one batch, which one invalid record
+//! rejects. A producer for each request would leave as many producer ids in the partitions.
+
+use std::collections::BTreeMap;
+use std::slice::from_ref;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_client::metadata::TopicMetadata;
+use loggos_client::producer::of_key;
+use loggos_client::{
+    BrokerId, ClientError, Cluster, ErrorCode, Lane, Message, PartitionId, TopicName, TopicPartition,
+};
+use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::kafka::StrBytes;
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
+use loggos_protocol::kafka::messages::{self, MetadataRequest, ProduceRequest};
+use loggos_runtime::options::now;
+use tokio::time::{Instant, sleep};
+
+use crate::error::{Error, Result};
+use crate::formats::Addressed;
+use crate::topics;
+
+/// Just below the default of `max.message.bytes`. Batches shrink if the topic takes less.
+const BATCH_BYTES: usize = 1_000_000;
+/// How long a batch is retried, and how long its acknowledgement may take.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the leader is looked up while it is silent.
+const LEADER_CHECK: Duration = Duration::from_millis(500);
+
+/// What became of a partition's records.
+pub struct Written {
+    pub partition: PartitionId,
+    /// Their indexes in the request.
+    pub indexes: Vec<usize>,
+    /// The offsets of the first ones.
+    pub offsets: Vec<i64>,
+    /// Why the others were not written.
+    pub failure: Option<Error>,
+    /// The broker's reasons for single records, by their indexes in the request.
+    pub invalid: BTreeMap<usize, String>,
+}
+
+/// An error means that nothing was written.
+pub async fn write(cluster: &Cluster, name: &TopicName, records: &[Addressed]) -> Result<Vec<Written>> {
+    let highest = records.iter().filter_map(|(partition, _)| *partition).max();
+    let topic = look_up(cluster, name, highest).await?;
+    // Records without a key stay together, and so in order.
+    let led = topic.partitions.iter().filter(|(_, partition)| partition.leader.is_some());
+    let led: Vec<PartitionId> = led.map(|(id, _)| *id).collect();
+    let any = led.get(now().raw() as usize % led.len().max(1)).copied().unwrap_or(PartitionId::new(0));
+    let count = topic.partitions.len().max(1) as i32;
+    let mut indexes: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
+    for (index, (partition, message)) in records.iter().enumerate() {
+        let partition = partition.or_else(|| Some(of_key(message.key.as_ref()?, count))).unwrap_or(any);
+        indexes.entry(partition).or_default().push(index);
+    }
+    if let Some(unknown) = indexes.keys().find(|id| !topic.partitions.contains_key(id)) {
+        return Err(topics::unknown_partition(name, *unknown));
+    }
+    let write = |(partition, indexes)| async move {
+        let (offsets, invalid) = Default::default();
+        let mut written = Written { partition, indexes, offsets, failure: None, invalid };
+        let target = TopicPartition { topic: name.clone(), partition };
+        written.failure = write_partition(cluster, &target, records, &mut written).await.err();
+        written
+    };
+    Ok(join_all(indexes.into_iter().map(write)).await)
+}
+
+/// The topic, from the cache if that has `partition`. It is created if the brokers and the ACLs allow that.
+async fn look_up(
+    cluster: &Cluster,
+    name: &TopicName,
+    partition: Option<PartitionId>,
+) -> Result<TopicMetadata> {
+    let known = topics::find(&cluster.known(), name).ok().cloned();
+    if let Some(topic) = known.filter(|topic| partition.is_none_or(|id| topic.partitions.contains_key(&id))) {
+        return Ok(topic);
+    }
+    let topic = MetadataRequestTopic::default().with_name(Some(wire_name(name)));
+    let request =
+        MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(true);
+    let response = cluster.any().await?.call(&request, TIMEOUT).await?;
+    if response.topics.iter().any(|topic| topic.error_code == ErrorCode::LEADER_NOT_AVAILABLE.raw()) {
+        return Ok(cluster.topic_until(name, Instant::now() + TIMEOUT).await?);
+    }
+    topics::fresh(cluster, name).await
+}
+
+fn wire_name(name: &TopicName) -> messages::TopicName {
+    messages::TopicName(StrBytes::from_string(name.to_string()))
+}
+
+/// Stops at the first batch that fails, so that a retry of the rest keeps the order.
+async fn write_partition(
+    cluster: &Cluster,
+    target: &TopicPartition,
+    records: &[Addressed],
+    written: &mut Written,
+) -> Result<()> {
+    let (mut limit, mut failures, mut deadline) = (BATCH_BYTES, 0, Instant::now() + TIMEOUT);
+    while written.offsets.len() < written.indexes.len() {
+        let rest = &written.indexes[written.offsets.len()..];
+        let batch = first_batch(rest.iter().map(|index| &records[*index].1), limit);
+        let count = i64::from(batch.header.record_count);
+        let error = match send(cluster, target, &batch).await {
+            Ok(response) if response.error_code == 0 => {
+                written.offsets.extend(response.base_offset..response.base_offset + count);
+                (failures, deadline) = (0, Instant::now() + TIMEOUT);
+                continue;
+            }
+            Ok(response) => {
+                written.invalid.extend(response.record_errors.iter().filter_map(|named| {
+                    let index = rest.get(usize::try_from(named.batch_index).ok()?)?;
+                    Some((*index, named.batch_index_error_message.as_ref()?.to_string()))
+                }));
+                let message = response.error_message.as_ref().map(ToString::to_string);
+                let code = ErrorCode::new(response.error_code);
+                ClientError::Refused { what: format!("writing to {target}"), code, message }
+            }
+            Err(error) => error,
+        };
+        if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) && count > 1 {
+            limit = batch.len() / 2;
+            continue;
+        }
+        if error.stale_metadata()
+            && let Ok(metadata) = cluster.refresh(from_ref(&target.topic)).await
+            && let Err(gone @ Error::UnknownTopic(_)) = topics::find(&metadata, &target.topic)
+        {
+            return Err(gone);
+        }
+        if error.outcome_unknown() {
+            return Err(Error::Unavailable(format!("the records may or may not have been written: {error}")));
+        } else if !error.retriable() || Instant::now() >= deadline {
+            return Err(error.into());
+        }
+        failures += 1;
+        sleep(cluster.backoff(failures)).await;
+    }
+    Ok(())
+}
+
+/// The first messages that fit into `limit` bytes; at least one.
+fn first_batch<'a>(messages: impl Iterator<Item = &'a Message>, limit: usize) -> Batch {
+    let (mut builder, now) = (BatchBuilder::new(BatchOptions::default()), now());
+    for Message { key, value, headers, timestamp } in messages {
+        let timestamp = timestamp.unwrap_or(now);
+        let view = RecordView { timestamp, key: key.as_deref(), value: value.as_deref(), headers };
+        if !builder.is_empty() && builder.len() + builder.record_len(&view) > limit {
+            break;
+        }
+        builder.push(&view);
+    }
+    builder.build()
+}
+
+async fn send(
+    cluster: &Cluster,
+    target: &TopicPartition,
+    batch: &Batch,
+) -> std::result::Result<PartitionProduceResponse, ClientError> {
+    let no_leader = || ClientError::NoLeader { partition: target.clone() };
+    let leader = cluster.known().leader(&target.topic, target.partition).ok_or_else(no_leader)?;
+    let connection = cluster.connection(leader, Lane::Produce).await?;
+    let data = PartitionProduceData::default()
+        .with_index(target.partition.raw())
+        .with_records(Some(batch.to_bytes()));
+    let topic =
+        TopicProduceData::default().with_name(wire_name(&target.topic)).with_partition_data(vec![data]);
+    let request = ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(TIMEOUT.as_millis() as i32)
+        .with_topic_data(vec![topic]);
+    let broken = |reason: &str| ClientError::Disconnected {
+        address: connection.address().to_owned(),
+        reason: reason.to_owned(),
+    };
+    let response = tokio::select! {
+        response = connection.call(&request, cluster.config().request_timeout) => response?,
+        () = replaced(cluster, target, leader) => return Err(broken("another broker has replaced it")),
+    };
+    let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
+    result.ok_or_else(|| broken("its response omits the partition"))
+}
+
+/// Resolves when the partition has another leader, since a hung one may never respond.
+async fn replaced(cluster: &Cluster, target: &TopicPartition, leader: BrokerId) {
+    loop {
+        sleep(LEADER_CHECK).await;
+        if let Ok(metadata) = cluster.refresh(from_ref(&target.topic)).await
+            && metadata.leader(&target.topic, target.partition).is_some_and(|now| now != leader)
+        {
+            return;
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Encodes keys and values that are given as JSON by the latest schemas of their subjects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::Args;
+use loggos_client::{Cluster, Message};
+use loggos_protocol::ids::TopicName;
+use loggos_runtime::record_json::hex;
+use loggos_schema::{EncodeError, JsonEncoding, Schema, SchemaId};
+use loggos_schema_registry::{Resolver, SourceOptions};
+use serde_json::value::{RawValue, to_raw_value};
+
+use crate::Failure;
+
+#[derive(Args)]
+#[group(skip)]
+pub struct Options {
+    /// Read each value as JSON, and encode it by the latest schema of the subject TOPIC-value
+    #[arg(long)]
+    encode: bool,
+
+    /// The same, with this subject
+    #[arg(long, alias = "value-subject", value_name = "SUBJECT")]
+    subject: Option<String>,
+
+    /// The same for keys
+    #[arg(long, value_name = "SUBJECT")]
+    key_subject: Option<String>,
+
+    /// The Protobuf message of the values; by default the first of the schema
+    #[arg(long, value_name = "NAME")]
+    message: Option<String>,
+
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum LineError {
+    #[error("its {0} is not UTF-8")]
+    NotText(&'static str),
+    #[error("its {part} does not match schema {id}: {error}")]
+    Mismatch { part: &'static str, id: i32, error: EncodeError },
+    #[error("its {0} was decoded, so it needs a schema: see --encode and --key-subject")]
+    NoSchema(&'static str),
+}
+
+struct Target {
+    id: i32,
+    schema: Arc<Schema>,
+    indexes: Vec<u32>,
+}
+
+impl Target {
+    async fn latest(resolver: &Resolver, subject: &str, message: Option<&str>) -> Result<Self, Failure> {
+        let found = resolver.latest(subject).await.map_err(Failure::failed)?;
+        let indexes = message.map_or(Ok(Vec::new()), |name| {
+            let missing =
+                || Failure::Usage(format!("--message: subject '{subject}' has no message '{name}'"));
+            found.schema.message_indexes(name).ok_or_else(missing)
+        })?;
+        Ok(Self { id: found.id, schema: found.schema, indexes })
+    }
+
+    fn encode(&self, part: &'static str, json: &[u8]) -> Result<Vec<u8>, LineError> {
+        let Self { id, schema, indexes } = self;
+        let json = str::from_utf8(json).map_err(|_| LineError::NotText(part))?;
+        let payload = schema.encode(indexes, json, JsonEncoding::Plain);
+        let payload = payload.map_err(|error| LineError::Mismatch { part, id: *id, error })?;
+        Ok([SchemaId::Id(*id).framing(schema.format(), indexes), payload].concat())
+    }
+}
+
+impl Options {
+    pub const fn encodes_values(&self) -> bool {
+        self.encode || self.subject.is_some()
+    }
+
+    /// `None` if nothing is to be encoded.
+    pub async fn encoder(
+        self,
+        cluster: &Cluster,
+        topic: Option<&TopicName>,
+    ) -> Result<Option<Encoder>, Failure> {
+        if !self.encodes_values() && self.message.is_some() {
+            return Err(Failure::usage("--message goes only with --encode or --subject"));
+        } else if !self.encodes_values() && self.key_subject.is_none() {
+            return Ok(None);
+        }
+        let (resolver, mut encoder) = (self.source.resolver(cluster), Encoder { key: None, value: None });
+        if self.encodes_values() {
+            let subject = self.subject.clone().or_else(|| Some(format!("{}-value", topic?)));
+            let subject = subject.ok_or_else(|| Failure::usage("--encode needs a topic, or --subject"))?;
+            encoder.value = Some(Target::latest(&resolver, &subject, self.message.as_deref()).await?);
+        }
+        if let Some(subject) = &self.key_subject {
+            encoder.key = Some(Target::latest(&resolver, subject, None).await?);
+        }
+        Ok(Some(encoder))
+    }
+}
+
+pub struct Encoder {
+    key: Option<Target>,
+    value: Option<Target>,
+}
+
+impl Encoder {
+    /// Encodes a record that was read as text.
+    pub fn message(&self, message: &mut Message) -> Result<(), LineError> {
+        for (part, target, data) in
+            [("key", &self.key, &mut message.key), ("value", &self.value, &mut message.value)]
+        {
+            if let (Some(target), Some(data)) = (target, data) {
+                *data = target.encode(part, data)?.into();
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns a line of `consume --decode --json` into one of `consume --json`. What could not be decoded
+    /// stays as it is, and so does a line that is no object, for the parser to report.
+    pub fn line(&self, line: Bytes) -> Result<Bytes, LineError> {
+        let Ok(mut fields) = serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&line) else {
+            return Ok(line);
+        };
+        for (part, target) in [("key", &self.key), ("value", &self.value)] {
+            let was_decoded = fields.remove(&format!("{part}_schema_id")).is_some();
+            let has_failed = fields.contains_key(&format!("{part}_error"));
+            let data =
+                fields.get_mut(part).filter(|data| was_decoded || !(has_failed || data.get() == "null"));
+            match (target, data) {
+                (Some(target), Some(data)) => {
+                    let bytes = hex(&target.encode(part, data.get().as_bytes())?);
+                    *data =
+                        to_raw_value(&BTreeMap::from([("hex", bytes)])).expect("a map of strings is JSON");
+                }
+                (None, _) if was_decoded => return Err(LineError::NoSchema(part)),
+                _ => {}
+            }
+        }
+        Ok(serde_json::to_vec(&fields).expect("a map of JSON is JSON").into())
+    }
+}
