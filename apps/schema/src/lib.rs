@@ -23,6 +23,7 @@ mod value;
 
 pub use error::{DecodeError, EncodeError, Incompatibility, JsonError, ParseError, TooComplex};
 pub use framing::{Frame, Guid, KEY_HEADER, Payload, SchemaId, VALUE_HEADER};
+pub use json::VALIDATES_JSON;
 pub use options::{Format, JsonEncoding, Policy, Referenced, Strictness};
 pub use schema::Schema;
 pub use shape::{Field, Shape};

@@ -1,55 +1,138 @@
-//! JSON Schema.
+//! JSON Schema, drafts 4 to 2020-12. Only with the feature `json-validation` is a record checked against its
+//! schema; otherwise it only has to be JSON.
+//!
+//! | file | job |
+//! |---|---|
+//! | `compile`, `uri`, `graph` | from documents to one graph |
+//! | `allowed` | facts about the values that schemas allow |
+//! | `compatibility`, `columns`, `validator` | what uses the graph |
 
-use crate::error::{DecodeError, EncodeError, Incompatibility, ParseError, TooComplex};
+mod allowed;
+mod columns;
+mod compatibility;
+mod compile;
+mod graph;
+#[cfg(test)]
+mod tests;
+mod uri;
+#[cfg(feature = "json-validation")]
+mod validator;
+
+use self::graph::{At, Keyword, Node, types};
+use crate::error::{DecodeError, EncodeError, Incompatibility, JsonError, ParseError, TooComplex};
+use crate::json_text;
+use crate::limits::{RECORD_OUTPUT_BYTES, SCHEMA_DEPTH};
 use crate::options::{Policy, Referenced, Strictness};
 use crate::shape::Shape;
 use crate::value::Value;
 
+/// Whether this build checks records against a JSON Schema.
+pub const VALIDATES_JSON: bool = cfg!(feature = "json-validation");
+
 #[derive(Debug)]
-pub enum Schema {}
+pub struct Schema {
+    /// Without white space.
+    text: String,
+    title: Option<String>,
+    graph: Vec<Node>,
+    /// With the most schemas within each other that apply to one value. It is built for the first record.
+    #[cfg(feature = "json-validation")]
+    validator: (std::sync::OnceLock<validator::Validator>, usize),
+}
+
+fn document(text: &str) -> Result<Value<'_>, ParseError> {
+    // A property takes two levels of JSON.
+    json_text::parse(text, 2 * SCHEMA_DEPTH + 2, false).map_err(|error| match error {
+        JsonError::TooDeep(_) => ParseError::TooDeep,
+        other => other.into(),
+    })
+}
 
 impl Schema {
     pub fn parse(
-        _text: &str,
-        _references: &[Referenced<'_>],
-        _strictness: Strictness,
+        text: &str,
+        references: &[Referenced<'_>],
+        strictness: Strictness,
     ) -> Result<Self, ParseError> {
-        Err(ParseError::Invalid("JSON Schema is not supported".into()))
+        let root = document(text)?;
+        let references = references.iter().map(|one| Ok((one.name, document(one.text)?)));
+        let references = references.collect::<Result<Vec<_>, ParseError>>()?;
+        let text = root.to_string();
+        let (graph, _height) = match compile::compile(&root, &references) {
+            Err(error) if strictness == Strictness::Strict => return Err(error),
+            // Other schema registries fetch URLs. The records of such a schema are still JSON.
+            Err(_) => {
+                let keywords = vec![("$ref", Keyword::Plain(text.clone().into()))];
+                (vec![Node { types: types::ALL, keywords }], 1)
+            }
+            Ok(compiled) => compiled,
+        };
+        Ok(Self {
+            title: root.get("title").and_then(Value::as_str).map(str::to_owned),
+            text,
+            graph,
+            #[cfg(feature = "json-validation")]
+            validator: (std::sync::OnceLock::new(), _height),
+        })
     }
 
     pub fn text(&self) -> &str {
-        match *self {}
+        &self.text
     }
 
     pub fn normalized(&self) -> String {
-        match *self {}
+        fn sort(value: &mut Value<'_>) {
+            match value {
+                Value::List(items) => items.iter_mut().for_each(sort),
+                Value::Object(entries) => {
+                    entries.sort_by(|one, other| one.0.cmp(&other.0));
+                    entries.iter_mut().for_each(|(_, value)| sort(value));
+                }
+                _ => {}
+            }
+        }
+        let mut root = document(&self.text).expect("it was printed from a document");
+        sort(&mut root);
+        root.to_string()
     }
 
     pub fn incompatibilities(
         &self,
-        _writer: &Self,
-        _policy: Policy,
+        writer: &Self,
+        policy: Policy,
     ) -> Result<Vec<Incompatibility>, TooComplex> {
-        match *self {}
+        compatibility::incompatibilities(&self.graph, &writer.graph, policy)
     }
 
     pub fn record_name(&self) -> Option<String> {
-        match *self {}
+        self.title.clone()
     }
 
-    pub fn decode<'a>(&'a self, _bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
-        match *self {}
+    pub fn decode<'a>(&'a self, bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
+        if bytes.len() > RECORD_OUTPUT_BYTES {
+            return Err(DecodeError::TooLarge);
+        }
+        let text = str::from_utf8(bytes).map_err(|_| DecodeError::Invalid("the JSON is not UTF-8".into()))?;
+        Ok(Value::from_json(text)?)
     }
 
-    pub fn validate(&self, _bytes: &[u8]) -> Result<(), DecodeError> {
-        match *self {}
+    pub fn validate(&self, bytes: &[u8]) -> Result<(), DecodeError> {
+        let _value = self.decode(bytes)?;
+        #[cfg(feature = "json-validation")]
+        self.validator
+            .0
+            .get_or_init(|| validator::Validator::new(&self.graph))
+            .check(&_value, self.validator.1)?;
+        Ok(())
     }
 
-    pub fn encode(&self, _json: &str) -> Result<Vec<u8>, EncodeError> {
-        match *self {}
+    pub fn encode(&self, json: &str) -> Result<Vec<u8>, EncodeError> {
+        let bytes = Value::from_json(json)?.to_string().into_bytes();
+        self.validate(&bytes)?;
+        Ok(bytes)
     }
 
     pub fn shape(&self) -> Shape {
-        match *self {}
+        columns::shape(At { graph: &self.graph, position: 0 })
     }
 }

@@ -1,0 +1,42 @@
+//! As much of URIs and JSON pointers as `$ref` needs.
+
+/// Resolves `relative` against `base`. Neither has a fragment, and the base may itself be relative.
+pub fn join(base: &str, relative: &str) -> String {
+    let has_scheme = relative.split('/').next().is_some_and(|first| first.contains(':'));
+    if has_scheme || relative.is_empty() {
+        return if has_scheme { relative } else { base }.to_owned();
+    }
+    let host = base.find("://").map(|at| at + 3);
+    let (origin, path) =
+        base.split_at(host.map_or(0, |at| base[at..].find('/').map_or(base.len(), |end| at + end)));
+    let mut segments: Vec<_> = path.split('/').filter(|_| !relative.starts_with('/')).collect();
+    segments.pop();
+    for segment in relative.split('/') {
+        match segment {
+            "." => {}
+            ".." => _ = segments.pop(),
+            _ => segments.push(segment),
+        }
+    }
+    segments.retain(|segment| !segment.is_empty());
+    let (before, after) =
+        (if origin.is_empty() { "" } else { "/" }, if relative.ends_with('/') { "/" } else { "" });
+    format!("{origin}{before}{}{after}", segments.join("/"))
+}
+
+/// The steps of a fragment that is a JSON pointer.
+pub fn pointer(fragment: &str) -> Option<Vec<String>> {
+    let mut parts = fragment.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        match part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)))
+        {
+            Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
+            None => bytes.extend(b"%".iter().chain(part.as_bytes())),
+        }
+    }
+    let text = String::from_utf8(bytes).ok()?;
+    let mut steps = text.split('/');
+    steps.next().filter(|first| first.is_empty())?;
+    Some(steps.map(|step| step.replace("~1", "/").replace("~0", "~")).collect())
+}

@@ -1,0 +1,156 @@
+//! Whether one schema can read another's data, by the rules of Confluent's schema registry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost_types::field_descriptor_proto::{Label, Type};
+
+use super::types::{Field, Message, Role, Types};
+use crate::error::{Incompatibility, TooComplex};
+use crate::limits::Steps;
+
+/// Further incompatibilities are not listed.
+const LISTED_MAX: usize = 100;
+
+pub fn incompatibilities(reader: &Types, writer: &Types) -> Result<Vec<Incompatibility>, TooComplex> {
+    let mut check = Check { reader, writer, pending: Vec::new(), found: Vec::new() };
+    if reader.package != writer.package {
+        let message = format!("the package is '{}' instead of '{}'", reader.package, writer.package);
+        check.report("PACKAGE_CHANGED", "", message);
+    }
+    check.messages(&reader.roots, &writer.roots);
+    let (mut seen, mut steps) = (BTreeSet::new(), Steps::default());
+    while let Some(pair) = check.pending.pop() {
+        if seen.insert(pair) {
+            let (new, old) = (&reader.messages[pair.0], &writer.messages[pair.1]);
+            steps.spend([new, old].iter().map(|own| 1 + own.fields.len() + own.nested.len()).sum())?;
+            check.message(new, old);
+        }
+    }
+    Ok(check.found)
+}
+
+struct Check<'a> {
+    reader: &'a Types,
+    writer: &'a Types,
+    /// Pairs of a reader's and a writer's message.
+    pending: Vec<(usize, usize)>,
+    found: Vec<Incompatibility>,
+}
+
+fn numbered(message: &Message, number: u32) -> Option<&Field> {
+    message.fields.binary_search_by_key(&number, |field| field.number).ok().map(|at| &message.fields[at])
+}
+
+/// Types of one class have the same wire encoding.
+fn class(kind: Type) -> Type {
+    match kind {
+        Type::Int32 | Type::Uint32 | Type::Uint64 | Type::Bool | Type::Enum => Type::Int64,
+        Type::Sint32 => Type::Sint64,
+        Type::Sfixed32 => Type::Fixed32,
+        Type::Sfixed64 => Type::Fixed64,
+        Type::String => Type::Bytes,
+        other => other,
+    }
+}
+
+impl Check<'_> {
+    fn report(&mut self, kind: &'static str, path: &str, message: String) {
+        if self.found.len() < LISTED_MAX {
+            self.found.push(Incompatibility { kind, path: format!("#/{path}"), message });
+        }
+    }
+
+    fn messages(&mut self, new: &[usize], old: &[usize]) {
+        let new: BTreeMap<_, _> = new.iter().map(|&at| (&self.reader.messages[at].local_name, at)).collect();
+        for &at in old.iter().rev() {
+            let Message { local_name: name, role, .. } = &self.writer.messages[at];
+            match new.get(name) {
+                _ if *role == Role::MapEntry => {}
+                Some(&own) => self.pending.push((own, at)),
+                None => self.report("MESSAGE_REMOVED", name, format!("the reader lacks the message {name}")),
+            }
+        }
+    }
+
+    fn message(&mut self, new: &Message, old: &Message) {
+        let path = |field: &Field| format!("{}/{}", old.local_name, field.number);
+        // For each of the reader's oneofs: its fields that the writer has outside any oneof, and inside.
+        let mut oneofs = BTreeMap::<_, [usize; 2]>::new();
+        for field in &new.fields {
+            let written = numbered(old, field.number);
+            if let Some(oneof) = &field.oneof {
+                let counts = oneofs.entry(oneof).or_default();
+                written.inspect(|written| counts[usize::from(written.oneof.is_some())] += 1);
+            }
+            match written {
+                Some(written) => self.field(field, written, &path(field)),
+                None if field.label == Some(Label::Required) => {
+                    let message = format!("only the reader has the required field {}", field.name);
+                    self.report("REQUIRED_FIELD_ADDED", &path(field), message);
+                }
+                None => {}
+            }
+        }
+        for field in &old.fields {
+            let (read, name) = (numbered(new, field.number), &field.name);
+            if read.is_none() && field.label == Some(Label::Required) {
+                let message = format!("only the writer has the required field {name}");
+                self.report("REQUIRED_FIELD_REMOVED", &path(field), message);
+            } else if let Some(oneof) = field.oneof.as_ref().filter(|oneof| oneofs.contains_key(oneof))
+                && read.is_none_or(|read| read.oneof != field.oneof)
+            {
+                self.report(
+                    "ONEOF_FIELD_REMOVED",
+                    &path(field),
+                    format!("the reader's oneof {oneof} lacks {name}"),
+                );
+            }
+        }
+        for (oneof, counts) in oneofs {
+            let kind = match counts {
+                [moved, _] if moved > 1 => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
+                [1, kept] if kept > 0 => "FIELD_MOVED_TO_EXISTING_ONEOF",
+                _ => continue,
+            };
+            let message = format!("the reader's oneof {oneof} has fields that the writer can set together");
+            self.report(kind, &format!("{}/{oneof}", old.local_name), message);
+        }
+        self.messages(&new.nested, &old.nested);
+    }
+
+    fn field(&mut self, new: &Field, old: &Field, path: &str) {
+        let kind = match (self.reader.entry(new), self.writer.entry(old)) {
+            (Some(new), Some(old)) => {
+                return new.iter().zip(old).for_each(|(new, old)| self.field(new, old, path));
+            }
+            (Some(_), None) | (None, Some(_)) => "FIELD_KIND_CHANGED",
+            _ if (new.is_message() || old.is_message()) && new.kind != old.kind => "FIELD_KIND_CHANGED",
+            _ if new.is_message() => {
+                if self.reader.messages[new.target].local_name == self.writer.messages[old.target].local_name
+                {
+                    return self.pending.push((new.target, old.target));
+                }
+                "FIELD_NAMED_TYPE_CHANGED"
+            }
+            _ if class(new.kind) != class(old.kind) => "FIELD_SCALAR_KIND_CHANGED",
+            _ if class(new.kind) != Type::Bytes
+                && new.label.zip(old.label).is_some_and(|(new, old)| new != old) =>
+            {
+                "FIELD_NUMERIC_LABEL_CHANGED"
+            }
+            _ => return,
+        };
+        let (read, written) = (declaration(self.reader, new), declaration(self.writer, old));
+        self.report(kind, path, format!("the reader has '{read}', and the writer '{written}'"));
+    }
+}
+
+fn declaration(types: &Types, field: &Field) -> String {
+    let word = |name: &str| name.split_once('_').unwrap_or_default().1.to_lowercase();
+    let label = field.label.map(|label| word(label.as_str_name()) + " ").unwrap_or_default();
+    match types.entry(field) {
+        Some(_) => format!("map {}", field.name),
+        None if field.is_message() => format!("{label}{} {}", types.messages[field.target].name, field.name),
+        None => format!("{label}{} {}", word(field.kind.as_str_name()), field.name),
+    }
+}
