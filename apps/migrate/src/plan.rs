@@ -165,7 +165,10 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
         .partition(|group| group.kind.eq_ignore_ascii_case(groups::SHARE));
     others.retain(|group| !migration.groups.is_match(group.id.as_str()));
     name("groups that are not selected", others.iter().map(|group| group.id.to_string()).collect());
-    name("share groups, which Loggos lacks", shared.iter().map(|group| group.id.to_string()).collect());
+    name(
+        "share groups, whose positions and unfinished records are not moved",
+        shared.iter().map(|group| group.id.to_string()).collect(),
+    );
     let (users, existing, ids, configs) = tokio::join!(
         briefly(old.admin.list_users()),
         briefly(new.admin.list_users()),

@@ -89,7 +89,7 @@ fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), &'static str> {
         JOINING if request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) => {
             Err("SubscribedTopicNames must be set in first request.")
         }
-        ..LEAVING => Err("MemberEpoch is invalid."),
+        epoch if epoch < LEAVING => Err("MemberEpoch is invalid."),
         _ => Ok(()),
     }
 }

@@ -13,6 +13,7 @@ use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Fixture, acls, call, connect};
 use super::requests::{commit, create, fetch, metadata, share_acknowledge, share_fetch};
+use crate::queues::membership::{alter_request, delete_request, join_request, offsets_request};
 use crate::support::requests::write;
 
 /// Stands for the response when the broker closes the connection.
@@ -38,6 +39,11 @@ fn needs(key: ApiKey, version: i16) -> &'static str {
         STREAMS_GROUP_DESCRIBE => "describe group",
         OffsetFetch => "describe group, describe topic",
         OffsetDelete => "delete group, read topic",
+        ShareGroupHeartbeat => "read group, describe topic",
+        ShareGroupDescribe => "describe group",
+        DescribeShareGroupOffsets => "describe group, describe topic",
+        AlterShareGroupOffsets => "read group, read topic",
+        DeleteShareGroupOffsets => "delete group, read topic",
         DeleteGroups => "delete group",
         InitProducerId | EndTxn => "write transactional-id",
         AddPartitionsToTxn if version < 4 => "write transactional-id, write topic",
@@ -157,6 +163,13 @@ fn send_request<'a>(
             // Without a member id it passes the guard, but changes no group.
             to.send(loggos_harness::streams::Member::new(target, "", topology).request)
         }
+        ApiKey::ShareGroupHeartbeat => to.send(join_request(target, target)),
+        ApiKey::ShareGroupDescribe => {
+            to.send(ShareGroupDescribeRequest::default().with_group_ids(vec![group]))
+        }
+        ApiKey::DescribeShareGroupOffsets => to.send(offsets_request(target, Some(target))),
+        ApiKey::AlterShareGroupOffsets => to.send(alter_request(target, target)),
+        ApiKey::DeleteShareGroupOffsets => to.send(delete_request(target, target)),
         ApiKey::OffsetDelete => {
             let item = offset_delete_request::OffsetDeleteRequestTopic::default()
                 .with_name(topic)

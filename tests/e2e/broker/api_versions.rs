@@ -672,6 +672,7 @@ fn every_advertised_version_is_served() {
     moves(&mut client);
     telemetry(&mut client);
     tools(&mut client, &server);
+    crate::queues::membership::sweep(&mut client, "swept");
     crate::queues::versions::sweep(&mut client, &server);
     crate::transactions::versions::sweep(&mut client, &server);
     let advertised: std::collections::BTreeSet<i16> =

@@ -569,7 +569,6 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("a broker's listener.security.protocol.map", "only the listeners in use are named"),
     ("a broker's log.cleaner.dedupe.buffer.size", "the broker has tens of MiB in all"),
     ("a broker's broker.id", "no number stands for none"),
-    ("a group's ", "groups have no configs of their own"),
     (
         "topic, set cleanup.policy Some(\"compact, delete\"), subtract",
         "Kafka misses the word behind the blank",

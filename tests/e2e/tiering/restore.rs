@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use loggos_client::{Message, TransactionError, TransactionalConfig, TransactionalProducer};
+use loggos_harness::brokers::Brokers;
+use loggos_harness::share::{ACCEPT, RELEASE, ack};
 use loggos_harness::{DEADLINE, Minio, Server, eventually, loggos, loggos_ok};
 use loggos_registry::Registry;
 use tempfile::TempDir;
@@ -10,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use super::fixture::{EAGER, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, Tiered, files, value};
 use super::transfers;
+use crate::queues::fixture::{Queue, attempt};
 use crate::support::requests::create_on;
 use crate::support::scratch::Scratch;
 
@@ -156,6 +159,37 @@ fn history_is_readable_from_the_log_start_and_no_aborted_record_appears_at_the_s
     assert!(read("prices").ends_with("2\n3\n"));
     assert_eq!(new.offset("prices", EARLIEST_LOCAL), 0);
     assert_eq!(new.offset("local", LATEST), 0);
+}
+
+#[test]
+fn a_share_group_resumes_its_unfinished_records_with_its_configs() {
+    let (_dir, url) = store();
+    let old = Tiered::start(1, Some(&url), &ON_REQUEST);
+    let limit = [("share.delivery.count.limit", "2")];
+    let queues = [("tiered", "true"), ("local", "false")].map(|(name, is_tiered)| {
+        let queue = Queue::on(&old.bootstrap(), name, 1, &[("remote.storage.enable", is_tiered)], &limit);
+        queue.produce(0..1500);
+        let mut member = queue.join();
+        member.acquire(1500);
+        // So many holes need a base.
+        let acks: Vec<_> =
+            (0..1500).map(|at| ack(at..=at, if at % 2 == 0 { RELEASE } else { ACCEPT })).collect();
+        member.acknowledge(&acks);
+        queue
+    });
+    take_exact_snapshot(&old.servers[0]);
+    drop(old);
+
+    let new = restored(1, &url, &ON_REQUEST, &["local in local-0 from 1500 to 0"]);
+    let brokers = Brokers::new(&new.bootstrap());
+    let [tiered, local] = queues.map(|queue| Queue { brokers: brokers.clone(), ..queue });
+    assert_eq!(tiered.progress(), (0, 750));
+    let mut member = tiered.join();
+    assert_eq!(member.acquire(2), attempt([0, 2], 2));
+    member.acknowledge(&[ack(0..=0, RELEASE)]);
+    eventually("the restored limit archives the record", || tiered.progress() == (2, 749));
+    local.produce(0..2);
+    assert_eq!(local.join().acquire(2), attempt(0..2, 1));
 }
 
 #[test]

@@ -68,6 +68,8 @@ pub struct Plan {
     pub groups: Nodes,
     offsets: BTreeMap<String, (TopicPartition, OffsetRecord)>,
     shares: Shares,
+    /// Of streams groups.
+    topologies: Nodes,
     pub first_producer_id: i64,
     /// What differs from the old cluster.
     pub notes: Vec<String>,
@@ -102,6 +104,7 @@ impl Plan {
             groups: Nodes::new(),
             offsets: BTreeMap::new(),
             shares: Shares::default(),
+            topologies: Nodes::new(),
             first_producer_id: block.map_or(0, |(_, last)| last.saturating_add(PRODUCER_ID_GAP)),
             notes: Vec::new(),
         };
@@ -222,6 +225,7 @@ impl Plan {
                     });
                     self.groups.insert(path.clone(), emptied.unwrap_or_else(|_| data.clone()));
                 }
+                ["", "consumers", _, "topology"] => drop(self.topologies.insert(path.clone(), data.clone())),
                 ["", "consumers", _, "offsets", topic, partition] => {
                     self.offsets
                         .extend(self.offset(topic, partition, data).map(|offset| (path.clone(), offset)));
@@ -244,9 +248,10 @@ impl Plan {
         LeaderEpoch::new((i64::from(topic.last_epoch.raw()) + gap).min(i64::from(i32::MAX / 2)) as i32)
     }
 
-    /// The groups' offsets and share states, none beyond its partition's end, and a note on those that were.
+    /// The groups' topologies, share states and offsets, and a note on those lowered to a partition's end.
     pub fn offsets(&self, ends: &Ends) -> (Nodes, Option<String>) {
         let (mut nodes, mut lowered) = self.shares.nodes(ends);
+        nodes.extend(self.topologies.clone());
         for (path, (partition, record)) in &self.offsets {
             let (mut record, end) = (record.clone(), ends.get(partition).copied().unwrap_or_default());
             if record.offset > end {
@@ -369,6 +374,7 @@ mod tests {
             OffsetRecord::new(ID, (Offset::new(9), LeaderEpoch::new(3)), String::new(), Timestamp::NONE);
         let nodes = Nodes::from([
             (path::topic(&name), TopicRecord::new(ID, replicas).to_bytes()),
+            (path::topology(&GroupId::new("app")), b"topology".to_vec()),
             (path::topic_config(&name), ConfigRecord::new(configs).to_bytes()),
             (path::offset(&GroupId::new("g"), &name, partition), offset.to_bytes()),
             (path::offset(&GroupId::new("g"), &TopicName::new("deleted"), partition), offset.to_bytes()),
@@ -396,6 +402,7 @@ mod tests {
         for (end, offset, epoch) in [(5, 5, -1), (12, 9, 3)] {
             let ends = [(TopicPartition::new("t", PartitionId::new(0)), Offset::new(end))].into();
             let (nodes, note) = plan(1).offsets(&ends);
+            assert_eq!(nodes["/consumers/app/topology"], b"topology");
             let records = nodes.values().filter_map(|data| OffsetRecord::read(data));
             assert!(records.map(|one| (one.offset.raw(), one.leader_epoch.raw())).eq([(offset, epoch)]));
             assert_eq!(note.is_some_and(|note| note.ends_with("g in t-0 from 9 to 5")), end == 5);

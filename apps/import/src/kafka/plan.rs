@@ -13,7 +13,7 @@ use super::offsets::Groups;
 use super::summary::{Replica, Summary};
 use super::transactions::Transactions;
 
-/// Internal topics of features that Loggos lacks.
+/// Internal topics whose state Loggos keeps elsewhere.
 const UNUSED_TOPICS: [&str; 2] = ["__share_group_state", "__remote_log_metadata"];
 /// The most names in one message.
 const LISTED_MAX: usize = 10;

@@ -5,6 +5,7 @@
 //! cargo test -p loggos-broker --test group_sim`.
 
 mod client;
+mod share;
 mod torn;
 mod world;
 
@@ -12,14 +13,14 @@ use world::{Protocols, run};
 
 const SEEDS: u64 = 300;
 
-fn seeds(protocols: Protocols) {
+fn seeds(run: fn(u64)) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seeds = match number("LOGGOS_GROUP_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("LOGGOS_GROUP_SEEDS").unwrap_or(SEEDS),
     };
     for seed in seeds {
-        let outcome = std::panic::catch_unwind(|| run(seed, protocols));
+        let outcome = std::panic::catch_unwind(|| run(seed));
         assert!(
             outcome.is_ok(),
             "replay: LOGGOS_GROUP_SEED={seed} cargo test -p loggos-broker --test group_sim"
@@ -29,10 +30,15 @@ fn seeds(protocols: Protocols) {
 
 #[test]
 fn every_partition_has_exactly_one_owner_in_a_classic_generation() {
-    seeds(Protocols::Classic);
+    seeds(|seed| run(seed, Protocols::Classic));
 }
 
 #[test]
 fn no_partition_has_two_readers_and_every_group_stabilizes_with_mixed_protocols() {
-    seeds(Protocols::Mixed);
+    seeds(|seed| run(seed, Protocols::Mixed));
+}
+
+#[test]
+fn no_member_of_a_share_group_misses_an_assignment_and_all_partitions_are_shared() {
+    seeds(share::run);
 }

@@ -1,0 +1,87 @@
+//! Share groups and group configs in a rolling upgrade from the last release.
+
+use loggos_harness::brokers::{Brokers, group_configs_request};
+use loggos_harness::share::{ACCEPT, ack};
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{Addresses, STEADY, Server, binary, eventually, loggos_ok, released_binary};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::*;
+
+use super::fixture::{Queue, attempt};
+use super::membership::{alter_request, join_request};
+use crate::support::scratch::Scratch;
+
+fn finalized(server: &Server) -> Vec<(String, i16)> {
+    let request = ApiVersionsRequest::default()
+        .with_client_software_name(text("t"))
+        .with_client_software_version(text("1"));
+    let features = Client::connect(server).call(3, &request).finalized_features.into_iter();
+    features
+        .map(|one| (one.name.to_string(), one.max_version_level))
+        .filter(|(name, _)| name.starts_with('s'))
+        .collect()
+}
+
+fn assert_waits_for_broker_2(server: &Server) {
+    let mut client = Client::connect(server);
+    let join = client.call(1, &join_request("jobs", "jobs"));
+    let alter = client.call(0, &alter_request("jobs", "jobs"));
+    let configure = client
+        .call(1, &group_configs_request("jobs", &[("share.delivery.count.limit", "3")]))
+        .responses
+        .remove(0);
+    for (code, message) in [
+        (join.error_code, join.error_message),
+        (alter.error_code, alter.error_message),
+        (configure.error_code, configure.error_message),
+    ] {
+        assert_eq!(ErrorCode::new(code), ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        assert!(message.as_ref().is_some_and(|message| message.contains("broker 2 lacks it")), "{message:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary: make interop"]
+fn interop_share_groups_and_group_configs_wait_for_the_last_released_broker() {
+    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
+    let start = |id: &str, flags: &[&str]| {
+        let flags = [&STEADY[..], &["--broker-id", id], flags].concat();
+        let mut server = Server::at(&scratch.path(id), Addresses::free(), Vec::new(), &flags);
+        server.binary.clone_from(&released);
+        server.restart();
+        server
+    };
+    let mut first = start("1", &[]);
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let mut second = start("2", &["--coordinator", &coordinator]);
+    let bootstrap = format!("{},{}", first.bootstrap(), second.bootstrap());
+    Brokers::new(&bootstrap).create("old", 1, 2, &[]);
+    assert_eq!(first.stop(), Some(0));
+    first.binary = binary();
+    first.restart();
+    let live = |count: usize| {
+        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+        eventually("the live brokers are known", || {
+            Client::connect(&first).call(9, &request).brokers.len() == count
+        });
+    };
+    live(2);
+    assert_eq!(finalized(&first), []);
+    assert_waits_for_broker_2(&first);
+    // It has replicas, and may come back as it was.
+    assert_eq!(second.stop(), Some(0));
+    live(1);
+    assert_waits_for_broker_2(&first);
+    assert_eq!(loggos_ok(&["registry", "ls", "/consumers", "--coordinator", &coordinator]), "");
+
+    second.binary = binary();
+    second.restart();
+    live(2);
+    assert_eq!(finalized(&first), [("share.version".to_owned(), 2), ("streams.version".to_owned(), 1)]);
+    let queue = Queue::on(&bootstrap, "jobs", 1, &[], &[]);
+    queue.produce(0..3);
+    let mut member = queue.join();
+    assert_eq!(member.acquire(3), attempt(0..3, 1));
+    member.acknowledge(&[ack(0..=2, ACCEPT)]);
+    queue.wait_until_finished(3);
+}
