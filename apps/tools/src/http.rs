@@ -45,6 +45,8 @@ impl Server {
             .map_err(|_| failed(format!("didn't respond within {} s", DEADLINE.as_secs())))?
             .map_err(|error| failed(format!("can't be reached: {error}")))?;
         match response.status {
+            // The schema registry's own errors name the missing right.
+            403 if response.body.starts_with("{\"error_code\"") => Ok(response),
             401 | 403 | 426 => Err(failed(format!(
                 "refuses ({}): use --client-config FILE, or --data-dir DIR on a server",
                 response.body.trim()

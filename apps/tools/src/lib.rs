@@ -8,6 +8,7 @@
 //! | `group`, `group_reset`, `group_configure`, `group_redrive` | `loggos group list, describe, reset-offsets, configure, redrive, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
 //! | `consume`, `output`, `template` | `loggos consume`: records to lines; the printing; its templates |
+//! | `schema` | `loggos schema list, get, register, check, delete, adopt, import` |
 //! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
 //! | `http` | requests to the HTTP port |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
@@ -48,6 +49,7 @@ mod recover;
 mod registry;
 pub mod registry_access;
 mod registry_user;
+mod schema;
 mod security;
 mod template;
 mod topic;
@@ -81,6 +83,9 @@ pub enum ClientTool {
     /// List, describe, configure and delete groups, reset their offsets, and redrive dead letters
     #[command(subcommand)]
     Group(group::Command),
+    /// List, print, register, check and delete schemas, and bring those of another schema registry
+    #[command(subcommand, after_help = schema::EXAMPLES)]
+    Schema(Box<schema::Command>),
     /// Create, renew, list and delete users, and write the files that their clients need
     #[command(subcommand)]
     User(user::Command),
@@ -122,6 +127,7 @@ impl ClientTool {
                 Self::Produce(options) => produce::run(*options).await,
                 Self::Consume(options) => consume::run(*options).await,
                 Self::Group(command) => group::run(command).await,
+                Self::Schema(command) => schema::run(*command).await,
                 Self::User(command) => user::run(command).await,
                 Self::Transaction(command) => transaction::run(command).await,
             }

@@ -1,0 +1,148 @@
+//! `loggos schema import`: copies another schema registry through its API, in the mode IMPORT.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+
+use clap::Args;
+use loggos_client::Security;
+use loggos_runtime::terminal;
+use loggos_schema_registry::{NewSchema, Remote, RemoteError, Url, path_segment, subject};
+use serde_json::{Value, json};
+
+use super::api::call;
+use crate::Failure;
+use crate::http::Server;
+
+/// What to import.
+#[derive(Args)]
+#[command(after_help = "It can be repeated. Stop registrations in the source before the last run.")]
+pub struct Options {
+    /// The other schema registry; the URL may have USER:PASSWORD@
+    #[arg(env = "LOGGOS_SCHEMA_REGISTRY", hide_env_values = true)]
+    url: Url,
+
+    /// Import although this cluster has subjects; an id that names another schema here is still rejected
+    #[arg(long)]
+    force: bool,
+
+    #[command(flatten)]
+    server: Server,
+}
+
+/// All that the source has.
+#[derive(Default)]
+struct Source {
+    versions: BTreeMap<(String, i32), NewSchema>,
+    /// By the path that sets them.
+    configs: BTreeMap<String, Value>,
+}
+
+impl Source {
+    async fn read(remote: &Remote) -> Result<Self, RemoteError> {
+        let mut source = Self::default();
+        source.configs.insert("/config".to_owned(), remote.get("/config").await?);
+        let mut subjects: BTreeSet<String> = remote.get("/subjects?deleted=true").await?;
+        let in_contexts =
+            format!("/subjects?deleted=true&subjectPrefix={}", path_segment(subject::ALL_CONTEXTS));
+        subjects.extend(or_absent::<Vec<String>>(remote.get(&in_contexts).await)?.unwrap_or_default());
+        for subject in subjects {
+            let name = path_segment(&subject);
+            let live: Option<BTreeSet<i32>> =
+                or_absent(remote.get(&format!("/subjects/{name}/versions")).await)?;
+            for number in remote.get::<Vec<i32>>(&format!("/subjects/{name}/versions?deleted=true")).await? {
+                let found: NewSchema =
+                    remote.get(&format!("/subjects/{name}/versions/{number}?deleted=true")).await?;
+                let deleted = Some(live.as_ref().is_none_or(|live| !live.contains(&number)));
+                source
+                    .versions
+                    .insert((subject.clone(), number), NewSchema { version: Some(number), deleted, ..found });
+            }
+            let path = format!("/config/{name}");
+            let config = or_absent::<Value>(remote.get(&path).await)?;
+            source.configs.extend(config.map(|config| (path, config)));
+        }
+        Ok(source)
+    }
+
+    /// The versions, each after those that it refers to.
+    fn in_order(&self) -> Vec<(&(String, i32), &NewSchema)> {
+        let (mut ordered, mut waiting) = (Vec::new(), self.versions.iter().collect::<BTreeMap<_, _>>());
+        while !waiting.is_empty() {
+            let is_ready = |(name, _): &(String, i32), schema: &NewSchema| {
+                let target = |one: &str| subject::qualify(subject::context(name), one);
+                !schema
+                    .references
+                    .iter()
+                    .any(|one| waiting.contains_key(&(target(&one.subject), one.version)))
+            };
+            let mut ready: Vec<_> = waiting.iter().map(|(key, schema)| (*key, *schema)).collect();
+            // Versions in a cycle are all rejected, in any order.
+            if ready.iter().any(|(key, schema)| is_ready(key, schema)) {
+                ready.retain(|(key, schema)| is_ready(key, schema));
+            }
+            for (key, _) in &ready {
+                waiting.remove(*key);
+            }
+            ordered.extend(ready);
+        }
+        ordered
+    }
+}
+
+/// `None` for a 404.
+fn or_absent<T>(response: Result<T, RemoteError>) -> Result<Option<T>, RemoteError> {
+    match response {
+        Err(RemoteError::Rejected { code: 404 | 40400..=40499, .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure> {
+    let source = Source::read(&Remote::new(url.clone(), Security::plaintext())).await;
+    let source = source.map_err(|error| Failure::Failed(format!("the source: {error}")))?;
+    // What an earlier run has copied needs no --force.
+    let here: Vec<String> = call(server, "GET", "/subjects", None).await?;
+    let theirs: BTreeSet<&String> = source.versions.keys().map(|(subject, _)| subject).collect();
+    if let Some(own) = here.iter().find(|own| !force && !theirs.contains(own)) {
+        return Err(Failure::Failed(format!(
+            "this cluster has subjects of its own, such as {own}; add --force"
+        )));
+    }
+    let before: Value = call(server, "GET", "/mode", None).await?;
+    call::<Value>(server, "PUT", "/mode?force=true", Some(json!({ "mode": "IMPORT" }))).await?;
+    let problems = copy(server, &source).await;
+    // An interrupted run has left IMPORT behind.
+    let after = if before["mode"] == "IMPORT" { json!({ "mode": "READWRITE" }) } else { before };
+    call::<Value>(server, "PUT", "/mode", Some(after)).await?;
+    if !problems.is_empty() {
+        return Err(Failure::Listed("all was imported but these".to_owned(), problems));
+    }
+    let (versions, subjects) = (source.versions.len(), theirs.len());
+    Ok(writeln!(terminal::stdout(), "imported {versions} versions in {subjects} subjects, with their ids")?)
+}
+
+/// Registers the versions, repeats the soft deletions and sets the configs. Returns what has failed.
+async fn copy(server: &Server, source: &Source) -> Vec<String> {
+    let (mut problems, mut deletions) = (Vec::new(), Vec::new());
+    let mut send = async |what: &str, method: &str, path: &str, body: Option<Value>| {
+        let outcome = call::<Value>(server, method, path, body).await;
+        if let Err(Failure::Failed(why) | Failure::Usage(why)) = &outcome {
+            problems.push(format!("{what}: {why}"));
+        }
+        outcome.is_ok()
+    };
+    for ((subject, number), schema) in source.in_order() {
+        let (what, path) =
+            (format!("{subject} version {number}"), format!("/subjects/{}/versions", path_segment(subject)));
+        if send(&what, "POST", &path, Some(json!(schema))).await && schema.deleted == Some(true) {
+            deletions.push((what, format!("{path}/{number}")));
+        }
+    }
+    for (what, path) in deletions.iter().rev() {
+        send(what, "DELETE", path, None).await;
+    }
+    for (path, config) in &source.configs {
+        send(path, "PUT", path, Some(config.clone())).await;
+    }
+    problems
+}
