@@ -6,6 +6,7 @@ use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::admin::{ConfigChange, ConfigOwner};
 use loggos_mirror::KEEPS_TIMES;
+use loggos_protocol::ids::TopicName;
 use loggos_runtime::instant;
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +14,7 @@ use crate::access::Access;
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
-use crate::model::{APPEND_OFFSETS, Names, OPEN, Phase, Snapshot, Stage};
+use crate::model::{APPEND_OFFSETS, Names, OPEN, Phase, SCHEMAS, Snapshot, Stage};
 use crate::output::{self, count};
 use crate::side::{IN_FLIGHT, Side};
 use crate::{checks, plan, state};
@@ -80,6 +81,12 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
     let unopened = after.old_topics(Phase::awaits_promotion).into_iter();
     findings.extend(unopened.map(Finding::Late));
     require_none("the topics are open, but", findings)?;
+    if topics.contains(&TopicName::from(SCHEMAS)) {
+        output::line(
+            "the schemas came along with their ids; stop the old schema registry, and run `loggos schema adopt` on \
+             the new cluster",
+        );
+    }
     output::line("promoted; start the applications on the new cluster");
     Ok(())
 }

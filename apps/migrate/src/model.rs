@@ -6,6 +6,7 @@ use loggos_client::admin::ConfigValue;
 use loggos_client::group_admin::CommittedOffsets;
 pub use loggos_mirror::{APPEND_OFFSETS, ASSIGNED as OPEN, GIVEN as CLOSED};
 use loggos_protocol::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
+pub use loggos_schema_registry::{TOPIC as SCHEMAS, WRITABLE as SCHEMAS_WRITABLE};
 use serde::{Deserialize, Serialize};
 
 pub type Names = BTreeSet<TopicName>;
@@ -33,7 +34,12 @@ impl Topic {
     }
 
     pub fn is_closed(&self) -> bool {
-        self.config(APPEND_OFFSETS) == Some(CLOSED)
+        self.config(APPEND_OFFSETS) == Some(CLOSED) && !self.is_adopted()
+    }
+
+    /// Whether the cluster's own schema registry writes it, which gives offsets as a mirror does.
+    pub fn is_adopted(&self) -> bool {
+        self.config(SCHEMAS_WRITABLE) == Some("true")
     }
 
     pub fn is_compacted(&self) -> bool {

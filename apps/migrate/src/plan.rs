@@ -13,7 +13,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::migration::{Direction, Migration};
-use crate::model::{Phase, Survey};
+use crate::model::{Phase, SCHEMAS, Survey};
 use crate::output::{self, count, joined};
 use crate::{checks, groups};
 
@@ -42,6 +42,12 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
     blockers.extend(validate_creation(migration, &survey).await?);
     let source = migration.snapshot(&migration.old, &survey.old_topics(Phase::awaits_promotion)).await?;
     let mut comes = Vec::new();
+    if source.topics.contains_key(&TopicName::from(SCHEMAS)) {
+        comes.push(
+            "the schemas in _schemas, with their ids; after promote, `loggos schema adopt` opens them"
+                .to_owned(),
+        );
+    }
     if !source.groups.is_empty() {
         comes.push(format!(
             "the offsets of {}: {}",

@@ -8,7 +8,9 @@ use crate::cutover::{CutoverOptions, settle};
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
-use crate::model::{APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, Snapshot, Stage, Survey, Topic};
+use crate::model::{
+    APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, SCHEMAS_WRITABLE, Snapshot, Stage, Survey, Topic,
+};
 use crate::output::{self, count};
 use crate::state::{self, Lease};
 
@@ -91,6 +93,9 @@ async fn finish(
 ) -> Result<(), MigrateError> {
     let (old, new) = (&migration.old, &migration.new);
     let mut verified = settle(migration, Direction::Back, topics, options, NOT_RETURNED).await?;
+    let adopted = verified.source.topics.iter().filter(|(_, topic)| topic.is_adopted());
+    let adopted: Names = adopted.map(|(name, _)| name.clone()).collect();
+    new.set_config(&adopted, SCHEMAS_WRITABLE, "false").await?;
     new.set_config(topics, APPEND_OFFSETS, CLOSED).await?;
     output::line(format_args!("closed {} in the new cluster", count(topics.len(), "topic")));
     let closed = migration.snapshot(new, topics).await?;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use loggos_log::import::Imported;
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_runtime::terminal;
 
 use super::plan::{Plan, listed};
@@ -64,6 +64,13 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
     }
     if findings.users > 0 {
         writeln!(out, "The passwords are required only on SASL listeners or with --secure.")?;
+    }
+    if plan.metadata.topics.contains_key(&TopicName::from("_schemas")) {
+        writeln!(
+            out,
+            "The schemas in _schemas are served read-only, with their ids. To replace the old schema registry, \
+             stop it and run `loggos schema adopt`."
+        )?;
     }
     if !findings.old_topics.is_empty() {
         let topics = listed(&findings.old_topics);
