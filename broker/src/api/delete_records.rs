@@ -107,9 +107,6 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
-    if partition.config().loggos_schemas_writable {
-        return Err(ErrorCode::POLICY_VIOLATION);
-    }
     let offset = partition.deletion_point(Offset::new(requested.offset))?;
     if partition.has_head() {
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;

@@ -61,6 +61,8 @@ pub enum RestoreError {
     Client(#[from] ClientError),
     #[error("the cluster is restored, but has no leader that serves {0}; see `loggos tier status`")]
     NotServed(String),
+    #[error("the cluster is restored, but could give a schema id twice; repeat the command. {0}")]
+    SchemaIds(loggos_schema_registry::Error),
 }
 
 const fn advice(error: &TierError) -> &'static str {

@@ -141,6 +141,11 @@ impl Restore {
             say("Nothing was changed.");
         } else {
             target.await_leaders(options.wait).await?;
+            if let Some(greatest) = target.skip_schema_ids().await? {
+                say(&format!(
+                    "Schema ids up to {greatest} are skipped, since the old cluster may have given them."
+                ));
+            }
             say("All partitions are served, and the cluster owns the store.");
         }
         Ok(())

@@ -16,6 +16,7 @@ use loggos_protocol::registry::record::{ClusterIdRecord, Record};
 use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
 use loggos_registry::Registry;
 use loggos_runtime::exit::Failure;
+use loggos_schema_registry::Store;
 use loggos_tier::store;
 use loggos_tools::registry_access;
 use loggos_trust::{ClusterSecret, Mode, Policy};
@@ -25,6 +26,7 @@ use super::error::{RestoreError, some_of};
 use super::plan::{self, Brokers, Plan};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+const SKIPPED_SCHEMA_IDS: i32 = 1_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Target {
@@ -129,6 +131,19 @@ impl Target {
         match some_of(used) {
             used if used.is_empty() => Ok(()),
             used => Err(RestoreError::NotEmpty(format!("groups ({used})"))),
+        }
+    }
+
+    /// Keeps the schema ids that were given after the snapshot from being given again. Returns the last one
+    /// that is skipped, if the schema registry is in use.
+    pub async fn skip_schema_ids(&self) -> Result<Option<i32>, RestoreError> {
+        if !self.registry.topic_names().await?.contains(&loggos_schema_registry::TOPIC.into()) {
+            return Ok(None);
+        }
+        match Store::of(self.admin.cluster()).skip_ids(SKIPPED_SCHEMA_IDS).await {
+            Ok(greatest) => Ok(Some(greatest.saturating_add(SKIPPED_SCHEMA_IDS))),
+            Err(loggos_schema_registry::Error::NotWritable) => Ok(None),
+            Err(error) => Err(RestoreError::SchemaIds(error)),
         }
     }
 

@@ -42,7 +42,7 @@ pub fn is_writable(configs: &Configs) -> bool {
     configs.get(WRITABLE.name).is_some_and(|value| value == "true")
 }
 
-/// Rejects a deletion, a truncation or more partitions.
+/// Rejects a deletion or more partitions. Truncation and retention are off in every compacted topic.
 pub fn check_unprotected(configs: &Configs) -> Result<(), SchemasError> {
     if is_writable(configs) { Err(SchemasError::Protected) } else { Ok(()) }
 }
