@@ -68,6 +68,7 @@ impl Embedded {
             policy,
             port.address(),
             ensemble,
+            schemas,
         )));
         port.add_metrics(Box::new(move || {
             weak.upgrade().map(|local| local.sampler.metrics()).unwrap_or_default()

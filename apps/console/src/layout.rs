@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 use crate::request::{Error, Request};
 
 /// The paths, names and shortcut keys of the sections.
-const SECTIONS: [(&str, &str, &str); 7] = [
+const SECTIONS: [(&str, &str, &str); 8] = [
     ("", "Now", "n"),
     ("topics", "Topics", "t"),
     ("groups", "Groups", "g"),
+    ("schemas", "Schemas", "s"),
     ("brokers", "Brokers", "b"),
     ("cell", "Ensemble", "c"),
     ("clients", "Clients", "l"),

@@ -30,6 +30,15 @@ impl Link {
         Self::topic(&partition.topic).join("records").join(partition.partition).join(offset)
     }
 
+    /// A subject's name can be anything, so it is a parameter.
+    pub fn subject(name: &str) -> Self {
+        Self::to("schemas/subject").with("name", name)
+    }
+
+    pub fn schema(id: i32) -> Self {
+        Self::to("schemas/subject").with("id", id)
+    }
+
     pub fn broker(id: BrokerId) -> Self {
         Self::to("brokers").join(id)
     }

@@ -26,6 +26,7 @@ pub const PARAMS: &[&str] = &[
     "text",
     "where",
     "committed",
+    "raw",
     "after",
     "limit",
 ];
@@ -130,7 +131,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
     }
     let missing =
         (!unavailable.is_empty()).then(|| format!("no leader responds for {}", some_of(&unavailable)));
-    Ok(Resolved { query: Query { ranges, order, filter }, missing })
+    Ok(Resolved { query: Query { ranges, order, filter, decoder: request.decoder()? }, missing })
 }
 
 /// Where the search starts: the parameter `offset`.

@@ -8,12 +8,14 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use loggos_client::{Admin, ClientError, ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_inspect::Inspector;
+use loggos_inspect::records::decoding::Decoder;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Session, clock};
 use loggos_runtime::exit::Failure;
 use loggos_runtime::http::{Slot, Slots};
 use loggos_runtime::instant;
+use loggos_schema_registry::Rights;
 
 use crate::link::Link;
 use crate::state::{Console, User};
@@ -73,6 +75,12 @@ impl From<ClientError> for Error {
     }
 }
 
+impl From<loggos_schema_registry::Error> for Error {
+    fn from(error: loggos_schema_registry::Error) -> Self {
+        Self::new(error.status(), error)
+    }
+}
+
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
@@ -91,6 +99,8 @@ pub fn require(is_allowed: bool, message: &str) -> Result<()> {
 pub struct Request {
     pub console: Arc<Console>,
     pub user: User,
+    /// The user's ACLs, for schemas, which don't pass through a broker.
+    pub rights: Arc<dyn Rights>,
     pub is_api: bool,
     /// Its path, and the parameters of its query and its body.
     pub link: Link,
@@ -142,6 +152,14 @@ impl Request {
             if self.flag("committed")? { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
         let config = ConsumerConfig { isolation, max_bytes: FETCH_BYTES, ..ConsumerConfig::default() };
         Ok(SimpleConsumer::with_cluster(cluster, config))
+    }
+
+    /// Decodes records as the user, unless the parameter `raw` is on.
+    pub fn decoder(&self) -> Result<Decoder> {
+        Ok(match self.flag("raw")? {
+            true => Decoder::default(),
+            false => Decoder::new(self.console.schemas.clone(), Arc::clone(&self.rights)),
+        })
     }
 
     /// A session with the coordination servers. It has no identity, so it sees only what the nodes' ACLs show

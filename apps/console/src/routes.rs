@@ -8,12 +8,14 @@ use axum::extract::State;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get};
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_schema_registry::Rights;
 use serde_json::{Map, Value};
 
 use crate::exporter;
 use crate::link::{self, Link, Params};
 use crate::request::{Error, Request, Result};
-use crate::state::Console;
+use crate::state::{Console, User};
 use crate::{actions, layout, pages};
 
 /// The largest form: a record of 1 MiB, percent-encoded.
@@ -54,7 +56,11 @@ async fn serve(State(console): State<Arc<Console>>, http: axum::extract::Request
     let (parts, body) = http.into_parts();
     let (area, path) = parts.uri.path().trim_start_matches('/').split_once('/').unwrap_or_default();
     let user = console.backend.user(&parts.extensions);
-    let mut request = Request { console, user, is_api: area != "ui", link: Link::to(path) };
+    // A console alone has no logins, and sees the schemas that its own client may read.
+    let is_alone = user == User::GUEST;
+    let rights = parts.extensions.get::<Arc<dyn Rights>>().cloned();
+    let rights = rights.unwrap_or_else(|| Arc::new(move |_: Operation, _: Resource<'_>| is_alone));
+    let mut request = Request { console, user, rights, is_api: area != "ui", link: Link::to(path) };
     let outcome = async {
         request.link.params = params(&parts, body, request.is_api).await?;
         dispatch(&request, area, &parts.method).await

@@ -11,6 +11,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::http::{self, Names};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::{exit, signals, telemetry};
+use loggos_schema_registry::Store;
 use loggos_trust::listen_address;
 
 use crate::routes::routes;
@@ -69,7 +70,9 @@ async fn serve(options: Options) -> Result<(), Failure> {
         .map_err(|error| Failure::of_start(&error, error.is_transient()))?;
     let address = listener.local_addr()?;
     let ensemble = Ensemble { connect_string: options.coordinator, ..Ensemble::default() };
-    let routes = routes(Console::new(Box::new(Remote(cluster)), policy, address, ensemble));
+    let source = Remote(cluster.clone());
+    let schemas = Store::new(move || source.connect(&User::GUEST).ok());
+    let routes = routes(Console::new(Box::new(Remote(cluster)), policy, address, ensemble, schemas));
     let names = Names { own: Vec::new(), given: options.http_host };
     writeln!(std::io::stdout(), "console at http://{address}/")?;
     tokio::select! {

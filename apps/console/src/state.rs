@@ -9,6 +9,7 @@ use loggos_inspect::SeenCommits;
 use loggos_protocol::facts::Points;
 pub use loggos_runtime::http::{Backend, BrokerStopping, User};
 use loggos_runtime::http::{SharedClusters, Slots};
+use loggos_schema_registry::Store;
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -38,6 +39,7 @@ pub struct Console {
     pub(crate) policy: Policy,
     pub(crate) is_on_loopback: bool,
     pub(crate) ensemble: Ensemble,
+    pub(crate) schemas: Store,
     pub(crate) seen: SeenCommits,
     /// The bytes that reassignments had left to copy when pages last showed them.
     pub(crate) move_history: Mutex<Points>,
@@ -61,12 +63,19 @@ pub fn cluster_config(bootstrap: Vec<String>) -> ClusterConfig {
 
 impl Console {
     /// A console that is served at `address`. It connects at the first request.
-    pub fn new(backend: Box<dyn Backend>, policy: Policy, address: SocketAddr, ensemble: Ensemble) -> Self {
+    pub fn new(
+        backend: Box<dyn Backend>,
+        policy: Policy,
+        address: SocketAddr,
+        ensemble: Ensemble,
+        schemas: Store,
+    ) -> Self {
         Self {
             backend,
             policy,
             is_on_loopback: address.ip().is_loopback(),
             ensemble,
+            schemas,
             seen: SeenCommits::default(),
             move_history: Mutex::default(),
             searches: Slots::new(SEARCHES_MAX),

@@ -8,7 +8,8 @@ use loggos_trust::client::Sasl;
 use serde_json::json;
 
 use super::fixture::Behaviour::BlocksAt;
-use super::fixture::{Api, QUICK, start};
+use super::fixture::{Api, QUICK, column, start};
+use super::schemas::register;
 
 #[test]
 fn options_take_away_writes_records_clients_or_everything() {
@@ -86,6 +87,20 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
     }
     admin.post("groups/public/offsets", json!({ "topic": "hush", "to": "earliest" }));
     admin.wait_text("/metrics", |text| text.contains(r#"loggos_group_stuck{group="hush""#));
+
+    // A schema's rights are those of its subject, wherever a record with its id lies.
+    register(&admin, "public-value", "AVRO", r#""int""#);
+    register(&admin, "hush-value", "AVRO", r#"{"type":"enum","name":"E","symbols":["hush"]}"#);
+    for value in ["AAAAAAEO", "AAAAAAIA"] {
+        admin.post("topics/public/records", json!({ "value": value, "value_encoding": "base64" }));
+    }
+    let decoded = |api: &Api| column(&api.get("topics/public/records?limit=2")["records"], "value_decoded");
+    assert_eq!([decoded(&admin), decoded(&alice)], [json!(["\"hush\"", "7"]), json!([null, "7"])]);
+    assert_eq!(alice.get("topics/public/records?text=hush")["records"], json!([]));
+    assert_eq!(column(&alice.get("schemas")["subjects"], "subject"), json!(["public-value"]));
+    for query in ["name=hush-value", "id=2"] {
+        assert_eq!(alice.request(&format!("/ui/schemas/subject?{query}"), None).0, 403, "{query}");
+    }
 
     let anonymous = Api { url: format!("https://{}", server.addresses().http), ..alice.clone() };
     assert_eq!(

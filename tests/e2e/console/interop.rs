@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::fixture::Behaviour::{BlocksAt, Healthy};
 use super::fixture::{Api, standalone, start};
-use super::{records, stuck_groups};
+use super::{records, schemas, stuck_groups};
 
 fn java() -> Command {
     let mut java = Java::of("kafka-tools").lean().command();
@@ -32,6 +32,7 @@ fn interop_console_in_chromium() {
     records::search_orders(&api);
     records::search_decoded_records(&api);
     records::mark_transactions(&api);
+    schemas::decode_and_search(&api);
     api.topic("billing", 2, 310);
     api.topic(&"x".repeat(249), 1, 1);
     ["audit", "..", "a/b#c?<i>@%"].iter().for_each(|group| api.commit(group, "orders", 10));

@@ -7,4 +7,5 @@ mod healthy_groups;
 mod interop;
 mod previews;
 mod records;
+mod schemas;
 mod stuck_groups;

@@ -64,6 +64,7 @@ async function everyPage(page) {
   const broker = `brokers/${(await api("brokers")).brokers[0].broker}`;
   const paths = ["now", "topics", "topics/orders", `topics/${"x".repeat(249)}`, "topics/orders/records", "topics/orders/configs",
     "topics/cities/records?columns=city,zip", "topics/pay/records", "topics/pay/records/0/2",
+    "topics/typed/records", "topics/typed/records/0/1", "schemas", "schemas/subject?name=typed-value",
     "topics/made/records", "topics/made/records/0/0", "groups", "groups/billing", "brokers", broker, "cell", "cell/tree?path=/controller", "clients", "users"];
   for (const path of paths) {
     assert.equal((await page.goto(`${base}ui/${path}`)).status(), 200, path);

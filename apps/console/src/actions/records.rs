@@ -168,6 +168,7 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
             }
             Some(Step::Found(one)) => one,
             Some(Step::Failed(error)) => return Err(error.into()),
+            Some(Step::Incomplete(reason)) => return Err(Error::unavailable(reason)),
             Some(Step::Fetched) => continue,
             None => break,
         };

@@ -8,12 +8,14 @@ use futures::future::join_all;
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::group::{Group, GroupSummary, Member, PartitionLag};
 use loggos_inspect::model::share;
+use loggos_inspect::records::decoding::Decoded;
 use loggos_inspect::{Finding, Scope};
 use loggos_protocol::facts::{ClientName, Departure, Series};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use maud::{Markup, html};
 use serde_json::json;
 
+use super::record_list::origin;
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
 use crate::widgets::Column::{Number, Sortable, Text};
@@ -133,11 +135,13 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
     })?;
     let read = super::record::read_marked(request, partition, offset);
     let (record, uncommitted) = tokio::time::timeout(SUSPECT_TIMEOUT, read).await.ok()?.ok()??;
+    let decoded = tokio::time::timeout(SUSPECT_TIMEOUT, request.decoder().ok()?.decode(&record)).await;
+    let Decoded { key, value } = decoded.unwrap_or(Decoded::PLAIN);
     Some(html! {
         (super::record_list::notice(uncommitted))
         dl.suspect {
-            dt { "Key" } dd { (preview(record.key.as_deref())) }
-            dt { "Value" } dd { (preview(record.value.as_deref())) }
+            dt { "Key" } dd { (origin(&key)) (preview(key.json().or(record.key.as_deref()))) }
+            dt { "Value" } dd { (origin(&value)) (preview(value.json().or(record.value.as_deref()))) }
         }
     })
 }

@@ -10,6 +10,7 @@ mod record;
 mod record_list;
 mod record_stream;
 mod records;
+mod schemas;
 mod topics;
 mod users;
 
@@ -41,6 +42,8 @@ pub fn show<'a>(request: &'a Request, path: &[&str]) -> Result<BoxFuture<'a, Res
         }
         ["groups"] => groups::list(request).boxed(),
         ["groups", id] => groups::show(request, id.into()).boxed(),
+        ["schemas"] => schemas::list(request).boxed(),
+        ["schemas", "subject"] => schemas::show(request).boxed(),
         ["brokers"] => brokers::list(request).boxed(),
         ["brokers", id] => brokers::show(request, broker(id)?).boxed(),
         ["brokers", id, "configs"] => configs::show(request, ConfigOwner::Broker(broker(id)?)).boxed(),

@@ -7,6 +7,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use loggos_client::{ClientError, ConsumerConfig, Lane, SimpleConsumer, Uncommitted};
 use loggos_inspect::model::humanize;
+use loggos_inspect::records::decoding::Decoding;
 use loggos_inspect::records::encoding::{self, Encoded};
 use loggos_inspect::records::{escapes, json_text};
 use loggos_inspect::{Inspector, Scope, wire_text};
@@ -118,10 +119,12 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         let has_passed = group.partitions.iter().any(|row| row.id == id && row.committed > Some(offset));
         if has_passed { &mut passed } else { &mut pending }.push(group.summary.group);
     }
+    let decoded = request.decoder()?.decode(&record).await;
     let compression = batch.compression().map_or("unknown", |codec| codec.name());
     let producer = batch.has_producer().then_some(batch.producer_id);
     if request.is_api {
         let mut model = encoding::to_json(&id.topic, id.partition, &record, uncommitted);
+        encoding::add_decoded(&mut model, &decoded);
         model["groups"] = json!({ "passed": passed, "pending": pending });
         model["batch"] = json!({
             "records": batch.record_count, "compression": compression, "producer_id": producer,
@@ -139,8 +142,8 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         }
         (record_list::notice(uncommitted))
         (actions(request, &id, &record, uncommitted.is_some()))
-        (payload("Key", record.key.as_deref()))
-        (payload("Value", record.value.as_deref()))
+        (decoded_payload("Key", record.key.as_deref(), &decoded.key))
+        (decoded_payload("Value", record.value.as_deref(), &decoded.value))
         h2 { "Headers" }
         (headers(request, &record))
         h2 { "Its batch" }
@@ -231,14 +234,24 @@ pub fn payload_fields(label: &str, bytes: Option<&[u8]>) -> Markup {
 
 /// Bytes as JSON, an integer, text or hex, whichever fits first; the other views are folded.
 pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
-    let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
+    decoded_payload(title, bytes, &Decoding::Plain)
+}
+
+/// The same, after the JSON that a schema has made of them.
+pub fn decoded_payload(title: &str, bytes: Option<&[u8]>, decoding: &Decoding) -> Markup {
+    let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() || !matches!(decoding, Decoding::Plain)) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
     };
     let truncated = |text: &str, max| {
         if bytes.len() > max { format!("{text}\n… (truncated)") } else { text.to_owned() }
     };
     let json = json_text::valid(bytes).filter(|text| text.len() <= TEXT_MAX && text.contains(['{', '[']));
+    let decoded = decoding.json().and_then(json_text::valid).map(|json| match json.len() <= TEXT_MAX {
+        true => json_text::indent(&escapes::legible(json)),
+        false => format!("{}\n… (truncated)", &json[..json.floor_char_boundary(TEXT_MAX)]),
+    });
     let views = [
+        decoded.map(|json| ("Decoded", json)),
         json.map(|text| ("JSON", json_text::indent(&escapes::legible(text)))),
         encoding::integer(bytes).map(|integer| ("Integer", integer.to_string())),
         encoding::readable(bytes)
@@ -248,6 +261,7 @@ pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
     html! {
         h2 { (title) " " small { (humanize::bytes(bytes.len() as f64)) } }
         .card {
+            (record_list::origin(decoding))
             @for (index, (name, text)) in views.iter().flatten().enumerate() {
                 details open[index == 0] { summary { (name) } pre { "\n" (text) } }
             }

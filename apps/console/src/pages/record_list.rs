@@ -4,6 +4,7 @@ use loggos_client::Uncommitted;
 use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::{self, count, duration, number};
 use loggos_inspect::records::condition::Path;
+use loggos_inspect::records::decoding::{Decoded, Decoding};
 use loggos_inspect::records::search::{Found, Progress};
 use loggos_inspect::records::{encoding, escapes, json_text};
 use loggos_protocol::ids::{TopicName, TopicPartition};
@@ -45,9 +46,13 @@ impl List {
     }
 
     /// A record's chosen fields: the content of a string, or JSON.
-    pub fn fields<'a>(&'a self, found: &'a Found) -> impl Iterator<Item = Option<String>> + 'a {
+    pub fn fields<'a>(
+        &'a self,
+        found: &'a Found,
+        decoded: &'a Decoded,
+    ) -> impl Iterator<Item = Option<String>> + 'a {
         self.columns.iter().map(|path| {
-            let json = path.find(found.record.value.as_deref()?)?;
+            let json = path.find(decoded.value.json().or(found.record.value.as_deref())?)?;
             Some(json_text::string(json).unwrap_or_else(|| escapes::legible(json)).into_owned())
         })
     }
@@ -64,15 +69,15 @@ impl List {
         format!("<div class=\"table\"><table>{}<tbody id=\"records\">", head.0)
     }
 
-    pub fn row(&self, found: &Found) -> Markup {
+    pub fn row(&self, found: &Found, decoded: &Decoded) -> Markup {
         let (record, id) = (&found.record, TopicPartition::new(self.topic.clone(), found.partition));
         html! {
             tr.record {
                 td { a href=(Link::record(&id, record.offset)) { (widgets::time(record.timestamp)) } }
                 td.n data-name="partition" { (id.partition) }
                 td.n data-name="offset" { (record.offset) }
-                td.field data-name="key" { (preview(record.key.as_deref())) }
-                @for (name, field) in self.names().zip(self.fields(found)) {
+                td.field data-name="key" { (preview(decoded.key.json().or(record.key.as_deref()))) }
+                @for (name, field) in self.names().zip(self.fields(found, decoded)) {
                     td.field data-name=(name) {
                         @match field {
                             Some(text) => (preview(Some(text.as_bytes()))),
@@ -80,9 +85,15 @@ impl List {
                         }
                     }
                 }
-                td.value { details { summary { (badge(found.uncommitted)) (preview(record.value.as_deref())) } } }
+                td.value { details { summary {
+                    (badge(found.uncommitted))
+                    @if decoded.parts().iter().any(|(_, part)| matches!(part, Decoding::Failed(_))) {
+                        (widgets::badge(Severity::Warning, "not decoded"))
+                    }
+                    (preview(decoded.value.json().or(record.value.as_deref())))
+                } } }
             }
-            tr.unfolded { td colspan=(self.width()) { (unfolded(found)) } }
+            tr.unfolded { td colspan=(self.width()) { (unfolded(found, decoded)) } }
         }
     }
 
@@ -134,8 +145,19 @@ pub fn notice(uncommitted: Option<Uncommitted>) -> Markup {
     }
 }
 
-fn unfolded(Found { record, uncommitted, .. }: &Found) -> Markup {
-    let value = record.value.as_deref();
+/// A link to the schema of a key or a value, or why it is shown as bytes.
+pub fn origin(decoding: &Decoding) -> Markup {
+    html! {
+        @match decoding {
+            Decoding::Plain => {},
+            Decoding::Json { schema_id, .. } => div { a href=(Link::schema(*schema_id)) { "Schema " (schema_id) } },
+            Decoding::Failed(reason) => p.notice { "Not decoded: " (reason) },
+        }
+    }
+}
+
+fn unfolded(Found { record, uncommitted, .. }: &Found, decoded: &Decoded) -> Markup {
+    let value = decoded.value.json().or(record.value.as_deref());
     let json = value.filter(|bytes| bytes.len() <= 64 * UNFOLDED_BYTES).and_then(json_text::valid);
     let text = match (json, value.filter(|bytes| !bytes.is_empty())) {
         (Some(json), _) => Some(json_text::indent(&escapes::legible(json))),
@@ -148,7 +170,7 @@ fn unfolded(Found { record, uncommitted, .. }: &Found) -> Markup {
     html! {
         (notice(*uncommitted))
         dl {
-            dt { "Key" } dd { (preview(record.key.as_deref())) }
+            dt { "Key" } dd { (origin(&decoded.key)) (preview(decoded.key.json().or(record.key.as_deref()))) }
             @if !record.headers.is_empty() {
                 dt { "Headers" } dd {
                     @for header in record.headers.iter().take(UNFOLDED_HEADERS) {
@@ -158,6 +180,7 @@ fn unfolded(Found { record, uncommitted, .. }: &Found) -> Markup {
                 }
             }
             dt { "Value" } dd {
+                (origin(&decoded.value))
                 @match text {
                     Some(text) => {
                         pre { "\n" (&text[..text.floor_char_boundary(UNFOLDED_BYTES)]) }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use axum::body::Body;
 use loggos_client::{Reader, SimpleConsumer, Uncommitted};
 use loggos_inspect::model::humanize::count;
+use loggos_inspect::records::decoding::{Decoded, Decoder};
 use loggos_inspect::records::encoding;
 use loggos_inspect::records::search::{Found, Query, Search, Step};
 use loggos_runtime::http::Slot;
@@ -65,6 +66,7 @@ impl Format {
 pub struct Output {
     format: Format,
     list: List,
+    decoder: Decoder,
     /// Whether aborted and open records are included.
     has_uncommitted: bool,
     buffer: String,
@@ -83,7 +85,7 @@ enum Chunk {
 impl Output {
     /// An output and its body. Unless it is finished, the body ends in an error, so that a partial export
     /// can't pass for a whole one.
-    pub fn new(request: &Request, format: Format, list: List, slot: Slot) -> (Self, Body) {
+    pub fn new(request: &Request, format: Format, list: List, decoder: Decoder, slot: Slot) -> (Self, Body) {
         let (chunks, mut received) = mpsc::channel(2);
         let body = futures::stream::poll_fn(move |context| {
             received.poll_recv(context).map(|chunk| match chunk {
@@ -97,6 +99,7 @@ impl Output {
             Self {
                 format,
                 list,
+                decoder,
                 has_uncommitted: !format.is_export() || record_query::asks_for_uncommitted(request),
                 buffer: String::new(),
                 records: 0,
@@ -113,14 +116,19 @@ impl Output {
         self.buffer.push_str(text);
     }
 
-    fn push_record(&mut self, found: &Found) {
+    async fn push_record(&mut self, found: &Found) {
         let (list, Found { partition, record, uncommitted }) = (&self.list, found);
         if uncommitted.is_some() && !self.has_uncommitted {
             return;
         }
+        // Exports keep the bytes, so that they can be produced again.
+        let is_shown = !self.format.is_export() || list.names().next().is_some();
+        let decoded = &if is_shown { self.decoder.decode(record).await } else { Decoded::PLAIN };
         let text = match self.format {
-            Format::Page => list.row(found).0,
-            Format::Json => format!("{}{}", if self.records > 0 { "," } else { "" }, model(list, found)),
+            Format::Page => list.row(found, decoded).0,
+            Format::Json => {
+                format!("{}{}", if self.records > 0 { "," } else { "" }, model(list, found, decoded))
+            }
             Format::Ndjson => {
                 let line = Line::new(list.topic.as_str(), *partition, record, *uncommitted);
                 serde_json::to_string(&line).expect("a line has only strings as keys") + "\n"
@@ -130,11 +138,12 @@ impl Output {
             }
             Format::Csv => {
                 let mark = self.has_uncommitted.then(|| uncommitted.map_or("", Uncommitted::name).to_owned());
-                let more: Vec<_> = list.fields(found).map(Option::unwrap_or_default).chain(mark).collect();
+                let more: Vec<_> =
+                    list.fields(found, decoded).map(Option::unwrap_or_default).chain(mark).collect();
                 encoding::to_csv(*partition, record, &more)
             }
-            Format::RowEvents => format!("data: {}\n\n", json!(list.row(found).0)),
-            Format::JsonEvents => format!("data: {}\n\n", model(list, found)),
+            Format::RowEvents => format!("data: {}\n\n", json!(list.row(found, decoded).0)),
+            Format::JsonEvents => format!("data: {}\n\n", model(list, found, decoded)),
         };
         self.push(&text);
         self.records += 1;
@@ -159,6 +168,22 @@ impl Output {
         self.chunks.send_timeout(Chunk::Text(std::mem::take(&mut self.buffer)), SEND_TIMEOUT).await.ok()
     }
 
+    /// Between the records of a tail: a few bytes can take long to decode, and make much output.
+    async fn pause(&mut self) -> Option<()> {
+        tokio::task::coop::consume_budget().await;
+        if self.buffer.len() >= CHUNK_BYTES || self.chunks.is_closed() {
+            self.flush().await
+        } else {
+            Some(())
+        }
+    }
+
+    /// Ends a tail with an error.
+    async fn fail(mut self, reason: &str) -> Option<()> {
+        self.push(&format!("event: error\ndata: {}\n\n", json!(reason)));
+        self.finish().await
+    }
+
     async fn finish(mut self) -> Option<()> {
         self.flush().await?;
         self.chunks.send_timeout(Chunk::End, SEND_TIMEOUT).await.ok()
@@ -166,13 +191,14 @@ impl Output {
 }
 
 /// A record as the API lists it: an export's object, and what a page derives from it.
-fn model(list: &List, found: &Found) -> Value {
+fn model(list: &List, found: &Found, decoded: &Decoded) -> Value {
     let mut model = encoding::to_json(&list.topic, found.partition, &found.record, found.uncommitted);
+    encoding::add_decoded(&mut model, decoded);
     // A string, so that no reader rounds it.
     if let Some(integer) = found.record.key.as_deref().and_then(encoding::integer) {
         model["key_integer"] = integer.to_string().into();
     }
-    for (name, field) in list.names().zip(list.fields(found)) {
+    for (name, field) in list.names().zip(list.fields(found, decoded)) {
         model["columns"][name] = json!(field);
     }
     model
@@ -194,7 +220,7 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
         match search.step().await {
             None => break,
             Some(Step::Found(found)) => {
-                output.push_record(&found);
+                output.push_record(&found).await;
                 page.after.0.insert(found.partition, found.record.offset);
             }
             Some(Step::Failed(error)) if output.format.is_export() => {
@@ -202,6 +228,11 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
                 return None;
             }
             Some(Step::Failed(error)) => page.missing.push(error.to_string()),
+            Some(Step::Incomplete(reason)) if output.format.is_export() => {
+                tracing::warn!(topic = %output.list.topic, reason, "an export failed; its download is broken off");
+                return None;
+            }
+            Some(Step::Incomplete(reason)) => page.missing.push(reason),
             Some(Step::Fetched) => {}
         }
         if output.buffer.len() >= CHUNK_BYTES || reported.elapsed() >= REPORT_INTERVAL {
@@ -254,19 +285,24 @@ pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) ->
         output.flush().await?;
         let fetched = match reader.poll_marked(KEEP_ALIVE).await {
             Ok(fetched) => fetched,
-            Err(error) => {
-                output.push(&format!("event: error\ndata: {}\n\n", json!(error.to_string())));
-                return output.finish().await;
-            }
+            Err(error) => return output.fail(&error.to_string()).await,
         };
         let mut matches = VecDeque::<Found>::new();
+        query.decoder.fetched();
         for (id, fetched, marks) in fetched {
-            let records = fetched.records.into_iter().filter(|record| query.filter.matches(record));
-            matches.extend(records.map(|record| Found {
-                partition: id.partition,
-                uncommitted: marks.of(record.offset),
-                record,
-            }));
+            for record in fetched.records {
+                let decoded = match query.filter.needs_decoding() {
+                    true => query.decoder.decode(&record).await,
+                    false => Decoded::PLAIN,
+                };
+                if let Some(reason) = decoded.outage() {
+                    return output.fail(reason).await;
+                } else if query.filter.matches(&record, &decoded) {
+                    let uncommitted = marks.of(record.offset);
+                    matches.push_back(Found { partition: id.partition, uncommitted, record });
+                }
+                output.pause().await?;
+            }
         }
         if output.format == Format::RowEvents {
             matches.make_contiguous().sort_by_key(|found| found.record.timestamp);
@@ -277,6 +313,9 @@ pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) ->
             }
             sleep(TAIL_PAUSE).await;
         }
-        matches.iter().for_each(|found| output.push_record(found));
+        for found in &matches {
+            output.push_record(found).await;
+            output.pause().await?;
+        }
     }
 }

@@ -46,7 +46,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     }
     let is_tail = request.text("format") == "tail";
     let slot = request.slot(if is_tail { &request.console.tails } else { &request.console.searches })?;
-    let (mut output, body) = Output::new(request, format, list, slot);
+    let (mut output, body) = Output::new(request, format, list, query.decoder.clone(), slot);
     if format == Format::Page {
         output.push(&(layout::opening(request, topic.as_str()) + &controls(request, &topic).0));
     }
@@ -95,6 +95,9 @@ fn controls(request: &Request, topic: &TopicName) -> Markup {
             (input("JSON fields as columns", "columns", "$.order.id, $.state"))
             label.check {
                 input type="checkbox" name="committed" checked[is_committed]; "Committed only"
+            }
+            label.check {
+                input type="checkbox" name="raw" checked[request.flag("raw").unwrap_or(false)]; "Don't decode"
             }
             button.primary { "Search" }
         }

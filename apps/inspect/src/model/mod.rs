@@ -8,10 +8,12 @@
 //! | `share` | the same for share groups |
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
+//! | `difference` | the lines by which two versions of a schema differ |
 //! | `humanize` | numbers, sizes and times as text |
 
 pub mod broker;
 pub mod config;
+pub mod difference;
 pub mod finding;
 pub mod group;
 pub mod health;

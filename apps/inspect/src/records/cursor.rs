@@ -12,7 +12,8 @@ use loggos_client::{Marks, Uncommitted};
 use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{Offset, Timestamp};
 
-use super::filter::Filter;
+/// Whether a record is a match.
+type Matches<'a> = &'a dyn Fn(&Record) -> bool;
 
 /// The offsets of the first window.
 const FIRST_WINDOW: i64 = 64;
@@ -119,11 +120,11 @@ impl Cursor {
     }
 
     /// Takes the result of that fetch: all records before `next`.
-    pub(super) fn feed(&mut self, records: &[Record], marks: &Marks, next: Offset, filter: &Filter) {
+    pub(super) fn feed(&mut self, records: &[Record], marks: &Marks, next: Offset, matches: Matches<'_>) {
         let records = &records[..records.partition_point(|record| record.offset.raw() < self.left.end)];
         match self.order {
-            Order::OldestFirst => self.feed_forwards(records, marks, next.raw(), filter),
-            Order::NewestFirst => self.feed_window(records, marks, next.raw(), filter),
+            Order::OldestFirst => self.feed_forwards(records, marks, next.raw(), matches),
+            Order::NewestFirst => self.feed_window(records, marks, next.raw(), matches),
         }
     }
 
@@ -132,7 +133,7 @@ impl Cursor {
         self.matches.push_back((detached(record), marks.of(record.offset)));
     }
 
-    fn feed_forwards(&mut self, records: &[Record], marks: &Marks, next: i64, filter: &Filter) {
+    fn feed_forwards(&mut self, records: &[Record], marks: &Marks, next: i64, matches: Matches<'_>) {
         self.left.start = next;
         for record in records {
             self.reached = Some(record.timestamp);
@@ -140,13 +141,13 @@ impl Cursor {
                 self.left.start = record.offset.raw();
                 break;
             }
-            if filter.matches(record) {
+            if matches(record) {
                 self.keep(record, marks);
             }
         }
     }
 
-    fn feed_window(&mut self, records: &[Record], marks: &Marks, next: i64, filter: &Filter) {
+    fn feed_window(&mut self, records: &[Record], marks: &Marks, next: i64, matches: Matches<'_>) {
         let new = Window {
             start: self.fetch_offset().raw(),
             next,
@@ -158,7 +159,7 @@ impl Cursor {
         for record in records {
             window.bytes += size(record);
             window.start_time.get_or_insert(record.timestamp);
-            if filter.matches(record) {
+            if matches(record) {
                 self.keep(record, marks);
             }
             while self.matches_bytes > self.budget
@@ -188,7 +189,6 @@ impl Cursor {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::filter::Exact;
     use super::*;
 
     proptest! {
@@ -206,7 +206,6 @@ mod tests {
                 headers: Vec::new(),
             };
             let log: Vec<Record> = log.into_iter().map(record).collect();
-            let filter = Filter { key: Some(Exact::new("k")), ..Filter::default() };
             let range = Offset::new(range.0)..Offset::new(range.1);
             let order = if backwards { Order::NewestFirst } else { Order::OldestFirst };
             let (mut cursor, mut found) = (Cursor::new(order, range.clone(), budget), Vec::new());
@@ -214,7 +213,7 @@ mod tests {
                 let rest = &log[log.partition_point(|record| record.offset < cursor.fetch_offset())..];
                 let fetched = &rest[..rest.len().min(per_fetch)];
                 let next = fetched.last().map_or(range.end, |last| last.offset.next());
-                cursor.feed(fetched, &Marks::default(), next, &filter);
+                cursor.feed(fetched, &Marks::default(), next, &|record| record.key.is_some());
                 prop_assert!(cursor.matches_bytes <= budget + size_of::<Record>() + 1);
                 found.extend(std::iter::from_fn(|| cursor.pop()).map(|(record, _)| record));
             }

@@ -1,11 +1,12 @@
 //! The conditions of a record search. They are data, not scripts, and take time linear in a record's size.
-//! Each matches what the console shows: decoded text, and integers. Pure.
+//! Each matches what the console shows: decoded text and records, and integers. Pure.
 
 use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::Timestamp;
 use regex::bytes::Regex;
 
 use super::condition::{Condition, SyntaxError};
+use super::decoding::Decoded;
 use super::encoding;
 use super::escapes::{self, Escapes};
 
@@ -25,17 +26,24 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub fn matches(&self, record: &Record) -> bool {
+    /// Whether decoding a record can change the outcome.
+    pub fn needs_decoding(&self) -> bool {
+        self.key.is_some() || self.text.is_some() || self.condition.is_some()
+    }
+
+    pub fn matches(&self, record: &Record, decoded: &Decoded) -> bool {
+        let (key, value) = (decoded.key.json(), decoded.value.json().or(record.value.as_deref()));
+        let keys = [key, record.key.as_deref()];
         self.since.is_none_or(|since| record.timestamp >= since)
             && self.until.is_none_or(|until| record.timestamp <= until)
-            && self.key.as_ref().is_none_or(|key| record.key.as_ref().is_some_and(|own| key.matches(own)))
+            && self.key.as_ref().is_none_or(|key| keys.iter().flatten().any(|own| key.matches(own)))
             && self.header.as_ref().is_none_or(|header| record.headers.iter().any(|own| header.matches(own)))
             && self.text.as_ref().is_none_or(|text| {
-                let headers = record.headers.iter().map(|header| &header.value);
-                [&record.key, &record.value].into_iter().chain(headers).flatten().any(|part| text.is_in(part))
+                let headers = record.headers.iter().map(|header| header.value.as_deref());
+                keys.into_iter().chain([value]).chain(headers).flatten().any(|part| text.is_in(part))
             })
             && self.condition.as_ref().is_none_or(|condition| {
-                let value = record.value.as_deref().unwrap_or_default();
+                let value = value.unwrap_or_default();
                 match encoding::integer(value) {
                     Some(integer) => condition.holds(integer.to_string().as_bytes()),
                     None => condition.holds(value),
@@ -170,9 +178,14 @@ mod tests {
             let headers = vec![RecordHeader { key: "a:b".into(), value: Some(bytes.into()) }];
             let (offset, timestamp) = (Offset::ZERO, Timestamp::new(0));
             let record = Record { offset, timestamp, key: Some(bytes.into()), value: None, headers };
-            let by_key = Filter { key: Some(Exact::new(text)), ..Filter::default() }.matches(&record);
+            let by_key =
+                Filter { key: Some(Exact::new(text)), ..Filter::default() }.matches(&record, &Decoded::PLAIN);
             let header = Some(Header::new(&format!("a:b: {text}")));
-            assert_eq!(Filter { header, ..Filter::default() }.matches(&record), by_key, "{text}");
+            assert_eq!(
+                Filter { header, ..Filter::default() }.matches(&record, &Decoded::PLAIN),
+                by_key,
+                "{text}"
+            );
             by_key
         };
         assert!(matches("10", b"10") && matches("10", b"\0\0\0\n") && matches("10", b"\0\0\0\0\0\0\0\n"));

@@ -6,6 +6,7 @@
 //! | `cursor` | the offsets that a search reads next in one partition (pure) |
 //! | `filter` | conditions on key, headers, text and time (pure) |
 //! | `condition`, `decimal` | paths into JSON and conditions on them; exact numbers (pure) |
+//! | `decoding` | keys and values that name a schema, as JSON |
 //! | `escapes` | decodes JSON's escapes (pure) |
 //! | `json_text` | JSON as text, so that no number changes (pure) |
 //! | `encoding` | records as text, JSON and CSV (pure) |
@@ -13,6 +14,7 @@
 pub mod condition;
 mod cursor;
 mod decimal;
+pub mod decoding;
 pub mod encoding;
 pub mod escapes;
 pub mod filter;

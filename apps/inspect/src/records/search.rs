@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::cursor::Cursor;
 pub use super::cursor::{Order, size};
+use super::decoding::{Decoded, Decoder, Decoding};
 use super::filter::Filter;
 
 /// The matches that a search buffers, over all partitions.
@@ -23,13 +24,15 @@ const BUFFER_BYTES: usize = 8 << 20;
 const FETCH_BYTES: usize = 512 << 10;
 /// A search leaves the rest of the disk and the network to clients.
 const BYTES_PER_SECOND_MAX: f64 = 100e6;
+/// A few bytes can take long to decode, so a fetch's records are put off once they have taken this long.
+const FILTER_TIME: Duration = Duration::from_millis(100);
 
-#[derive(Debug)]
 pub struct Query {
     /// The offsets to search in each partition.
     pub ranges: BTreeMap<TopicPartition, Range<Offset>>,
     pub order: Order,
     pub filter: Filter,
+    pub decoder: Decoder,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -58,6 +61,8 @@ pub enum Step {
     Fetched,
     /// The rest of a partition can't be read. The search goes on with the others.
     Failed(ClientError),
+    /// The schemas are unavailable, so matches may be missed. It comes once, with the reason.
+    Incomplete(String),
 }
 
 /// A partition's rank in the merge; the greatest is next.
@@ -73,6 +78,8 @@ pub struct Search {
     consumer: SimpleConsumer,
     order: Order,
     filter: Filter,
+    decoder: Decoder,
+    is_incomplete: bool,
     cursors: Vec<(TopicPartition, Cursor)>,
     turns: BinaryHeap<Turn>,
     progress: Progress,
@@ -82,7 +89,7 @@ pub struct Search {
 
 impl Search {
     /// A search that has read nothing yet.
-    pub fn new(consumer: SimpleConsumer, Query { mut ranges, order, filter }: Query) -> Self {
+    pub fn new(consumer: SimpleConsumer, Query { mut ranges, order, filter, decoder }: Query) -> Self {
         let forms = filter.key.iter().flat_map(|key| &key.forms);
         let likely: Vec<_> = forms.flat_map(|key| default_partitions(key, ranges.len())).collect();
         ranges.retain(|_, range| !range.is_empty());
@@ -100,6 +107,8 @@ impl Search {
             consumer,
             order,
             filter,
+            decoder,
+            is_incomplete: false,
             turns: turns.collect(),
             cursors,
             progress,
@@ -127,7 +136,7 @@ impl Search {
                 Step::Found(Found { partition: id.partition, record, uncommitted })
             }
             None => match self.fetch(turn.index).await {
-                Ok(()) => Step::Fetched,
+                Ok(step) => step,
                 Err(error) => return Some(Step::Failed(error)),
             },
         };
@@ -141,19 +150,40 @@ impl Search {
     }
 
     /// Boxed, so that it is compiled here and not in the unoptimised console.
-    fn fetch(&mut self, index: usize) -> BoxFuture<'_, Result<(), ClientError>> {
+    fn fetch(&mut self, index: usize) -> BoxFuture<'_, Result<Step, ClientError>> {
         Box::pin(async move {
             let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
             if allowed_at > Instant::now() {
                 sleep_until(allowed_at).await;
             }
             let (id, cursor) = &mut self.cursors[index];
-            let (records, marks, next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
-            let before = cursor.remaining();
-            cursor.feed(&records, &marks, next, &self.filter);
+            let (records, marks, mut next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
+            self.decoder.fetched();
+            let (began, mut matches, mut step) = (Instant::now(), Vec::new(), Step::Fetched);
+            for record in &records {
+                let decoded = match self.filter.needs_decoding() {
+                    true => self.decoder.decode(record).await,
+                    false => Decoded::PLAIN,
+                };
+                matches.extend(self.filter.matches(record, &decoded).then_some(record.offset));
+                if let Some(reason) = decoded.outage()
+                    && !std::mem::replace(&mut self.is_incomplete, true)
+                {
+                    step = Step::Incomplete(format!("{reason}; records with a schema are searched as bytes"));
+                }
+                if !matches!(decoded, Decoded { key: Decoding::Plain, value: Decoding::Plain })
+                    && began.elapsed() >= FILTER_TIME
+                {
+                    next = record.offset.next();
+                    break;
+                }
+            }
+            let (before, searched) = (cursor.remaining(), records.partition_point(|one| one.offset < next));
+            cursor
+                .feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
             self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
             self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
-            Ok(())
+            Ok(step)
         })
     }
 }

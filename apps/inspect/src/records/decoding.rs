@@ -1,0 +1,123 @@
+//! Decodes the keys and values that name a schema, with one user's rights.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::batch::Record;
+use loggos_schema::SchemaId;
+use loggos_schema_registry::{DecodeError, Part, Resolver, Rights, Store};
+use parking_lot::Mutex;
+
+use super::encoding;
+
+/// How long the schemas count as unavailable after a failure, so that not every record waits for them.
+const OUTAGE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub enum Decoding {
+    /// It is null or names no schema.
+    Plain,
+    Json {
+        schema_id: i32,
+        json: String,
+    },
+    Failed(DecodeError),
+}
+
+impl Decoding {
+    pub fn json(&self) -> Option<&[u8]> {
+        if let Self::Json { json, .. } = self { Some(json.as_bytes()) } else { None }
+    }
+}
+
+#[derive(Debug)]
+pub struct Decoded {
+    pub key: Decoding,
+    pub value: Decoding,
+}
+
+impl Decoded {
+    pub const PLAIN: Self = Self { key: Decoding::Plain, value: Decoding::Plain };
+
+    pub fn parts(&self) -> [(&'static str, &Decoding); 2] {
+        [("key", &self.key), ("value", &self.value)]
+    }
+
+    /// Why a part could not even be tried.
+    pub fn outage(&self) -> Option<&str> {
+        self.parts().into_iter().find_map(|(_, part)| match part {
+            Decoding::Failed(DecodeError::Unreachable(reason)) => Some(reason.as_str()),
+            _ => None,
+        })
+    }
+}
+
+/// The default decodes nothing. Clones share what they know.
+#[derive(Clone, Default)]
+pub struct Decoder(Option<Arc<Schemas>>);
+
+struct Schemas {
+    store: Store,
+    resolver: Resolver,
+    /// The outcome and the time of the last catch-up, if that still counts.
+    caught_up: Mutex<Option<(Result<(), DecodeError>, Instant)>>,
+}
+
+impl Decoder {
+    pub fn new(store: Store, rights: Arc<dyn Rights>) -> Self {
+        let resolver = Resolver::of_store(store.clone(), rights);
+        Self(Some(Arc::new(Schemas { store, resolver, caught_up: Mutex::default() })))
+    }
+
+    /// Notes that the next records may have schemas that are not loaded yet.
+    pub fn fetched(&self) {
+        if let Some(schemas) = &self.0 {
+            schemas.caught_up.lock().take_if(|(outcome, at)| outcome.is_ok() || at.elapsed() >= OUTAGE);
+        }
+    }
+
+    pub async fn decode(&self, record: &Record) -> Decoded {
+        let Some(schemas) = &self.0 else { return Decoded::PLAIN };
+        Decoded {
+            key: schemas.decode(record, Part::Key, record.key.as_deref()).await,
+            value: schemas.decode(record, Part::Value, record.value.as_deref()).await,
+        }
+    }
+}
+
+impl Schemas {
+    async fn decode(&self, record: &Record, part: Part, bytes: Option<&[u8]>) -> Decoding {
+        let outcome = match part.frame(record) {
+            None | Some(Err(loggos_schema::DecodeError::NoSchemaId)) => return Decoding::Plain,
+            // A small 64-bit integer begins like this, and no schema registry gives the id.
+            Some(Ok(frame)) if frame.id == SchemaId::Id(0) => return Decoding::Plain,
+            Some(Ok(frame)) => match self.load(frame.id).await {
+                Ok(()) => self.resolver.decode(record, part).await,
+                Err(error) => Err(error),
+            },
+            Some(Err(error)) => Err(error.into()),
+        };
+        match outcome {
+            Ok(Some(decoded)) => Decoding::Json { schema_id: decoded.id, json: decoded.json },
+            Err(error) if bytes.and_then(encoding::integer).is_none() => Decoding::Failed(error),
+            _ => Decoding::Plain,
+        }
+    }
+
+    /// Any binary data can look like an id, so all the unknown ids of a fetch share one catch-up.
+    async fn load(&self, id: SchemaId) -> Result<(), DecodeError> {
+        if self.store.lookup(id).is_some() {
+            return Ok(());
+        }
+        let known = self.caught_up.lock().clone();
+        if let Some((outcome, _)) = known {
+            outcome?;
+        } else {
+            let outcome = Box::pin(self.store.catch_up()).await.map_err(DecodeError::from);
+            *self.caught_up.lock() = Some((outcome.clone(), Instant::now()));
+            outcome?;
+        }
+        let unknown = || DecodeError::Undecodable(format!("schema {id} is not registered"));
+        self.store.lookup(id).map(drop).ok_or_else(unknown)
+    }
+}
