@@ -36,8 +36,8 @@ pub async fn perform(request: &Request, path: &[&str]) -> Result<Response> {
     }
     // The page shows a new preview, which must not keep the offsets of the old one.
     let link = request.link.with("plan", plan::OUTDATED);
-    let request =
-        Request { console: request.console.clone(), user: request.user.clone(), is_api: false, link };
+    let (console, user, rights) = (request.console.clone(), request.user.clone(), request.rights.clone());
+    let request = Request { console, user, rights, is_api: false, link };
     let (_, planning) = find(&request, path)?;
     planning.await?.respond(&request).await
 }
