@@ -132,6 +132,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench compaction -- $(BENCH_COMPACTION)
 	$(CARGO) bench -p loggos-benches --bench tier_fork
 	$(CARGO) bench -p loggos-benches --bench tier_restore
+	$(CARGO) bench -p loggos-benches --bench http_records
 	$(CARGO) bench -p loggos-benches --bench authorizer
 	$(CARGO) bench -p loggos-benches --bench security -- $(BENCH_SECURITY)
 	$(CARGO) bench -p loggos-benches --bench tls_stream
