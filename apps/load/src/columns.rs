@@ -16,9 +16,13 @@ use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
+use parquet::schema::types::Type;
 
+use crate::column_tree::{PARTS, Tree};
 use crate::file_limits::weight;
 use crate::layout::TextColumns;
+use crate::row::{BOTH, Row};
+use crate::typed::Typed;
 
 /// Records in a row group: what is held in memory, and what a reader takes at once.
 const ROW_GROUP: usize = 200_000;
@@ -65,26 +69,49 @@ pub struct Columns {
     rows: Vec<Record>,
     bytes: u64,
     text: Option<TextColumns>,
+    /// With `--decode` they replace the columns of keys and values.
+    typed: Vec<Typed>,
 }
 
 impl Columns {
-    pub fn begin(file: File, text: Option<TextColumns>) -> io::Result<Self> {
-        let schema = Arc::new(parse_message_type(&schema(text)).map_err(io::Error::other)?);
+    pub fn begin(file: File, mut text: Option<TextColumns>, tree: Option<&Tree>) -> io::Result<Self> {
+        let parts = tree.iter().flat_map(|tree| PARTS.iter().zip(&tree.parts));
+        let typed: Vec<_> = parts
+            .map(|(part, columns)| Typed::new(part, columns))
+            .collect::<Result<_, _>>()
+            .map_err(io::Error::other)?;
+        if tree.is_some() {
+            text = text.map(|text| TextColumns { key: false, value: false, ..text });
+        }
+        let mut fields = parse_message_type(&schema(text)).map_err(io::Error::other)?.get_fields().to_vec();
+        if tree.is_some() {
+            fields.splice(2..4, typed.iter().flat_map(|part| part.fields.clone()));
+        }
+        let schema = Arc::new(
+            Type::group_type_builder("record").with_fields(fields).build().map_err(io::Error::other)?,
+        );
         let properties = WriterProperties::builder()
             .set_compression(Compression::SNAPPY)
             .set_created_by(CREATED_BY.to_owned())
             .build();
         let file = SerializedFileWriter::new(file, schema, Arc::new(properties)).map_err(io::Error::other)?;
-        Ok(Self { file, rows: Vec::new(), bytes: 0, text })
+        Ok(Self { file, rows: Vec::new(), bytes: 0, text, typed })
     }
 
-    pub fn write(&mut self, record: Record) -> io::Result<()> {
+    /// Returns whether the key or the value could not be decoded.
+    pub fn write(&mut self, Row { record, parts }: Row) -> io::Result<bool> {
+        let mut has_failed = false;
+        for ((found, part), columns) in parts.iter().flatten().zip(BOTH).zip(&mut self.typed) {
+            let (size, failed) = found.push(part, &record, columns);
+            self.bytes += size as u64;
+            has_failed |= failed;
+        }
         self.bytes += weight(&record);
         self.rows.push(record);
         if self.rows.len() >= ROW_GROUP || self.bytes >= ROW_GROUP_BYTES {
             self.end_group()?;
         }
-        Ok(())
+        Ok(has_failed)
     }
 
     /// Writes what is left, and the footer.
@@ -100,12 +127,19 @@ impl Columns {
             return Ok(());
         }
         let mut group = self.file.next_row_group().map_err(io::Error::other)?;
-        put(&mut group, &rows, self.text).and_then(|()| group.close()).map_err(io::Error::other)?;
+        put(&mut group, &rows, self.text, &mut self.typed)
+            .and_then(|()| group.close())
+            .map_err(io::Error::other)?;
         Ok(())
     }
 }
 
-fn put(group: &mut Group<'_>, rows: &[Record], layout: Option<TextColumns>) -> Result<(), ParquetError> {
+fn put(
+    group: &mut Group<'_>,
+    rows: &[Record],
+    layout: Option<TextColumns>,
+    typed: &mut [Typed],
+) -> Result<(), ParquetError> {
     let offsets: Vec<i64> = rows.iter().map(|row| row.offset.raw()).collect();
     let times: Vec<i64> = rows.iter().map(|row| row.timestamp.raw()).collect();
     for numbers in [offsets, times] {
@@ -114,8 +148,11 @@ fn put(group: &mut Group<'_>, rows: &[Record], layout: Option<TextColumns>) -> R
         column.close()?;
     }
     let text = layout.unwrap_or_default();
-    put_cells(group, rows.iter().map(|row| cell(row.key.as_ref(), text.key)))?;
-    put_cells(group, rows.iter().map(|row| cell(row.value.as_ref(), text.value)))?;
+    if typed.is_empty() {
+        put_cells(group, rows.iter().map(|row| cell(row.key.as_ref(), text.key)))?;
+        put_cells(group, rows.iter().map(|row| cell(row.value.as_ref(), text.value)))?;
+    }
+    typed.iter_mut().try_for_each(|part| part.write(group))?;
     put_lists(group, rows.iter().map(|row| pairs(&row.headers, text.headers)))?;
     if layout.is_some() {
         // A map has each name once; the last value wins, as with Kafka's `lastHeader`.

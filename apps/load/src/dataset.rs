@@ -1,12 +1,10 @@
 //! Finds the layout of the files that earlier runs wrote, or chooses one for a new dataset.
 
-use std::time::Duration;
-
 use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{TopicId, TopicName, TopicPartition};
-use tokio::time::{Instant, sleep};
 
 use crate::Options;
+use crate::column_store::agree;
 use crate::drain::{FETCH_BYTES, parse};
 use crate::error::LoadError;
 use crate::format::Format;
@@ -16,10 +14,6 @@ use crate::store::{Root, dir_of};
 
 /// The first fetch of this many partitions with records decides the column types.
 const SAMPLED_PARTITIONS: usize = 16;
-/// The directory in which runs that start together agree on the column types.
-const SCHEMA_DIR: &str = "_schema";
-/// How long a run waits for another one that writes there, and how often it polls.
-const SCHEMA_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(20));
 
 /// The subject of this run's manifests, apart from the partition's number.
 pub async fn describe(
@@ -36,7 +30,11 @@ pub async fn describe(
         topic_id: if metadata.id == TopicId::NONE { String::new() } else { metadata.id.to_string() },
         partition: 0,
         format: options.format.extension().to_owned(),
-        layout: Layout { partition_by: options.partition_by.unwrap_or_default(), text: None },
+        layout: Layout {
+            partition_by: options.partition_by.unwrap_or_default(),
+            text: None,
+            decoded: options.schemas.decode,
+        },
         initial_partitions: i32::try_from(partitions.len()).ok(),
     };
     let is_parquet = options.format == Format::Parquet;
@@ -50,13 +48,14 @@ pub async fn describe(
         subject.layout = Layout {
             partition_by: options.partition_by.unwrap_or(layout.partition_by),
             text: fixed.filter(|fixed| *fixed != layout.text.unwrap_or_default()).or(layout.text),
+            ..subject.layout
         };
         manifest.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
         return Ok(subject);
     }
     subject.layout.text = match fixed {
         None if is_parquet => {
-            Some(agree(root, &topic, sample(consumer, &partitions, options.since).await?).await?)
+            Some(agree(root, &options.topic, sample(consumer, &partitions, options.since).await?).await?)
         }
         fixed => fixed,
     };
@@ -83,22 +82,4 @@ async fn sample(
         }
     }
     Ok(text)
-}
-
-/// Stores `proposed`, unless another run has stored its choice first. Returns what is stored.
-async fn agree(root: &Root, topic: &TopicName, proposed: TextColumns) -> Result<TextColumns, LoadError> {
-    let (dir, deadline) = (format!("{topic}/{SCHEMA_DIR}"), Instant::now() + SCHEMA_WAIT.0);
-    while Instant::now() < deadline {
-        if let Some(mut store) = root.claim(&dir)? {
-            if let Some(bytes) = store.manifest().await? {
-                return serde_json::from_slice(&bytes)
-                    .map_err(|source| LoadError::SchemaUnreadable { dir, source });
-            }
-            if store.swap(&serde_json::to_vec(&proposed).expect("booleans are JSON")).await? {
-                return Ok(proposed);
-            }
-        }
-        sleep(SCHEMA_WAIT.1).await;
-    }
-    Err(LoadError::SchemaLocked { dir })
 }

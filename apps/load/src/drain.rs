@@ -9,14 +9,18 @@ use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
 use loggos_registry::clock;
+use loggos_schema_registry::{Part, Resolver};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use crate::column_store;
+use crate::decoding::{Decoder, Obstacle};
 use crate::error::LoadError;
 use crate::file_limits::{Extent, Limits, weight};
 use crate::format::Format;
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
+use crate::row::Row;
 use crate::staging::Staging;
 use crate::store::{Root, Store, dir_of};
 use crate::tombstones::Tombstones;
@@ -27,11 +31,15 @@ pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has 
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
 /// The first and the longest pause after an empty fetch.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// The pause after schemas were unreachable.
+const SCHEMA_RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loaded {
     /// Records in new files.
     pub records: u64,
+    /// Those of them whose key or value could not be decoded.
+    pub undecoded: u64,
     /// New files.
     pub files: u64,
     /// Another run owns it, or has taken it over.
@@ -40,9 +48,11 @@ pub struct Loaded {
     pub missed_deletions: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Job {
     pub consumer: SimpleConsumer,
+    /// With `--decode`.
+    pub resolver: Option<Resolver>,
     pub root: Root,
     pub format: Format,
     /// The subject of the manifests, apart from the partition's number.
@@ -73,6 +83,7 @@ struct Drain<'a> {
     loaded: Loaded,
     clock: Instant,
     tombstones: Option<Tombstones>,
+    decoder: Option<Decoder>,
 }
 
 /// Another run has taken the partition over, so this one must not touch it any more.
@@ -174,9 +185,9 @@ impl Job {
         let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
-        let mut drain =
-            Drain { job: self, tp, store, manifest, loaded: Loaded::default(), clock, tombstones: None };
-        let held = match drain.recover(&files).await? {
+        let (loaded, decoder) = (Loaded::default(), self.resolver.clone().map(Decoder::new));
+        let mut drain = Drain { job: self, tp, store, manifest, loaded, clock, tombstones: None, decoder };
+        let held = match drain.recover(&files, &mut stop).await? {
             Ok(()) => drain.run(goal, &mut stop).await?,
             lost => lost,
         };
@@ -236,7 +247,7 @@ impl Drain<'_> {
     }
 
     /// Completes what an earlier run or a rewind left half done.
-    async fn recover(&mut self, files: &Files) -> Held {
+    async fn recover(&mut self, files: &Files, stop: &mut watch::Receiver<bool>) -> Held {
         let spans: Vec<Span> = files.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
             let offset = self.job.consumer.offset(self.tp, rewind).await?;
@@ -257,20 +268,24 @@ impl Drain<'_> {
         let is_empty = spans.iter().all(|span| span.first >= next);
         self.tombstones = self.job.tombstone_ms.map(|ms| Tombstones::new(ms, next, since, is_empty));
         match recovery.repeat {
-            Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice)).await,
+            Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice), stop).await,
             None => Ok(Ok(())),
         }
     }
 
-    /// Writes the declared files again, with the same offsets, except those that are `visible`.
-    async fn repeat(&mut self, span: Span, visible: &[String]) -> Held {
+    /// Writes the declared files again, with the same offsets and columns, except those that are
+    /// `visible`.
+    async fn repeat(&mut self, span: Span, visible: &[String], stop: &mut watch::Receiver<bool>) -> Held {
+        self.load_columns(self.manifest.columns).await?;
         let mut open = None;
         let mut position = span.first;
         while position < span.next {
             let (records, next) = self.fetch(position).await?;
             position = next;
-            let within = records.into_iter().filter(|record| record.offset < span.next);
-            within.map(Ok::<_, io::Error>).try_for_each(|record| self.put(&mut open, record?))?;
+            for record in records.into_iter().filter(|record| record.offset < span.next) {
+                let Some(row) = held!(self.row(record, None, stop).await) else { return Ok(Ok(())) };
+                self.put(&mut open, row)?;
+            }
         }
         match open {
             None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
@@ -357,7 +372,15 @@ impl Drain<'_> {
                 if !self.job.follow && record.offset >= goal {
                     break;
                 }
-                block_in_place(|| self.put(&mut open, record))?;
+                if open.is_none() {
+                    self.load_columns(None).await?;
+                }
+                let offset = record.offset;
+                let Some(row) = held!(self.row(record, Some(&mut open), stop).await) else {
+                    position = offset;
+                    break;
+                };
+                block_in_place(|| self.put(&mut open, row))?;
                 if open
                     .as_ref()
                     .is_some_and(|open| open.extent.is_full(&self.job.limits) || open.staging.is_full())
@@ -381,14 +404,60 @@ impl Drain<'_> {
         self.renew(true).await
     }
 
-    fn put(&self, open: &mut Option<Open>, record: Record) -> io::Result<()> {
-        let (offset, bytes) = (record.offset, weight(&record));
+    /// Sets the typed columns of the next file: those of a version of the tree, or the latest.
+    async fn load_columns(&mut self, version: Option<u64>) -> Result<(), LoadError> {
+        let Some(decoder) = self.decoder.as_mut().filter(|_| self.job.format == Format::Parquet) else {
+            return Ok(());
+        };
+        let latest = column_store::tree(&self.job.root, &self.job.subject.topic).await?;
+        if version > Some(latest.version) {
+            return Err(LoadError::Partition(self.tp.clone(), PartitionError::ColumnsLost));
+        }
+        decoder.set_tree(latest.at(version.unwrap_or(latest.version)));
+        Ok(())
+    }
+
+    /// Finds a record's schemas, and waits while they are unreachable; `None` if the run is stopped then. New
+    /// columns end the `open` file. Without one, which is when a declared file is repeated, none are added.
+    async fn row(
+        &mut self,
+        record: Record,
+        mut open: Option<&mut Option<Open>>,
+        stop: &mut watch::Receiver<bool>,
+    ) -> Held<Option<Row>> {
+        while let Some(decoder) = &mut self.decoder {
+            let found = match decoder.find(&record, Part::Key, open.is_some()).await {
+                Ok(key) => decoder.find(&record, Part::Value, open.is_some()).await.map(|value| [key, value]),
+                Err(obstacle) => Err(obstacle),
+            };
+            match found {
+                Ok(parts) => return Ok(Ok(Some(Row { record, parts: Some(parts) }))),
+                Err(Obstacle::NeedsColumns(needed)) => {
+                    decoder.set_tree(column_store::grow(&self.job.root, &self.job.subject, &needed).await?);
+                    held!(self.end(open.as_mut().and_then(|open| open.take())).await);
+                }
+                Err(Obstacle::Unreachable(reason)) => {
+                    held!(self.end(open.as_mut().and_then(|open| open.take())).await);
+                    tracing::warn!(partition = %self.tp, offset = %record.offset, reason, "waiting for the schemas");
+                    tokio::select! {
+                        () = sleep(SCHEMA_RETRY) => {}
+                        _ = stop.wait_for(|stop| *stop) => return Ok(Ok(None)),
+                    }
+                }
+            }
+        }
+        Ok(Ok(Some(Row { record, parts: None })))
+    }
+
+    fn put(&self, open: &mut Option<Open>, row: Row) -> io::Result<()> {
+        let (offset, bytes) = (row.record.offset, weight(&row.record));
         if let Some(open) = open {
             open.extent.add(offset, bytes);
-            return open.staging.write(&self.store, record);
+            return open.staging.write(&self.store, row);
         }
-        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.tp.clone());
-        staging.write(&self.store, record)?;
+        let tree = self.decoder.as_ref().and_then(Decoder::tree).cloned();
+        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.tp.clone(), tree);
+        staging.write(&self.store, row)?;
         *open = Some(Open { staging, extent: Extent::begin(offset, bytes, self.clock.elapsed()) });
         Ok(())
     }
@@ -397,7 +466,9 @@ impl Drain<'_> {
     async fn end(&mut self, open: Option<Open>) -> Held {
         let Some(open) = open else { return Ok(Ok(())) };
         let Extent { first, next, records, .. } = open.extent;
-        held!(self.swap(self.manifest.declared(&self.job.run, (first, next), records)).await);
+        let mut declared = self.manifest.declared(&self.job.run, (first, next), records);
+        declared.columns = open.staging.tree.as_ref().map(|tree| tree.version);
+        held!(self.swap(declared).await);
         let span = self.manifest.pending().expect("it was declared just now");
         self.publish(open, span, &[]).await
     }
@@ -416,6 +487,7 @@ impl Drain<'_> {
         }
         held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         self.loaded.records += records;
+        self.loaded.undecoded += open.staging.undecoded;
         tracing::info!(partition = %self.tp, first = %span.first, next = %span.next, records, "file committed");
         Ok(Ok(()))
     }

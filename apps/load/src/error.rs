@@ -13,6 +13,8 @@ use crate::store_types::StoreError;
 pub enum LoadError {
     #[error("'{0}' is not a topic's name")]
     InvalidTopic(String),
+    #[error("--decode needs another --format than raw, which has no room for errors")]
+    RawDecoded,
     #[error(transparent)]
     ClientConfig(#[from] ClientConfigError),
     #[error(transparent)]

@@ -1,5 +1,6 @@
 //! Encodes records for a file: JSON lines, values alone, or Parquet (`columns`).
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
@@ -9,11 +10,14 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::TopicPartition;
-use loggos_runtime::record_json::Line;
+use loggos_runtime::record_json::{Decoded, Line};
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
 
+use crate::column_tree::{PARTS, Tree};
 use crate::columns::Columns;
 use crate::layout::TextColumns;
+use crate::row::{BOTH, Row};
 
 /// A file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -50,34 +54,38 @@ impl Encoder {
     pub fn begin(
         format: Format,
         text: Option<TextColumns>,
+        tree: Option<&Tree>,
         file: File,
         partition: &TopicPartition,
     ) -> io::Result<Self> {
         match format {
-            Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file, text)?))),
+            Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file, text, tree)?))),
             _ => Ok(Self::Lines(format, partition.clone(), BufWriter::with_capacity(256 * 1024, file))),
         }
     }
 
-    pub fn write(&mut self, record: Record) -> io::Result<()> {
-        match self {
-            Self::Parquet(columns) => columns.write(record),
-            Self::Lines(Format::Raw, _, file) => {
-                file.write_all(record.value.as_deref().unwrap_or_default())?;
-                file.write_all(b"\n")
+    /// Returns whether the key or the value could not be decoded.
+    pub fn write(&mut self, row: Row) -> io::Result<bool> {
+        let (format, id, file) = match self {
+            Self::Parquet(columns) => return columns.write(row),
+            Self::Lines(format, id, file) => (*format, &*id, file),
+        };
+        let Row { record, parts } = &row;
+        let decoded = [0, 1].map(|index| parts.as_ref()?[index].to_json(BOTH[index], record));
+        match (format, &decoded) {
+            (Format::Raw, _) => file.write_all(record.value.as_deref().unwrap_or_default())?,
+            (Format::ConsumeJson, [key, value]) => {
+                let line = Line::new(id.topic.as_str(), id.partition, record, None);
+                serde_json::to_writer(&mut *file, &line.with_decoded(key.as_ref(), value.as_ref()))?;
             }
-            Self::Lines(Format::ConsumeJson, id, file) => {
-                serde_json::to_writer(
-                    &mut *file,
-                    &Line::new(id.topic.as_str(), id.partition, &record, None),
-                )?;
-                file.write_all(b"\n")
-            }
-            Self::Lines(_, id, file) => {
-                serde_json::to_writer(&mut *file, &object(id.partition.raw(), &record))?;
-                file.write_all(b"\n")
-            }
+            (_, [None, None]) => serde_json::to_writer(&mut *file, &object(id.partition.raw(), record))?,
+            _ => serde_json::to_writer(
+                &mut *file,
+                &with_decoded(object(id.partition.raw(), record), &decoded)?,
+            )?,
         }
+        file.write_all(b"\n")?;
+        Ok(decoded.iter().any(|part| matches!(part, Some(Decoded::Failed(_)))))
     }
 
     /// Ends the content; the file isn't synced.
@@ -98,7 +106,7 @@ fn put(object: &mut Map<String, Value>, name: &str, bytes: Option<&Bytes>) {
     };
 }
 
-fn object(partition: i32, record: &Record) -> Value {
+fn object(partition: i32, record: &Record) -> Map<String, Value> {
     let mut object = Map::new();
     object.insert("partition".to_owned(), json!(partition));
     object.insert("offset".to_owned(), json!(record.offset.raw()));
@@ -112,5 +120,28 @@ fn object(partition: i32, record: &Record) -> Value {
         Value::Object(object)
     });
     object.insert("headers".to_owned(), headers.collect());
-    Value::Object(object)
+    object
+}
+
+/// Decoded JSON stays text, since `serde_json` would round its numbers and sort its fields.
+fn with_decoded(
+    object: Map<String, Value>,
+    decoded: &[Option<Decoded>; 2],
+) -> serde_json::Result<BTreeMap<String, Box<RawValue>>> {
+    let raw = object.into_iter().map(|(name, value)| Ok((name, to_raw_value(&value)?)));
+    let mut line = raw.collect::<serde_json::Result<BTreeMap<_, _>>>()?;
+    for (name, decoded) in PARTS.into_iter().zip(decoded) {
+        match decoded {
+            Some(Decoded::Json { schema_id, json }) => {
+                line.remove(&format!("{name}_base64"));
+                line.insert(name.to_owned(), json.clone());
+                line.insert(format!("{name}_schema_id"), to_raw_value(schema_id)?);
+            }
+            Some(Decoded::Failed(reason)) => {
+                drop(line.insert(format!("{name}_error"), to_raw_value(reason)?))
+            }
+            None => {}
+        }
+    }
+    Ok(line)
 }

@@ -20,6 +20,9 @@ pub struct Layout {
     pub partition_by: Period,
     /// Absent for other formats than Parquet, and for version 1's columns: bytes only, no `header_map`.
     pub text: Option<TextColumns>,
+    /// Keys and values are decoded by their schemas, whatever `text` says of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub decoded: bool,
 }
 
 /// The time that one directory covers.

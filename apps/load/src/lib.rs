@@ -11,12 +11,17 @@
 //! | `drain` | one partition, from its manifest's offset on |
 //! | `group` | several runs as members of a group |
 //! | `store`, `store_types`, `local`, `object` | a partition's files, in a directory or in a bucket |
-//! | `format`, `columns` | JSON lines, raw; Parquet |
+//! | `format`, `columns`, `typed` | JSON lines, raw; Parquet; its columns of decoded keys and values |
+//! | `decoding`, `row` | the schemas of records; a record with them |
+//! | `column_tree` (pure), `column_store` | which column a field goes into; how runs agree on that |
 //!
 //! It is an ordinary Kafka client.
 
+mod column_store;
+mod column_tree;
 mod columns;
 mod dataset;
+mod decoding;
 mod drain;
 #[cfg(any(test, feature = "cloud"))]
 mod environment;
@@ -29,10 +34,12 @@ mod local;
 mod manifest;
 #[cfg(feature = "cloud")]
 mod object;
+mod row;
 mod staging;
 mod store;
 mod store_types;
 mod tombstones;
+mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -46,6 +53,7 @@ use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::share::Share;
 use loggos_runtime::{exit, signals, telemetry};
+use loggos_schema_registry::DecodeOptions;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
@@ -79,6 +87,9 @@ pub struct Options {
     /// Whether Parquet's keys, values and headers are text or bytes; fixed by the first run
     #[arg(long, value_enum, value_name = "TYPE", default_value = "auto")]
     column_type: ColumnType,
+
+    #[command(flatten)]
+    schemas: DecodeOptions,
 
     /// Directories by the records' date in UTC, as Hive, Spark and DuckDB read them; fixed by the first run
     #[arg(long, value_enum, value_name = "PERIOD")]
@@ -144,6 +155,9 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
     if !TopicName::is_valid(&options.topic) {
         return Err(LoadError::InvalidTopic(options.topic.clone()));
     }
+    if options.schemas.decode && options.format == Format::Raw {
+        return Err(LoadError::RawDecoded);
+    }
     let root = Root::parse(&options.to)?;
     let given: Vec<String> =
         options.bootstrap.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect();
@@ -161,7 +175,11 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
             0 => String::new(),
             taken => format!("; {taken} partitions are another run's"),
         };
-        telemetry::complain(&format!("{records} records in {files} files{others}"));
+        let undecoded = match done.iter().map(|one| one.undecoded).sum::<u64>() {
+            0 => String::new(),
+            count => format!("; {count} could not be decoded, see value_error and key_error"),
+        };
+        telemetry::complain(&format!("{records} records in {files} files{undecoded}{others}"));
         match done.iter().any(|one| one.missed_deletions) {
             true => Err(exit::Failure::failed(MISSED_DELETIONS)),
             false => Ok(()),
@@ -182,6 +200,7 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
         subject: dataset::describe(options, &consumer, &root).await?,
         tombstone_ms: tombstone_ms(&consumer, &options.topic).await,
         started: loggos_registry::clock::now(),
+        resolver: options.schemas.resolver(consumer.cluster()),
         consumer,
         root,
         format: options.format,

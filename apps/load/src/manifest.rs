@@ -14,7 +14,9 @@ use crate::layout::{Layout, Period};
 /// The version of a manifest with the default layout.
 const PLAIN_VERSION: u32 = 1;
 /// The version with any other layout, so that a release without layouts adds no files.
-const VERSION: u32 = 2;
+const LAYOUT_VERSION: u32 = 2;
+/// The version with `--decode`, for the same reason.
+const VERSION: u32 = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
@@ -44,6 +46,10 @@ pub enum PartitionError {
     OtherTopic(String),
     #[error("was loaded with another {flag}: leave the flag out, or load into another directory")]
     OtherLayout { flag: &'static str },
+    #[error("was loaded {0} --decode: do the same, or load into another directory")]
+    OtherDecoding(&'static str),
+    #[error("declares a file with columns that _schema/_manifest.json lacks: use --rewind beginning")]
+    ColumnsLost,
     #[error("is loaded up to {offset}, and the topic ends at {end}: it isn't the same topic")]
     BeyondEnd { offset: Offset, end: Offset },
 }
@@ -127,6 +133,9 @@ pub struct Manifest {
     pending: Option<Span>,
     #[serde(default)]
     pending_records: u64,
+    /// The version of the column tree in the file that was declared last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub columns: Option<u64>,
     /// Files and records that were committed, including those that a rewind removed.
     files: u64,
     records: u64,
@@ -151,13 +160,18 @@ impl Manifest {
     pub fn begun(subject: Subject, run: &str, start: Offset) -> Self {
         let (run, next) = (run.to_owned(), start.raw());
         Self {
-            version: if subject.layout == Layout::default() { PLAIN_VERSION } else { VERSION },
+            version: match subject.layout {
+                Layout { decoded: true, .. } => VERSION,
+                layout if layout == Layout::default() => PLAIN_VERSION,
+                _ => LAYOUT_VERSION,
+            },
             subject,
             run,
             turn: 0,
             next,
             pending: None,
             pending_records: 0,
+            columns: None,
             files: 0,
             records: 0,
             unloaded_since: None,
@@ -195,6 +209,9 @@ impl Manifest {
             !ours.topic_id.is_empty() && !subject.topic_id.is_empty() && ours.topic_id != subject.topic_id;
         if another || ours.topic != subject.topic || ours.partition != subject.partition {
             return Err(PartitionError::OtherTopic(subject.topic.clone()));
+        }
+        if ours.layout.decoded != subject.layout.decoded {
+            return Err(PartitionError::OtherDecoding(if ours.layout.decoded { "with" } else { "without" }));
         }
         if ours.layout != subject.layout {
             let flag =

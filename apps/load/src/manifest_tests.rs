@@ -43,7 +43,7 @@ fn a_manifest_is_read_back_and_a_corrupt_one_is_rejected() {
     assert_eq!(Manifest::parse(&manifest.to_bytes()).expect("valid"), manifest);
     let text = String::from_utf8(manifest.to_bytes()).expect("JSON");
     for broken in [
-        text.replace("\"version\":1", "\"version\":3"),
+        text.replace("\"version\":1", "\"version\":4"),
         text.replace("[5,9,", "[9,5,"),
         text.replace("[5,9,", "[1,9,"),
         text.replace("\"next\":3", "\"next\":-3"),

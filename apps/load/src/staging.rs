@@ -6,13 +6,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use loggos_protocol::batch::Record;
 use loggos_protocol::ids::TopicPartition;
 
+use crate::column_tree::Tree;
 use crate::file_limits::weight;
 use crate::format::{Encoder, Format};
 use crate::layout::Layout;
+use crate::row::Row;
 use crate::store::Store;
 use crate::store_types::TempFile;
 
@@ -26,17 +28,28 @@ pub struct Staging {
     format: Format,
     layout: Layout,
     partition: TopicPartition,
+    /// The typed columns of all its files.
+    pub tree: Option<Arc<Tree>>,
+    /// Records whose key or value could not be decoded.
+    pub undecoded: u64,
     open: BTreeMap<i64, (Option<PathBuf>, Encoder)>,
-    buffered: BTreeMap<i64, Vec<Record>>,
+    buffered: BTreeMap<i64, Vec<Row>>,
     buffered_bytes: u64,
 }
 
 impl Staging {
-    pub const fn new(format: Format, layout: Layout, partition: TopicPartition) -> Self {
+    pub const fn new(
+        format: Format,
+        layout: Layout,
+        partition: TopicPartition,
+        tree: Option<Arc<Tree>>,
+    ) -> Self {
         Self {
             format,
             layout,
             partition,
+            tree,
+            undecoded: 0,
             open: BTreeMap::new(),
             buffered: BTreeMap::new(),
             buffered_bytes: 0,
@@ -44,20 +57,30 @@ impl Staging {
     }
 
     /// Appends a record to its period's file.
-    pub fn write(&mut self, store: &Store, record: Record) -> io::Result<()> {
-        let period = self.layout.partition_by.start(record.timestamp);
+    pub fn write(&mut self, store: &Store, row: Row) -> io::Result<()> {
+        let period = self.layout.partition_by.start(row.record.timestamp);
         if self.open.len() < OPEN_FILES && !self.open.contains_key(&period) {
             let TempFile { path, file } = store.begin().map_err(io::Error::other)?;
             self.open.insert(
                 period,
-                (path, Encoder::begin(self.format, self.layout.text, file, &self.partition)?),
+                (
+                    path,
+                    Encoder::begin(
+                        self.format,
+                        self.layout.text,
+                        self.tree.as_deref(),
+                        file,
+                        &self.partition,
+                    )?,
+                ),
             );
         }
         if let Some((_, encoder)) = self.open.get_mut(&period) {
-            return encoder.write(record);
+            self.undecoded += u64::from(encoder.write(row)?);
+            return Ok(());
         }
-        self.buffered_bytes += weight(&record) + size_of::<Record>() as u64;
-        self.buffered.entry(period).or_default().push(record);
+        self.buffered_bytes += weight(&row.record) + size_of::<Row>() as u64;
+        self.buffered.entry(period).or_default().push(row);
         Ok(())
     }
 
@@ -69,9 +92,9 @@ impl Staging {
     /// Finishes one file and returns it with its directory; `None` when all are finished.
     pub fn finish_next(&mut self, store: &Store) -> io::Result<Option<(String, TempFile)>> {
         if self.open.is_empty()
-            && let Some((_, records)) = self.buffered.pop_first()
+            && let Some((_, rows)) = self.buffered.pop_first()
         {
-            records.into_iter().try_for_each(|record| self.write(store, record))?;
+            rows.into_iter().try_for_each(|row| self.write(store, row))?;
         }
         let Some((period, (path, encoder))) = self.open.pop_first() else { return Ok(None) };
         Ok(Some((self.layout.partition_by.dir(period), TempFile { path, file: encoder.finish()? })))

@@ -1,0 +1,323 @@
+//! Splits decoded values into Parquet's leaf columns. A cell's definition level says how much of its path is
+//! present, and its repetition level in which list it begins a new item.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use loggos_schema::Value;
+use parquet::basic::{LogicalType, Repetition, TimeUnit, Type as Physical};
+use parquet::column::writer::ColumnWriter;
+use parquet::data_type::ByteArray;
+use parquet::errors::ParquetError;
+use parquet::file::writer::SerializedRowGroupWriter;
+use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+
+use crate::column_tree::{Column, Kind, Leaf, Members, PRECISION, Plan, Step};
+
+/// Cells of one key or value. A null in a list takes no byte of a record, but a cell in each leaf below it.
+const ROW_CELLS: usize = 4_000_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Unfit {
+    #[error("{0:.100} does not fit the type of its column")]
+    Type(String),
+    #[error("it would fill more than {ROW_CELLS} cells")]
+    TooLarge,
+}
+
+/// The columns of keys or of values in a row group: the typed ones, the schema id, the bytes and the error.
+pub struct Typed {
+    pub fields: Vec<TypePtr>,
+    leaves: Vec<Cells>,
+}
+
+#[derive(Default)]
+struct Cells {
+    definitions: Vec<i16>,
+    repetitions: Vec<i16>,
+    /// For each present cell: the number or its bits, or where its bytes end.
+    numbers: Vec<i64>,
+    bytes: Vec<u8>,
+    /// The lengths of the levels, the numbers and the bytes after the last whole row.
+    whole: (usize, usize, usize),
+}
+
+#[derive(Clone, Copy, Default)]
+struct Level {
+    definition: i16,
+    repetition: i16,
+    /// The lists that enclose it.
+    lists: i16,
+}
+
+impl Typed {
+    pub fn new(part: &str, columns: &[Column]) -> Result<Self, ParquetError> {
+        let typed = columns.iter().map(|column| field(&column.name, &column.kind));
+        let own = [("schema_id", Leaf::Int), ("bytes", Leaf::Bytes), ("error", Leaf::Text)];
+        let own = own.map(|(name, leaf)| field(&format!("{part}_{name}"), &Kind::Leaf(leaf)));
+        let fields: Vec<_> = typed.chain(own).collect::<Result<_, _>>()?;
+        let all = SchemaDescriptor::new(Arc::new(
+            Type::group_type_builder(part).with_fields(fields.clone()).build()?,
+        ));
+        Ok(Self { fields, leaves: (0..all.num_columns()).map(|_| Cells::default()).collect() })
+    }
+
+    /// Adds a row with a value, or else nothing. Returns the bytes of memory that it takes.
+    pub fn push(&mut self, id: Option<i32>, plans: &[Plan], value: &Value<'_>) -> Result<usize, Unfit> {
+        let (mut rest, mut left) = (&mut self.leaves[..], ROW_CELLS);
+        let outcome = plans.iter().try_for_each(|plan| {
+            let leaves = rest.split_off_mut(..plan.leaves).expect("the plan is of these columns");
+            shred(plan, value, leaves, Level::default(), &mut left)
+        });
+        if outcome.is_err() {
+            self.leaves.iter_mut().for_each(Cells::roll_back);
+        }
+        outcome.map(|()| self.end_row(id, None, None))
+    }
+
+    /// Adds a row whose typed columns are null.
+    pub fn push_bytes(&mut self, id: Option<i32>, bytes: Option<&[u8]>, error: Option<&str>) -> usize {
+        let typed = self.leaves.len() - 3;
+        self.leaves[..typed].iter_mut().for_each(|cells| cells.push(0, 0, None));
+        self.end_row(id, bytes, error)
+    }
+
+    fn end_row(&mut self, id: Option<i32>, bytes: Option<&[u8]>, error: Option<&str>) -> usize {
+        let [ids, originals, errors] = self.leaves.last_chunk_mut().expect("they are always there");
+        ids.push(id.is_some().into(), 0, id.map(i64::from));
+        for (cells, bytes) in [(originals, bytes), (errors, error.map(str::as_bytes))] {
+            let end = bytes.map(|bytes| cells.append(bytes));
+            cells.push(end.is_some().into(), 0, end);
+        }
+        self.leaves.iter_mut().map(Cells::end_row).sum()
+    }
+
+    /// Writes the rows and forgets them.
+    pub fn write(&mut self, group: &mut SerializedRowGroupWriter<'_, File>) -> Result<(), ParquetError> {
+        for cells in &mut self.leaves {
+            let Cells { definitions, repetitions, numbers, bytes, .. } = std::mem::take(cells);
+            let (bytes, mut start) = (Bytes::from(bytes), 0);
+            let slices = numbers.iter().map(|&end| {
+                ByteArray::from(bytes.slice(std::mem::replace(&mut start, end as usize)..end as usize))
+            });
+            let mut column =
+                group.next_column()?.ok_or(ParquetError::General("a column is missing".into()))?;
+            macro_rules! put {
+                ($writer:expr, $values:expr) => {
+                    $writer.write_batch(&$values.collect::<Vec<_>>(), Some(&definitions), Some(&repetitions))
+                };
+            }
+            match column.untyped() {
+                ColumnWriter::BoolColumnWriter(writer) => put!(writer, numbers.iter().map(|&bit| bit != 0)),
+                ColumnWriter::Int32ColumnWriter(writer) => {
+                    put!(writer, numbers.iter().map(|&days| days as i32))
+                }
+                ColumnWriter::Int64ColumnWriter(writer) => put!(writer, numbers.iter().copied()),
+                ColumnWriter::DoubleColumnWriter(writer) => {
+                    put!(writer, numbers.iter().map(|&bits| f64::from_bits(bits as u64)))
+                }
+                ColumnWriter::ByteArrayColumnWriter(writer) => put!(writer, slices),
+                ColumnWriter::FixedLenByteArrayColumnWriter(writer) => put!(writer, slices.map(Into::into)),
+                _ => unreachable!("no leaf has another type"),
+            }?;
+            column.close()?;
+        }
+        Ok(())
+    }
+}
+
+impl Cells {
+    fn push(&mut self, definition: i16, repetition: i16, number: Option<i64>) {
+        self.definitions.push(definition);
+        self.repetitions.push(repetition);
+        self.numbers.extend(number);
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> i64 {
+        self.bytes.extend_from_slice(bytes);
+        self.bytes.len() as i64
+    }
+
+    fn end_row(&mut self) -> usize {
+        let size = |(levels, numbers, bytes)| 4 * levels + 8 * numbers + bytes;
+        let whole = (self.definitions.len(), self.numbers.len(), self.bytes.len());
+        size(whole) - size(std::mem::replace(&mut self.whole, whole))
+    }
+
+    fn roll_back(&mut self) {
+        self.definitions.truncate(self.whole.0);
+        self.repetitions.truncate(self.whole.0);
+        self.numbers.truncate(self.whole.1);
+        self.bytes.truncate(self.whole.2);
+    }
+
+    /// The cell's number; `None` if the value is not of this type.
+    fn convert(&mut self, leaf: Leaf, value: &Value<'_>) -> Option<i64> {
+        let bits = |number: f64| number.to_bits() as i64;
+        Some(match (leaf, value) {
+            (Leaf::Bool, Value::Bool(value)) => (*value).into(),
+            (Leaf::Int, Value::Int(number)) | (Leaf::Time, Value::Time(number)) => *number,
+            (Leaf::Int, Value::Unsigned(number)) => (*number).try_into().ok()?,
+            (Leaf::Int, Value::Number(text)) => {
+                let (whole, fraction) = text.split_once('.')?;
+                whole.parse().ok().filter(|_| fraction.bytes().all(|digit| digit == b'0'))?
+            }
+            (Leaf::Unsigned, Value::Unsigned(number)) => *number as i64,
+            (Leaf::Unsigned, Value::Int(number @ 0..)) => *number,
+            (Leaf::Float, Value::Double(number)) => bits(*number),
+            (Leaf::Float, Value::Float(number)) => bits((*number).into()),
+            (Leaf::Float, Value::Int(number)) => bits(*number as f64),
+            (Leaf::Float, Value::Number(text)) => {
+                bits(text.parse().ok().filter(|number: &f64| number.is_finite())?)
+            }
+            (Leaf::Date, Value::Date(days)) => (*days).into(),
+            (Leaf::Timestamp { .. }, Value::Timestamp { seconds, nanos, .. }) => {
+                seconds.checked_mul(1_000_000)?.checked_add((nanos / 1_000).into())?
+            }
+            (Leaf::Text, Value::Text(text)) => self.append(text.as_bytes()),
+            (Leaf::Bytes, Value::Bytes(bytes)) => self.append(bytes),
+            (Leaf::Decimal { scale }, Value::Decimal { unscaled, scale: own }) if scale == *own => {
+                let sign = -i128::from(unscaled.first().is_some_and(|&byte| byte >= 0x80));
+                let number = unscaled
+                    .iter()
+                    .try_fold(sign, |sum, &byte| Some(sum.checked_mul(256)? | i128::from(byte)))?;
+                (number.unsigned_abs() < 10u128.pow(PRECISION)).then(|| self.append(&number.to_be_bytes()))?
+            }
+            (Leaf::Json, _) => write!(self.bytes, "{value}").ok().map(|()| self.bytes.len() as i64)?,
+            _ => return None,
+        })
+    }
+}
+
+/// Ends the path here in every leaf.
+fn put_nulls(leaves: &mut [Cells], at: Level, left: &mut usize) -> Result<(), Unfit> {
+    *left = left.checked_sub(leaves.len()).ok_or(Unfit::TooLarge)?;
+    leaves.iter_mut().for_each(|cells| cells.push(at.definition, at.repetition, None));
+    Ok(())
+}
+
+fn shred(
+    plan: &Plan,
+    value: &Value<'_>,
+    leaves: &mut [Cells],
+    at: Level,
+    left: &mut usize,
+) -> Result<(), Unfit> {
+    let present = Level { definition: at.definition + 1, ..at };
+    let item = |index| Level {
+        definition: at.definition + 2,
+        repetition: if index == 0 { at.repetition } else { at.lists + 1 },
+        lists: at.lists + 1,
+    };
+    let unfit = || Unfit::Type(value.to_string());
+    match (&plan.step, value) {
+        (Step::Absent, _) | (_, Value::Null) => put_nulls(leaves, at, left),
+        (Step::Leaf(leaf), _) => {
+            let number = leaves[0].convert(*leaf, value).ok_or_else(unfit)?;
+            leaves[0].push(present.definition, at.repetition, Some(number));
+            Ok(())
+        }
+        (Step::List(_), Value::List(items)) if items.is_empty() => put_nulls(leaves, present, left),
+        (Step::Map(_), Value::Object(entries)) if entries.is_empty() => put_nulls(leaves, present, left),
+        (Step::List(plan), Value::List(items)) => items
+            .iter()
+            .enumerate()
+            .try_for_each(|(index, value)| shred(plan, value, leaves, item(index), left)),
+        (Step::Map(plan), Value::Object(entries)) => {
+            // DuckDB refuses a file in which a map has a key twice.
+            let unique: BTreeMap<&str, _> = entries.iter().map(|(key, value)| (&**key, value)).collect();
+            unique.into_iter().enumerate().try_for_each(|(index, (key, value))| {
+                let (at, end) = (item(index), leaves[0].append(key.as_bytes()));
+                leaves[0].push(at.definition, at.repetition, Some(end));
+                shred(plan, value, &mut leaves[1..], at, left)
+            })
+        }
+        (Step::Struct(members), Value::Object(entries)) => shred_members(
+            members,
+            entries.iter().map(|(name, value)| (&**name, value)),
+            leaves,
+            present,
+            left,
+        ),
+        (Step::Struct(members), Value::Branch(name, value)) => {
+            shred_members(members, std::iter::once((*name, &**value)), leaves, present, left)
+        }
+        _ => Err(unfit()),
+    }
+}
+
+fn shred_members<'a>(
+    members: &Members,
+    entries: impl Iterator<Item = (&'a str, &'a Value<'a>)>,
+    mut leaves: &mut [Cells],
+    at: Level,
+    left: &mut usize,
+) -> Result<(), Unfit> {
+    let (mut values, mut others) = (vec![&Value::Null; members.columns.len()], Vec::new());
+    for (position, (name, value)) in entries.enumerate() {
+        let in_order = members.fields.get(position).filter(|(expected, _)| expected == name);
+        match in_order.map(|(_, column)| column).or_else(|| members.by_name.get(name)) {
+            Some(&column) => values[column] = value,
+            None => others.push((name.into(), value.clone())),
+        }
+    }
+    let others = (!others.is_empty()).then_some(Value::Object(others));
+    if let Some(others) = &others {
+        values[members.additional.ok_or_else(|| Unfit::Type(others.to_string()))?] = others;
+    }
+    members.columns.iter().zip(values).try_for_each(|(plan, value)| {
+        shred(
+            plan,
+            value,
+            leaves.split_off_mut(..plan.leaves).expect("the plan is of these columns"),
+            at,
+            left,
+        )
+    })
+}
+
+fn field(name: &str, kind: &Kind) -> Result<TypePtr, ParquetError> {
+    let group = |name, repetition, logical, fields| {
+        let builder = Type::group_type_builder(name).with_repetition(repetition).with_logical_type(logical);
+        builder.with_fields(fields).build().map(Arc::new)
+    };
+    let (logical, fields) = match kind {
+        Kind::Leaf(leaf) => return primitive(name, *leaf, Repetition::OPTIONAL),
+        Kind::List(items) => (
+            Some(LogicalType::List),
+            vec![group("list", Repetition::REPEATED, None, vec![field("element", items)?])?],
+        ),
+        Kind::Map(values) => {
+            let entry = vec![primitive("key", Leaf::Text, Repetition::REQUIRED)?, field("value", values)?];
+            (Some(LogicalType::Map), vec![group("key_value", Repetition::REPEATED, None, entry)?])
+        }
+        Kind::Struct(members) => {
+            (None, members.iter().map(|member| field(&member.name, &member.kind)).collect::<Result<_, _>>()?)
+        }
+    };
+    group(name, Repetition::OPTIONAL, logical, fields)
+}
+
+fn primitive(name: &str, leaf: Leaf, repetition: Repetition) -> Result<TypePtr, ParquetError> {
+    let of = |physical, logical| Type::primitive_type_builder(name, physical).with_logical_type(logical);
+    let builder = match leaf {
+        Leaf::Bool => of(Physical::BOOLEAN, None),
+        Leaf::Int => of(Physical::INT64, None),
+        Leaf::Unsigned => of(Physical::INT64, Some(LogicalType::integer(64, false))),
+        Leaf::Float => of(Physical::DOUBLE, None),
+        Leaf::Text | Leaf::Json => of(Physical::BYTE_ARRAY, Some(LogicalType::String)),
+        Leaf::Bytes => of(Physical::BYTE_ARRAY, None),
+        Leaf::Decimal { scale } => {
+            let (scale, precision) = (scale as i32, PRECISION as i32);
+            let builder = of(Physical::FIXED_LEN_BYTE_ARRAY, Some(LogicalType::decimal(scale, precision)));
+            builder.with_length(16).with_precision(precision).with_scale(scale)
+        }
+        Leaf::Date => of(Physical::INT32, Some(LogicalType::Date)),
+        Leaf::Time => of(Physical::INT64, Some(LogicalType::time(false, TimeUnit::MICROS))),
+        Leaf::Timestamp { utc } => of(Physical::INT64, Some(LogicalType::timestamp(utc, TimeUnit::MICROS))),
+    };
+    builder.with_repetition(repetition).build().map(Arc::new)
+}
