@@ -59,7 +59,8 @@ pub fn foreign_acknowledgements_change_nothing() {
     first.acknowledge(&[ack(0..=4, ACCEPT)]);
     // A range below the start is ignored.
     second.acknowledge(&[ack(0..=1, RELEASE), ack(5..=6, ACCEPT)]);
-    assert_eq!((queue.progress(), first.acquire(1)), ((8, 1), vec![(8, 2)]));
+    assert!(queue.is_at(8, 1));
+    assert_eq!(first.acquire(1), [(8, 2)]);
 }
 
 #[test]

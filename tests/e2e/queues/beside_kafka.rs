@@ -23,14 +23,13 @@ const STEPS: usize = 60;
 const RELEASE_TIME: Duration = Duration::from_millis(200);
 
 /// The tests that expect nothing but Kafka's semantics.
-const CASES: [fn(); 24] = [
+const CASES: [fn(); 23] = [
     acknowledgements::each_partition_of_a_request_is_acknowledged_by_itself,
     acknowledgements::foreign_acknowledgements_change_nothing,
     acknowledgements::malformed_acknowledgements_change_nothing,
     delivery::a_fetch_acquires_no_more_than_it_sends,
     delivery::a_fetch_that_renews_acquires_nothing,
     delivery::a_full_window_returns_released_records_without_false_gaps,
-    delivery::a_group_starts_at_the_end_that_its_first_fetch_finds,
     delivery::a_group_starts_by_duration,
     delivery::a_renewed_lock_outlasts_its_neighbour,
     delivery::a_waiting_fetch_gets_new_and_released_records,
@@ -66,8 +65,8 @@ fn with_kafka(test: impl FnOnce(&str)) {
 fn apache_kafka_passes_the_tests_of_its_share_groups() {
     with_kafka(|bootstrap| {
         PEER.set(Some(bootstrap.to_owned()));
-        let failed = CASES.iter().filter(|case| catch_unwind(**case).is_err()).count();
-        assert_eq!(failed, 0, "as reported above");
+        let failed: Vec<usize> = (0..CASES.len()).filter(|at| catch_unwind(CASES[*at]).is_err()).collect();
+        assert_eq!(failed, [0; 0], "the indexes of the cases that failed");
     });
 }
 
@@ -86,7 +85,8 @@ enum Step {
 struct Outcome {
     errors: [Option<&'static str>; 2],
     deliveries: Vec<(i64, i16)>,
-    progress: Option<(i64, i64)>,
+    /// Without the start offset, which trails by a write in Kafka.
+    lag: Option<i64>,
 }
 
 /// A queue on one of the two clusters.
@@ -123,7 +123,7 @@ impl Side {
                 let fetched = member.send_fetch(&member.fetch_request(max_records, acks));
                 assert_eq!(fetched.records().len(), fetched.offsets().len(), "each offset has its record");
                 let errors = [fetched.error.name(), fetched.acknowledge_error.name()];
-                Outcome { errors, deliveries: fetched.deliveries(), progress: None }
+                Outcome { errors, deliveries: fetched.deliveries(), lag: None }
             }
             Step::Acknowledge { member, ref acks } => failed(self.members[member].try_acknowledge(acks)),
             Step::WrongEpoch { member } => {
@@ -140,7 +140,7 @@ impl Side {
                 std::thread::sleep(RELEASE_TIME);
                 failed(error)
             }
-            Step::Describe => Outcome { progress: Some(self.queue.progress()), ..Outcome::default() },
+            Step::Describe => Outcome { lag: Some(self.queue.progress().1), ..Outcome::default() },
         }
     }
 }

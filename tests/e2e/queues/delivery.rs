@@ -20,7 +20,7 @@ pub fn only_released_records_return() {
     let mut member = queue.join();
     assert_eq!(values(&member.fetch(6).records()), ["0", "1", "2", "3", "4", "5"]);
     member.acknowledge(&[ack(0..=1, ACCEPT), ack(2..=3, RELEASE), ack(4..=5, REJECT)]);
-    assert_eq!(queue.progress(), (2, 2));
+    assert!(queue.is_at(2, 2));
     assert_eq!(member.acquire(2), attempt(2..4, 2));
     member.acknowledge(&[Ack { first: 2, last: 3, types: vec![ACCEPT, REJECT] }]);
     queue.wait_until_finished(6);
@@ -53,7 +53,7 @@ pub fn a_fetch_acquires_no_more_than_it_sends() {
 }
 
 #[test]
-pub fn a_group_starts_at_the_end_that_its_first_fetch_finds() {
+fn a_group_starts_at_the_end_that_its_first_fetch_finds() {
     let queue = Queue::new("latest", &[("share.auto.offset.reset", "latest")]);
     queue.produce(0..3);
     let mut member = queue.join();

@@ -7,6 +7,7 @@ use loggos_protocol::kafka::ErrorCode;
 use tempfile::TempDir;
 
 use super::fixture::{Queue, attempt, letter_header, values};
+use crate::support::metadata_check::in_sync_at;
 
 const SESSION: [&str; 2] = ["--session-timeout-ms", "4000"];
 
@@ -85,13 +86,11 @@ fn a_new_leader_resumes_exactly_the_unfinished_records() {
         victims.sort_unstable();
         victims.dedup();
         for victim in victims {
+            let is_in_sync = |queue: &&Queue| in_sync_at(&servers[victim], &queue.name) == Some(3);
+            eventually("all replicas are in sync", || queues.iter().all(is_in_sync));
             servers[victim].kill();
             queues.iter().for_each(|queue| assert_ne!(leader(&servers, queue), victim));
             servers[victim].restart();
-            let is_in_sync = |queue: &&Queue| {
-                crate::support::metadata_check::in_sync_at(&servers[victim], &queue.name) == Some(3)
-            };
-            eventually("all replicas are in sync", || queues.iter().all(is_in_sync));
         }
     });
 }

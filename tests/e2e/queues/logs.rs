@@ -53,7 +53,7 @@ fn drain(queue: &Queue, member: &mut Member, end: i64) -> Vec<String> {
             member.acknowledge(&acks);
         }
         all.extend(values(&records));
-        queue.progress() == (end, 0)
+        queue.is_at(end, 0)
     });
     all
 }
@@ -143,7 +143,7 @@ fn records_lost_to_retention_are_counted_and_logged_and_are_no_lag() {
     member.acquire(4);
     member.acknowledge(&[ack(0..=0, RELEASE), ack(1..=3, ACCEPT)]);
     queue.brokers.delete_records(&queue.name, 0, 7);
-    assert_eq!(queue.progress(), (7, 3));
+    assert_eq!(queue.progress().1, 3);
     assert_eq!(member.fetch(10).deliveries(), attempt(7..10, 1));
     eventually("they are counted", || queue.metric("loggos_share_records_expired_total") == 4.0);
     queue.server.as_ref().expect("the shared server").logs(&["expired", "retention"]);

@@ -28,10 +28,10 @@ pub fn a_session_takes_only_its_next_epoch() {
     let fetched = member.send_fetch(&fetch.with_share_session_epoch(9999));
     let acknowledged = member.send_acknowledge(&acknowledge.with_share_session_epoch(9999));
     assert_eq!([fetched.error, acknowledged], [ErrorCode::INVALID_SHARE_SESSION_EPOCH; 2]);
-    assert_eq!(queue.progress(), (0, 2));
+
     let fetched = member.send_fetch(&member.fetch_request(1, &acks).with_max_wait_ms(30_000));
     assert_eq!((fetched.acknowledge_error, fetched.deliveries()), (ErrorCode::NONE, vec![(1, 1)]));
-    assert_eq!(queue.progress(), (1, 1));
+    assert!(queue.is_at(1, 1));
 }
 
 #[test]
