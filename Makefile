@@ -133,6 +133,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench tier_fork
 	$(CARGO) bench -p loggos-benches --bench tier_restore
 	$(CARGO) bench -p loggos-benches --bench http_records
+	$(CARGO) bench -p loggos-benches --bench schema_registry
 	$(CARGO) bench -p loggos-benches --bench authorizer
 	$(CARGO) bench -p loggos-benches --bench security -- $(BENCH_SECURITY)
 	$(CARGO) bench -p loggos-benches --bench tls_stream

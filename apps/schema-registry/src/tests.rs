@@ -1,1 +1,247 @@
-//! The pure modules together, as a log of records.
+//! The pure modules together, on a log in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use loggos_schema::{SchemaId, Strictness};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use crate::change::{self, Decision};
+use crate::error::Error;
+use crate::model::{Config, Level, Stored, Version};
+use crate::record::Entry;
+use crate::register::{self, Request, View};
+use crate::rights::Unrestricted;
+use crate::state::{Selector, State};
+use crate::subject;
+
+#[derive(Default)]
+struct Log {
+    entries: Vec<Entry>,
+    state: State,
+}
+
+impl Log {
+    fn append(&mut self, entry: Entry) {
+        self.state.apply(Some(&entry.key), entry.value.as_deref());
+        self.entries.push(entry);
+    }
+
+    fn write<T>(&mut self, decision: Result<Decision<T>, Error>) -> Result<T, Error> {
+        let Decision { outcome, entries, .. } = decision?;
+        entries.into_iter().for_each(|entry| self.append(entry));
+        Ok(outcome)
+    }
+
+    fn register(&mut self, subject: &str, body: Value) -> Result<Version, Error> {
+        let state = self.state.clone();
+        let request = Request::new(
+            &state,
+            subject,
+            serde_json::from_value(body).expect("a schema"),
+            false,
+            &Unrestricted,
+        )?;
+        let parsed = |schema: &Stored| Ok(Arc::new(register::parse(&state, schema, Strictness::Lenient)?.0));
+        self.write(request.register(&View { state: &state, parsed: &parsed }))
+    }
+
+    fn delete(
+        &mut self,
+        subject: &str,
+        selector: Option<Selector>,
+        is_permanent: bool,
+    ) -> Result<Vec<i32>, Error> {
+        self.write(change::delete(&self.state, subject, selector, is_permanent))
+    }
+
+    fn set_level(&mut self, subject: &str, level: Level) {
+        let config = Config { compatibility_level: Some(level), ..Config::default() };
+        self.write(change::set_config(&self.state, subject, Some(&config))).expect("a config");
+    }
+
+    /// What a broker loads after compaction has also removed the tombstones.
+    fn compacted(&self) -> Self {
+        let last: BTreeMap<&Bytes, usize> = self.entries.iter().map(|entry| &entry.key).zip(0..).collect();
+        let kept = self
+            .entries
+            .iter()
+            .enumerate()
+            .filter(|(at, entry)| last[&entry.key] == *at && entry.value.is_some());
+        let mut log = Self::default();
+        kept.for_each(|(_, entry)| log.append(entry.clone()));
+        log
+    }
+}
+
+fn fixed(size: usize) -> Value {
+    json!({ "schema": format!(r#"{{"type":"fixed","name":"F","size":{size}}}"#) })
+}
+
+#[test]
+fn compaction_changes_nothing_and_no_id_gets_a_second_schema() {
+    for seed in 0..20 {
+        let (mut rng, mut log, mut given) = (SmallRng::seed_from_u64(seed), Log::default(), BTreeMap::new());
+        log.set_level("", Level::None);
+        for _ in 0..300 {
+            let subject = ["a", "b", ":.eu:a"][rng.random_range(0..3)];
+            let selector = [None, Some(Selector::Latest), Some(Selector::Number(rng.random_range(1..5)))];
+            match rng.random_range(0..10) {
+                0..4 => {
+                    let schema =
+                        log.register(subject, fixed(rng.random_range(1..9))).expect("any schema").schema;
+                    let known = given.entry((schema.context.clone(), schema.id)).or_insert(schema.guid);
+                    assert_eq!(*known, schema.guid, "seed {seed}");
+                }
+                4..8 => drop(log.delete(subject, selector[rng.random_range(0..3)], rng.random())),
+                8 => log.set_level(subject, Level::None),
+                _ => {
+                    let (before, after) = (log.state.clone(), log.compacted());
+                    assert!(before.all().eq(after.state.all()), "seed {seed}");
+                    assert_eq!((&before.configs, before.bytes), (&after.state.configs, after.state.bytes));
+                    assert_eq!((&before.greatest_ids, 0), (&after.state.greatest_ids, after.state.skipped));
+                    log = after;
+                }
+            }
+        }
+    }
+}
+
+/// schema-registry#4420
+#[test]
+fn each_spelling_of_a_key_gets_a_tombstone() {
+    let mut log = Log::default();
+    for key in [
+        r#"{"subject":"a","version":1,"magic":0,"keytype":"SCHEMA"}"#,
+        r#"{"keytype":"SCHEMA","subject":"a","version":1,"magic":1,"seq":7,"node":0}"#,
+    ] {
+        let value = r#"{"subject":"a","version":1,"id":7,"schema":"\"int\""}"#;
+        log.append(Entry { key: key.into(), value: Some(value.into()) });
+    }
+    assert_eq!(log.delete("a", Some(Selector::Latest), false), Ok(vec![1]));
+    assert_eq!(log.delete("a", None, true), Ok(vec![1]));
+    let mut log = log.compacted();
+    assert_eq!(log.state.all().count(), 0);
+    assert_eq!(log.register("a", fixed(1)).map(|version| version.schema.id), Ok(8));
+}
+
+/// apicurio-registry#9851
+#[test]
+fn over_500_versions_are_all_listed_and_deleted() {
+    let mut log = Log::default();
+    for number in 1..=600 {
+        let value = json!({ "id": number, "schema": "\"int\"" });
+        log.append(crate::record::Key::of_version("many", number).with_value(&value));
+    }
+    assert_eq!(log.state.versions("many").count(), 600);
+    for is_permanent in [false, true] {
+        assert_eq!(log.delete("many", None, is_permanent), Ok((1..=600).collect()));
+    }
+    assert_eq!(log.state.bytes, 0);
+}
+
+#[test]
+fn each_level_checks_its_versions_in_its_directions() {
+    let union = |types: &str| json!({ "schema": json!(types.split(' ').collect::<Vec<_>>()).to_string() });
+    let candidates =
+        ["null", "null boolean string", "null boolean string int", "string null", "string", "int"];
+    for (level, expected) in [
+        (Level::None, "yyyyyy"),
+        (Level::Backward, "-yyy--"),
+        (Level::BackwardTransitive, "-yy---"),
+        (Level::Forward, "y--yy-"),
+        (Level::ForwardTransitive, "y-----"),
+        (Level::Full, "---y--"),
+        (Level::FullTransitive, "------"),
+    ] {
+        let verdict = |types: &str| {
+            let mut log = Log::default();
+            log.set_level("", Level::None);
+            for earlier in ["null boolean", "null string", "double"] {
+                log.register("a", union(earlier)).expect("any schema");
+            }
+            log.delete("a", Some(Selector::Latest), false).expect("a version");
+            log.set_level("a", level);
+            if log.register("a", union(types)).is_ok() { 'y' } else { '-' }
+        };
+        assert_eq!(String::from_iter(candidates.map(verdict)), expected, "{level}");
+    }
+}
+
+#[test]
+fn a_new_version_inherits_rules_and_is_found_without_them() {
+    let (mut log, rules) =
+        (Log::default(), json!({ "domainRules": [{ "name": "encrypt", "disabled": false }] }));
+    let first = log.register("a", json!({ "schema": "\"int\"", "ruleSet": rules })).expect("a schema");
+    let spelled = json!({ "migrationRules": [], "domainRules": [{ "name": "encrypt" }] });
+    for same in [json!({ "schema": "\"int\"" }), json!({ "schema": "\"int\"", "ruleSet": spelled })] {
+        assert_eq!(log.register("a", same), Ok(first.clone()));
+    }
+    assert_eq!(
+        log.register("a", json!({ "schema": "\"long\"" })).expect("a schema").schema.rule_set,
+        Some(rules)
+    );
+    assert_ne!(
+        log.register("b", json!({ "schema": "\"int\"" })).expect("a schema").schema.id,
+        first.schema.id
+    );
+}
+
+#[test]
+fn references_are_at_most_32_deep() {
+    let mut log = Log::default();
+    let mut link = |number: usize| {
+        let before = number.checked_sub(1).map(|before| format!("R{before}"));
+        let fields = Vec::from_iter(before.iter().map(|name| json!({ "name": "f", "type": name })));
+        let references =
+            Vec::from_iter(before.iter().map(|name| json!({ "name": name, "subject": name, "version": 1 })));
+        let schema = json!({ "type": "record", "name": format!("R{number}"), "fields": fields }).to_string();
+        log.register(&format!("R{number}"), json!({ "schema": schema, "references": references }))
+    };
+    let failed = (0..40).find_map(|number| Some((number, link(number).err()?.code())));
+    assert_eq!(failed, Some((33, 42201)));
+}
+
+#[test]
+fn the_total_size_is_limited() {
+    let mut log = Log::default();
+    log.state.bytes = 256 << 20;
+    assert_eq!(log.register("a", fixed(1)).map_err(|error| error.code()), Err(42209));
+}
+
+#[test]
+fn damaged_records_are_skipped_or_applied_and_never_panic() {
+    let (mut rng, mut log) = (SmallRng::seed_from_u64(1), Log::default());
+    log.register(":.eu:a", fixed(1)).expect("a schema");
+    log.set_level(":.eu:a", Level::Full);
+    log.delete(":.eu:a", None, false).expect("a subject");
+    log.delete(":.eu:a", None, true).expect("a subject");
+    let samples = log.entries.clone();
+    for _ in 0..20_000 {
+        let Entry { key, value } = &samples[rng.random_range(0..samples.len())];
+        let mut parts = [key.to_vec(), value.as_deref().unwrap_or(b"{}").to_vec()];
+        let part = &mut parts[rng.random_range(0..2)];
+        let at = rng.random_range(0..part.len());
+        part[at] = b"-09:.\"{}\\\xff"[rng.random_range(0..10)];
+        log.state.apply(Some(&parts[0]), Some(&parts[1][..]).filter(|_| rng.random_ratio(9, 10)));
+        let _ = log.state.resolve(SchemaId::Id(1), "a", &Unrestricted);
+    }
+    assert!(log.state.skipped > 0 && log.state.all().count() > 0);
+}
+
+#[test]
+fn a_subject_has_one_spelling() {
+    for (context, given, expected) in [
+        ("", "a", "a"),
+        ("", ":.:a", "a"),
+        (":.eu:", "a", ":.eu:a"),
+        (":.eu:", ":.us:a", ":.us:a"),
+        ("", ":.eu", ":.eu:"),
+    ] {
+        assert_eq!(subject::qualify(context, given), expected);
+    }
+    assert!(["", ":.eu:", ":.eu::.us:a", ":.:a", ":*:a", "a\n"].iter().all(|name| !subject::is_valid(name)));
+}

@@ -1,4 +1,11 @@
 //! Schemas: the schema registry, decoding, and validation by the broker.
 
+mod api;
+mod clients;
+mod commands;
 mod consume_and_produce;
+mod moving;
+mod racing;
+mod rights;
+mod storage;
 mod validation;

@@ -13,6 +13,7 @@
 //! | `wire`, `probes` | bare clients: Kafka's protocol, HTTP, four-letter words |
 //! | `brokers`, `share` | on top of `wire`: topics and group configs, and members of share groups |
 //! | `streams` | on top of `wire`: a member of a streams group |
+//! | `schemas` | a client of the schema registry |
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
 
@@ -33,6 +34,7 @@ mod ports;
 mod probes;
 mod process;
 pub mod register;
+pub mod schemas;
 mod secured;
 mod server;
 pub mod share;

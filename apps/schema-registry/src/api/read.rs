@@ -57,6 +57,12 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
                             .collect::<BTreeSet<_>>()
                     )
                 }
+                ["ids"] => {
+                    let state = store.current().await?;
+                    let readable = state.with_id(context, id).filter(|one| state.may_read(one, rights));
+                    let ids: BTreeSet<_> = readable.map(|one| (context_name(one), one.schema.id)).collect();
+                    ids.into_iter().map(|(context, id)| json!({ "context": context, "id": id })).collect()
+                }
                 ["versions"] => {
                     let state = store.current().await?;
                     let versions = state.with_id(context, id).filter(is_listed);
@@ -133,6 +139,10 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
     })
 }
 
+fn context_name(version: &Version) -> &str {
+    Some(version.schema.context.trim_matches(':')).filter(|name| !name.is_empty()).unwrap_or(".")
+}
+
 /// The subjects, the contexts or the schemas of some versions.
 fn list(state: &State, kind: &str, call: &Call, mut versions: Vec<&Version>) -> Value {
     match kind {
@@ -142,13 +152,7 @@ fn list(state: &State, kind: &str, call: &Call, mut versions: Vec<&Version>) -> 
             versions.retain(|one| !(call.flag("deletedOnly") && is_live(one)));
             versions.iter().map(|one| one.subject.as_str()).collect()
         }
-        "contexts" => {
-            let named = versions
-                .iter()
-                .map(|one| one.schema.context.trim_matches(':'))
-                .filter(|name| !name.is_empty());
-            json!(named.chain(["."]).collect::<BTreeSet<_>>())
-        }
+        "contexts" => json!(versions.into_iter().map(context_name).chain(["."]).collect::<BTreeSet<_>>()),
         _ => {
             if call.flag("latestOnly") {
                 versions = versions
