@@ -73,7 +73,8 @@ sim:
 	LOGGOS_STREAMS_SEEDS=$${LOGGOS_STREAMS_SEEDS:-20000} \
 	LOGGOS_TRANSACTION_SEEDS=$${LOGGOS_TRANSACTION_SEEDS:-10000} LOGGOS_OWNERSHIP_SEEDS=$${LOGGOS_OWNERSHIP_SEEDS:-5000} \
 	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
-	$(CARGO) test --release -p loggos-storage -p loggos-log -p loggos-control -p loggos-broker -p loggos-coordinator -- --nocapture
+	LOGGOS_SHARE_SEEDS=$${LOGGOS_SHARE_SEEDS:-2000} \
+	$(CARGO) test --release -p loggos-share -p loggos-storage -p loggos-log -p loggos-control -p loggos-broker -p loggos-coordinator -- --nocapture
 
 # These two are gates: a test that lacks a client or a privilege fails instead of being skipped.
 interop chaos: export LOGGOS_SKIPS_FAIL ?= true

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use futures::future::try_join_all;
 use loggos_limits::LineBudget;
-use loggos_protocol::ids::{LeaderEpoch, Offset};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::{RegistryError, Znode, clock};
@@ -90,9 +90,15 @@ async fn read(shares: &Shares, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes
 async fn activate(shares: &Shares, claim: Arc<Claim>, stored: Option<Stored>, nodes: Nodes) {
     let (cold, theirs) = (Arc::clone(&shares.cold), Arc::clone(&claim));
     // A lookup by time reads files.
-    let fitted = tokio::task::spawn_blocking(move || match stored {
-        Some(stored) => fit(&cold, &theirs, stored),
-        None => resolve_start(&cold, &theirs),
+    let fitted = tokio::task::spawn_blocking(move || {
+        let mut stored = match stored {
+            Some(stored) => fit(&cold, &theirs, stored)?,
+            None => Stored::starting_at(resolve_start(&cold, &theirs)?.raw()),
+        };
+        // A successor needs the epoch to detect a truncation.
+        let epoch = theirs.partition.log().epoch_of(Offset::new(stored.end - 1));
+        stored.end_epoch = epoch.map_or(stored.end_epoch, LeaderEpoch::raw);
+        Ok(stored)
     });
     match fitted.await {
         Ok(Ok(stored)) => {
@@ -106,22 +112,20 @@ async fn activate(shares: &Shares, claim: Arc<Claim>, stored: Option<Stored>, no
 }
 
 /// Applies `share.auto.offset.reset`.
-fn resolve_start(cold: &ColdReads, claim: &Claim) -> Result<Stored, Unready> {
+fn resolve_start(cold: &ColdReads, claim: &Claim) -> Result<Offset, Unready> {
     let (partition, reset) = (&claim.partition, claim.config.lock().share_auto_offset_reset);
     partition.check_leader(claim.epoch).or(Err(Unready::Pending))?;
-    let start = match reset {
+    Ok(match reset {
         OffsetReset::Earliest => partition.log_start(),
         _ if !partition.knows_high_watermark() => return Err(Unready::Pending),
         OffsetReset::Latest => partition.high_watermark(),
         OffsetReset::ByDuration(age) => {
             let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-            let time = loggos_protocol::ids::Timestamp::new(clock::now().raw().saturating_sub(age).max(0));
+            let time = Timestamp::new(clock::now().raw().saturating_sub(age).max(0));
             let end = partition.high_watermark();
             cold.offset_at(partition, time, end)?.map_or(end, |found| found.offset)
         }
-    };
-    let end_epoch = partition.log().epoch_of(Offset::new(start.raw() - 1)).unwrap_or(LeaderEpoch::NONE).raw();
-    Ok(Stored { end_epoch, ..Stored::starting_at(start.raw()) })
+    })
 }
 
 /// Forgets what an unclean election has truncated, so that the records that reuse those offsets are delivered.

@@ -1,0 +1,226 @@
+//! What users of other queues have reported, each on the state machine alone.
+
+use loggos_share::{
+    AcknowledgeError, Acknowledgements, BaseChange, Cause, LogBatch, Now, Offsets, Outcome, Policy, Portion,
+    SharePartition, Stored, WAITING_MAX,
+};
+
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+const POLICY: Policy = Policy {
+    lock_ms: 30_000,
+    delivery_limit: 5,
+    max_locks: 2000,
+    allows_renewal: true,
+    backoff_ms: 0,
+    backoff_max_ms: 900_000,
+    has_dead_letters: false,
+    waiting_max: WAITING_MAX,
+};
+
+/// A leader whose writes succeed at once, and an endless log of equal batches.
+struct Queue {
+    state: SharePartition,
+    batch_len: i64,
+    now: Now,
+    node: Vec<u8>,
+    base: Option<Vec<u8>>,
+}
+
+impl Queue {
+    fn new(batch_len: i64, policy: Policy) -> Self {
+        let now = Now { wall: 1_000_000, monotonic: 0 };
+        let state = SharePartition::new(Stored::starting_at(0), (0, false), 0, policy, now);
+        Self { state, batch_len, now, node: Vec::new(), base: None }
+    }
+
+    fn write(&mut self) {
+        let Some(write) = self.state.take_write() else { return };
+        self.state.written(write.sequence);
+        self.node = write.node;
+        match write.base {
+            BaseChange::Create(base) | BaseChange::Set(base) => self.base = Some(base),
+            BaseChange::Delete => self.base = None,
+            BaseChange::None => {}
+        }
+    }
+
+    fn stored(&mut self) -> Stored {
+        self.write();
+        Stored::decode(&self.node, self.base.as_deref()).expect("valid").expect("it has a start")
+    }
+
+    fn fail_over(&mut self) {
+        self.state =
+            SharePartition::new(self.stored(), (0, self.base.is_some()), 1, self.state.policy, self.now);
+    }
+
+    fn wait(&mut self, ms: i64) {
+        self.now = Now { wall: self.now.wall + ms, monotonic: self.now.monotonic + ms };
+        self.state.advance(self.now);
+    }
+
+    /// The first and the last offset and the count of each range that a strict fetch acquires.
+    fn fetch(&mut self, member: &str, records: i64) -> Vec<(i64, i64, u16)> {
+        self.write();
+        let (mut portion, mut acquired, mut from) = (Portion::new(records, true), Vec::new(), 0);
+        while let Some(offset) = self.state.next_offset(from) {
+            let start = offset - offset % self.batch_len;
+            from = start + self.batch_len;
+            let batch = LogBatch { offsets: start..from, leader_epoch: 0 };
+            if !self.state.acquire(&member.into(), &batch, &mut portion, &mut acquired, self.now) {
+                break;
+            }
+        }
+        acquired
+            .iter()
+            .map(|range| (range.offsets.start, range.offsets.end - 1, range.delivery_count))
+            .collect()
+    }
+
+    fn acknowledge(&mut self, member: &str, offsets: Offsets, kind: i8) -> Result<(), AcknowledgeError> {
+        let parsed = Acknowledgements::parse([(offsets.start, offsets.end - 1, &[kind][..])], false)?;
+        self.state.acknowledge(&member.into(), &parsed, self.now).map(drop)
+    }
+
+    fn finish(&mut self, member: &str, offsets: Offsets, kind: i8) {
+        self.acknowledge(member, offsets, kind).expect("the member holds them");
+    }
+}
+
+#[test]
+fn one_open_record_stalls_nothing() {
+    let mut queue = Queue::new(100, POLICY);
+    queue.fetch("slow", 1);
+    for first in (1..100_000).step_by(500) {
+        assert_eq!(queue.fetch("fast", 500), [(first, first + 499, 1)]);
+        queue.finish("fast", first..first + 500, ACCEPT);
+    }
+    assert_eq!((queue.stored().start(), queue.stored().lag(0..100_001)), (0, 1));
+    assert!(queue.node.len() < 20);
+}
+
+#[test]
+fn the_start_passes_a_released_batch_that_compaction_has_removed() {
+    let mut queue = Queue::new(10, POLICY);
+    queue.fetch("a", 20);
+    queue.finish("a", 0..10, RELEASE);
+    queue.finish("a", 10..20, ACCEPT);
+    queue.state.skip(&LogBatch { offsets: 0..10, leader_epoch: 0 });
+    assert_eq!(queue.stored().start(), 20);
+}
+
+#[test]
+fn a_new_leader_inside_a_partly_finished_batch_acquires_only_the_open_offsets_once() {
+    let mut queue = Queue::new(10, POLICY);
+    queue.fetch("a", 8);
+    queue.finish("a", 0..3, ACCEPT);
+    queue.finish("a", 5..7, ACCEPT);
+    queue.fail_over();
+    assert_eq!(queue.fetch("b", 5), [(3, 4, 1), (7, 9, 1)]);
+    assert_eq!(queue.fetch("c", 1), [(10, 10, 1)]);
+}
+
+#[test]
+fn a_short_fetch_of_released_records_in_a_full_window_leaves_no_gap() {
+    let mut queue = Queue::new(10, Policy { max_locks: 20, ..POLICY });
+    queue.fetch("a", 100);
+    assert_eq!(queue.fetch("b", 100), []);
+    queue.finish("a", 5..15, RELEASE);
+    assert_eq!(queue.fetch("b", 3), [(5, 7, 2)]);
+    assert_eq!(queue.fetch("b", 100), [(8, 14, 2)]);
+}
+
+#[test]
+fn exactly_the_records_of_a_member_that_leaves_a_shared_batch_return() {
+    let mut queue = Queue::new(10, POLICY);
+    queue.fetch("a", 4);
+    queue.fetch("b", 6);
+    queue.state.release_all(&"a".into(), queue.now);
+    assert_eq!(queue.fetch("c", 5), [(0, 3, 2), (10, 10, 1)]);
+    assert_eq!(queue.acknowledge("c", 0..5, ACCEPT), Err(AcknowledgeError::NotHeld(4)));
+    queue.finish("b", 4..10, ACCEPT);
+    assert_eq!(queue.state.status().acquired, 5, "a rejected request changes nothing");
+}
+
+#[test]
+fn finished_stays_finished_when_expiry_and_retention_race_an_acknowledgement() {
+    let mut queue = Queue::new(10, POLICY);
+    queue.fetch("a", 10);
+    queue.state.retain_from(20);
+    queue.finish("a", 2..5, ACCEPT);
+    queue.wait(POLICY.lock_ms);
+    assert_eq!(queue.acknowledge("a", 5..6, ACCEPT), Err(AcknowledgeError::NotHeld(5)));
+    queue.state.retain_from(20);
+    let tally = queue.state.tally;
+    assert_eq!((tally.accepted, tally.timed_out, tally.expired), (3, 7, 17));
+    assert_eq!(queue.fetch("b", 1), [(20, 20, 1)]);
+}
+
+#[test]
+fn a_record_that_crashes_each_consumer_is_dropped_alone() {
+    let mut queue = Queue::new(100, POLICY);
+    let mut attempts = Vec::new();
+    while queue.stored().start() < 100 {
+        let acquired = queue.fetch("a", 100);
+        if let Some((.., count)) = acquired.iter().find(|(first, last, _)| (*first..=*last).contains(&37)) {
+            attempts.push(*count);
+            queue.state.release_all(&"a".into(), queue.now);
+        } else {
+            acquired.into_iter().for_each(|(first, last, _)| queue.finish("a", first..last + 1, ACCEPT));
+        }
+    }
+    assert_eq!(attempts, [1, 2, 3, 4, 5]);
+    assert_eq!((queue.state.tally.dropped, queue.state.tally.last_dropped), (1, 37));
+}
+
+#[test]
+fn a_reset_fences_an_older_writer() {
+    let mut queue = Queue::new(10, POLICY);
+    let write = queue.state.take_write().expect("the claim");
+    assert_eq!(write.outcome(Some((1, &write.node))), Outcome::Written);
+    assert_eq!(write.outcome(Some((1, &Stored::starting_at(0).encode()))), Outcome::Fenced);
+    assert_eq!(write.outcome(None), Outcome::Fenced);
+}
+
+#[test]
+fn a_letter_has_its_true_cause_after_a_failover_while_archiving() {
+    let mut queue = Queue::new(10, Policy { has_dead_letters: true, delivery_limit: 2, ..POLICY });
+    queue.fetch("a", 2);
+    queue.finish("a", 0..2, RELEASE);
+    queue.fetch("a", 2);
+    queue.finish("a", 0..1, REJECT);
+    queue.finish("a", 1..2, RELEASE);
+    assert_eq!(queue.state.letters(10).records, [], "not before the cause is durable");
+    queue.fail_over();
+    assert_eq!(queue.state.letters(10).records, [(0, 2, Cause::Rejected), (1, 2, Cause::DeliveryLimit)]);
+}
+
+#[test]
+fn no_accepted_record_returns_after_too_many_holes_and_a_restart() {
+    let mut queue = Queue::new(100, Policy { backoff_ms: 60_000, ..POLICY });
+    while let [(first, last, _)] = queue.fetch("a", 100)[..] {
+        (first..=last).for_each(|offset| queue.finish("a", offset..offset + 1, ACCEPT + (offset % 2) as i8));
+    }
+    assert!(queue.state.status().is_waiting_full && queue.node.len() <= 1024);
+    queue.fail_over();
+    queue.wait(72_000);
+    let odd: Vec<_> = (0..2000).map(|n| (2 * n + 1, 2 * n + 1, 2)).collect();
+    assert_eq!((queue.stored().lag(0..20_000), queue.fetch("a", 2000)), (WAITING_MAX, odd));
+}
+
+#[test]
+fn attempts_back_off_through_a_short_outage() {
+    let mut queue =
+        Queue::new(1, Policy { backoff_ms: 1000, backoff_max_ms: 5000, waiting_max: 1, ..POLICY });
+    for (count, delay) in [(1, 1000), (2, 2000), (3, 4000), (4, 5000)] {
+        assert_eq!(queue.fetch("a", 1), [(0, 0, count)]);
+        queue.finish("a", 0..1, RELEASE);
+        queue.fail_over();
+        queue.wait(delay * 8 / 10 - 1);
+        assert_eq!(queue.fetch("a", 1), []);
+        queue.wait(delay * 4 / 10 + 1);
+    }
+    assert_eq!(queue.fetch("a", 1), [(0, 0, 5)]);
+}
