@@ -1,4 +1,4 @@
-//! The rules for a group's configs that depend on the cluster: the broker's bounds, and the dead-letter topic.
+//! Checks a group's new configs against the broker's bounds, and its dead-letter topic.
 
 use loggos_protocol::acl::Operation::Write;
 use loggos_protocol::ids::TopicName;

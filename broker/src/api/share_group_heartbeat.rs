@@ -62,8 +62,12 @@ async fn heartbeat(
     request: ShareGroupHeartbeatRequest,
 ) -> Result<HeartbeatReply, Rejection> {
     check(&request).map_err(|message| (ErrorCode::INVALID_REQUEST, message.to_owned()))?;
-    if request.member_epoch == JOINING {
-        context.admin.require_group_features().await.map_err(|error| (error.code, error.message))?;
+    if request.member_epoch == JOINING
+        && let Err(error) = context.admin.require_group_features().await
+    {
+        // Clients retry this without a word.
+        context.log_error_with(error.code, "a new member of a share group", &error);
+        return Err((error.code, error.message));
     }
     let (client_id, client_host) = context.client_id_and_host();
     let beat = ShareHeartbeat {

@@ -31,6 +31,7 @@ use loggos_protocol::kafka::messages::{
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 /// The time that Kafka needs to apply a change of its brokers' configs.
 const APPLY_TIME: Duration = Duration::from_millis(500);
 const OPERATIONS: [&str; 4] = ["set", "delete", "append", "subtract"];
@@ -123,6 +124,20 @@ const VALUES: &[(&[&str], &[&str])] = &[
     ),
     (REMOVED, &["true"]),
     (&["made.up"], &["1"]),
+];
+
+/// Configs of groups.
+const GROUP_VALUES: &[(&str, &[&str])] = &[
+    ("consumer.heartbeat.interval.ms", &["4999", "15000", "15001", "0"]),
+    ("share.auto.offset.reset", &[" earliest", "by_duration:P1DT2H", "by_duration:1h", "Latest", "none"]),
+    ("share.delivery.count.limit", &["1", "2", "11"]),
+    ("share.isolation.level", &["read_committed", "READ_COMMITTED"]),
+    ("share.partition.max.record.locks", &["100", "4001"]),
+    ("share.record.lock.duration.ms", &["14999", "60000", "soon"]),
+    ("share.renew.acknowledge.enable", &["False", "no"]),
+    ("share.session.timeout.ms", &["44999", "60000"]),
+    ("streams.num.standby.replicas", &["-1", "2", "3"]),
+    ("made.up", &["1"]),
 ];
 
 /// Configs of brokers that can be changed at any time.
@@ -306,6 +321,17 @@ impl Probe {
                 }
             }
         }
+    }
+
+    fn groups(&mut self) {
+        for (key, values) in GROUP_VALUES {
+            for value in *values {
+                let outcome = self.alter(GROUP, "values", &[(0, key, Some(value))]);
+                self.note(&format!("group {key}={value:?}"), &format!("{outcome:?}"));
+            }
+        }
+        let outcome = self.alter(GROUP, "", &[]);
+        self.note("a group without a name", &format!("{outcome:?}"));
     }
 
     fn operations(&mut self) {
@@ -496,13 +522,13 @@ impl Probe {
 
     fn defaults(&mut self) {
         for (kind, owner, who) in
-            [(TOPIC, "values", "a topic's"), (BROKER, "1", "a broker's"), (32, "readers", "a group's")]
+            [(TOPIC, "values", "a topic's"), (BROKER, "1", "a broker's"), (GROUP, "readers", "a group's")]
         {
             for config in self.describe(kind, owner, None).expect("described") {
                 self.note(&format!("{who} {}", config.name), &shown(&config));
             }
         }
-        for (kind, owner) in [(TOPIC, "missing"), (BROKER, "7"), (32, ""), (16, "")] {
+        for (kind, owner) in [(TOPIC, "missing"), (BROKER, "7"), (GROUP, ""), (16, "")] {
             let outcome = self.describe(kind, owner, None).map(|_| ());
             self.note(&format!("configs of {owner:?}, a resource of type {kind}"), &format!("{outcome:?}"));
         }
@@ -539,6 +565,7 @@ fn transcript(address: SocketAddr, apply_time: Duration) -> String {
     let mut probe = Probe { client, apply_time, transcript: String::new() };
     probe.values();
     probe.defaults();
+    probe.groups();
     probe.operations();
     probe.replacements();
     probe.creations();

@@ -1,6 +1,7 @@
 //! The group coordinator's side of share groups: assignments, start offsets, and the other kinds of groups.
 
 use loggos_harness::brokers::{Brokers, batch_of, group_configs_request};
+use loggos_harness::kafka::Kafka;
 use loggos_harness::share::{ACCEPT, Membership, Progress, RELEASE, ack, progress, reset};
 use loggos_harness::wire::{Client, name, text};
 use loggos_harness::zookeeper::ZooKeeper;
@@ -8,7 +9,7 @@ use loggos_harness::{Coordinator, STEADY, Server, cluster, eventually, loggos_ok
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
-use super::fixture::{Queue, attempt};
+use super::fixture::{PEER, Queue, attempt};
 use crate::authorization::requests::commit;
 
 pub fn join_request(group: &str, topic: &str) -> ShareGroupHeartbeatRequest {
@@ -180,8 +181,8 @@ fn a_reset_has_a_lag_at_once_and_fences_the_leader_s_older_state() {
 fn a_group_id_belongs_to_one_kind_of_group() {
     const NOT_FOUND: i16 = ErrorCode::GROUP_ID_NOT_FOUND.raw();
     let queue = Queue::new("kinds", &[]);
-    let (mut client, id) = (coordinator(&queue), GroupId(text("kinds")));
     joined(&queue.brokers, "kinds", "kinds").leave();
+    let (mut client, id) = (coordinator(&queue), GroupId(text("kinds")));
     let listed = client.call(5, &ListGroupsRequest::default().with_types_filter(vec![text("Share")])).groups;
     let listed = listed.iter().find(|group| group.group_id == id).expect("it is listed");
     assert_eq!(
@@ -221,6 +222,15 @@ fn a_group_id_belongs_to_one_kind_of_group() {
         client.call(0, &delete_request("kinds-offsets", "kinds")).error_code,
     ];
     assert_eq!(codes, [NOT_FOUND; 4]);
+}
+
+#[test]
+#[ignore = "starts Kafka: make interop"]
+fn apache_kafka_rejects_the_same_heartbeats_and_kinds() {
+    let Some(kafka) = Kafka::start_with("offsets.topic.num.partitions=1\n") else { return };
+    PEER.set(Some(kafka.address.to_string()));
+    a_group_id_belongs_to_one_kind_of_group();
+    a_malformed_heartbeat_creates_no_group();
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! | `mod` | the sequence, and the choice of the snapshot |
 //! | `target` | the new cluster, and whether it can take a restore |
 //! | `plan` | what a snapshot becomes there (pure) |
+//! | `shares` | the same for the states of share groups (pure) |
 //! | `tails` | turns tails into parts |
 //! | `retrying` | repeats failed requests to the store |
 //! | `writer` | writes the plan to the registry |

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{PartitionId, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::path;
 use loggos_share::Stored;
 use loggos_tier::snapshot::Nodes;
-
-use super::plan::Ends;
 
 #[derive(Default)]
 pub struct Shares {
@@ -46,7 +44,7 @@ impl Shares {
     }
 
     /// The nodes, none beyond its partition's end, and a note on each that was.
-    pub fn nodes(&self, ends: &Ends) -> (Nodes, Vec<String>) {
+    pub fn nodes(&self, ends: &BTreeMap<TopicPartition, Offset>) -> (Nodes, Vec<String>) {
         let (mut nodes, mut lowered) = (self.unchanged.clone(), Vec::new());
         for (path, (group, partition, stored)) in &self.states {
             let end = ends.get(partition).copied().unwrap_or_default().raw();
@@ -64,7 +62,7 @@ impl Shares {
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::ids::{GroupId, Offset};
+    use loggos_protocol::ids::GroupId;
     use loggos_share::{Next, OpenRun};
 
     use super::*;

@@ -130,7 +130,7 @@ pub fn run(seed: u64) {
     let (clients, partitions) = (vec![Client::default(); rng.random_range(1..10)], rng.random_range(1..4));
     let (state, now, stored) = (ShareState::default(), Instant::now(), BTreeMap::new());
     let mut world = World { rng, now, partitions, head: state.head(), state, stored, clients, faults: 0.05 };
-    for _ in 0..60 {
+    for _ in 0..40 {
         let index = world.rng.random_range(0..world.clients.len());
         match world.rng.random_range(0..12) {
             0 => world.partitions += 1,

@@ -101,8 +101,8 @@ impl ShareNodes {
         }))
     }
 
-    /// The nodes that these topics lack. `is_awaited` says that the subscription is older than a topic without
-    /// any node. A partition that is younger than the subscription gets the value `at_zero`.
+    /// The nodes that these topics lack. `is_awaited` says that the subscription is older than a topic
+    /// without any node. A partition that is younger than the subscription gets the value `at_zero`.
     pub(super) fn missing(
         &self,
         names: &BTreeSet<TopicName>,

@@ -68,8 +68,8 @@ impl ShareState {
             let names =
                 record.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
             let (id, info) = (record.id.clone(), MemberInfo::from_record(record));
-            // A change that took several writes may have ended before the group's own node. A new target still
-            // needs a new epoch, by which a lost response is noticed.
+            // A change that took several writes may have ended before the group's own node. A new target
+            // still needs a new epoch, by which a lost response is noticed.
             state.epoch = state.epoch.max(part.epoch.saturating_add(i32::from(part.assigned != part.target)));
             let member = ShareMember {
                 id: id.clone(),
