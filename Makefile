@@ -87,6 +87,7 @@ interop: setup build
 	LOGGOS_DIFFERENTIAL_SEEDS=$${LOGGOS_DIFFERENTIAL_SEEDS:-3000} \
 	$(CARGO) test --release -p loggos-coordinator --test differential
 	tests/interop/conformance --release
+	$(CARGO) test --release -p loggos-schema --test schemas -- --ignored --nocapture interop_
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
 
@@ -139,6 +140,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench security -- $(BENCH_SECURITY)
 	$(CARGO) bench -p loggos-benches --bench tls_stream
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
+	$(CARGO) bench -p loggos-benches --bench decoding
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 	$(CARGO) bench -p loggos-benches --bench moving
 	for scenario in directory minio crowd seek; do $(CARGO) bench -p loggos-benches --bench tier_reads -- $$scenario || exit; done

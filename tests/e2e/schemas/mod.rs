@@ -4,6 +4,7 @@ mod api;
 mod clients;
 mod commands;
 mod consume_and_produce;
+mod load;
 mod moving;
 mod racing;
 mod rights;

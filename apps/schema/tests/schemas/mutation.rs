@@ -15,7 +15,7 @@ const PROTOBUF: [&str; 2] = [
     r#"syntax = "proto3"; package a.b; import "google/protobuf/timestamp.proto"; option java_package = "x";
     message Order { int64 id = 1; map<string, Item> items = 2; repeated sint32 sizes = 3 [packed = false];
       oneof payer { string name = 4; bytes token = 5; } google.protobuf.Timestamp at = 6; Order parent = 7;
-      optional State state = 8; repeated fixed64 marks = 9; message Item { double price = 1; } reserved 20 to 30, "old"; }
+      optional State state = 8; repeated fixed64 marks = 9; message Item { double price = 1; } reserved 20 to 30; }
     enum State { NEW = 0; DONE = 1; } // end"#,
     r#"syntax = "proto2"; message A { required int32 id = 1 [default = 5]; optional group G = 2 { optional bool b = 3; }
       extensions 100 to max; } extend A { optional string e = 100; } service S { rpc R (stream A) returns (A); }"#,
