@@ -48,7 +48,7 @@ fn has_reader() -> bool {
     poll(&mut polled, Some(&now)).is_err() || !polled[0].revents().contains(PollFlags::ERR)
 }
 
-/// The JSON that replaces a key or value in a template. Without any, the bytes stay and stderr has the reason.
+/// The JSON that replaces a key or value in a template. Otherwise the bytes stay, and stderr says why.
 fn shown(decoded: Option<Decoded>, part: &str, id: &TopicPartition, record: &Record) -> Option<Bytes> {
     match decoded? {
         Decoded::Json { json, .. } => Some(Bytes::copy_from_slice(json.get().as_bytes())),

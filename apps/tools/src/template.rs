@@ -101,8 +101,8 @@ impl Template {
         self.0.iter().any(|piece| matches!(piece, Piece::Bytes(Field::Key, _)))
     }
 
-    /// Writes a record, with `null` for what is null. `%k` and `%s` stand for `pair`: the key and the value of
-    /// the record, or of one of its headers.
+    /// Writes a record, with `null` for what is null. `%k` and `%s` stand for `pair`: the key and the value
+    /// of the record, or of one of its headers.
     pub fn write_pair(
         &self,
         out: &mut impl Write,

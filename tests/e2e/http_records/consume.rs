@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use loggos_harness::brokers::Brokers;
-use loggos_harness::{DEADLINE, STEADY, Server, eventually};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, until};
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -91,7 +91,8 @@ fn a_group_continues_at_its_committed_cursor(site: &Site) {
     config.set("bootstrap.servers", site.server.bootstrap()).set("group.id", "workers");
     let member: BaseConsumer = config.create().expect("a consumer");
     member.subscribe(&["jobs"]).expect("a subscription");
-    assert_eq!(rdkafka::Message::offset(&member.poll(DEADLINE).expect("a record").expect("no error")), 1);
+    let record = until("the member has a record", || member.poll(DEADLINE)).expect("no error");
+    assert_eq!(rdkafka::Message::offset(&record), 1);
     assert_eq!(commit().1["error_code"], 40901);
 }
 
