@@ -46,12 +46,13 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let mut configs = options.configs;
     let backoff = options.backoff.map(|backoff| backoff.as_millis().to_string());
     configs.extend(backoff.map(|millis| ("loggos.share.retry.backoff.ms".to_owned(), millis)));
+    let mut created = None;
     if let Some(named) = options.dead_letter {
         let default = || topic_name(&format!("dlq.{group}"));
         let hint =
             |why| Failure::Usage(format!("'dlq.{group}': {why}; name another with --dead-letter=TOPIC"));
         let target = named.map_or_else(default, Ok).map_err(hint)?;
-        prepare(admin, &target).await?;
+        created = prepare(admin, &target).await?.then(|| target.clone());
         configs.push((DEAD_LETTER_TOPIC.to_owned(), target.to_string()));
         if configs.iter().all(|(key, _)| key != COPY_RECORDS) {
             configs.push((COPY_RECORDS.to_owned(), true.to_string()));
@@ -60,7 +61,14 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let mut changes = Vec::from_iter(configs.into_iter().map(|(key, value)| ConfigChange::Set(key, value)));
     changes.extend(options.unset.into_iter().map(ConfigChange::Delete));
     if !changes.is_empty() {
-        return Ok(admin.alter_group_configs(group, &changes).await?);
+        let result = admin.alter_group_configs(group, &changes).await;
+        if let (Err(error), Some(topic)) = (&result, created)
+            && error.code() == Some(ErrorCode::INVALID_CONFIG)
+        {
+            // A rejected change leaves nothing behind, if the user may delete the topic.
+            let _ = admin.delete_topic(&topic).await;
+        }
+        return Ok(result?);
     }
     let mut configs = admin.describe_group_configs(group).await?;
     configs.sort_by(|a, b| a.name.cmp(&b.name));
@@ -74,16 +82,21 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     Ok(out.flush()?)
 }
 
-/// Creates the dead-letter topic, or lets an existing one take letters.
-async fn prepare(admin: &Admin, target: &TopicName) -> Result<(), Failure> {
+/// Creates the dead-letter topic, or lets an existing one take letters. Returns whether it is new.
+async fn prepare(admin: &Admin, target: &TopicName) -> Result<bool, Failure> {
     let (key, value) = (TAKES_DEAD_LETTERS.to_owned(), true.to_string());
     let configs = [(key.clone(), value.clone())].into();
     let topic = NewTopic { name: target.clone(), partitions: None, replication_factor: None, configs };
     match admin.create_topic(&topic).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => Ok(admin
-            .alter_configs(&ConfigOwner::Topic(target.clone()), &[ConfigChange::Set(key, value)])
-            .await?),
-        // The broker that checks the group's config has to know the topic.
-        result => Ok(admin.cluster().topic(result.map(|()| target)?).await.map(drop)?),
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
+            admin
+                .alter_configs(&ConfigOwner::Topic(target.clone()), &[ConfigChange::Set(key, value)])
+                .await?;
+            return Ok(false);
+        }
+        result => result?,
     }
+    // The broker that checks the group's config has to know the topic.
+    admin.cluster().topic(target).await?;
+    Ok(true)
 }

@@ -162,3 +162,20 @@ fn a_queue_delivers_and_copies_records_that_only_the_tier_has() {
     assert!(drain(&queue, &mut member, end) == Vec::from_iter((1..end).map(value)));
     assert_eq!(values(&queue.brokers.read(&target, 0)), [value(0)]);
 }
+
+#[test]
+fn consume_reaches_the_end_through_gaps_markers_and_aborted_records() {
+    let sparse = Queue::with_topic("cli-gaps", 1, &COMPACT, &[]);
+    produce_keyed(&sparse, &["a", "b", "c"], "old");
+    produce_keyed(&sparse, &["b"], "new");
+    eventually("the old value is removed", || sparse.brokers.read(&sparse.name, 0).len() == 3);
+    assert_eq!(sparse.cli("consume cli-gaps --share cli-gaps -e -K ="), "a=old\nc=old\nb=new\n");
+
+    let queue = Queue::new("cli-markers", &[("share.isolation.level", "read_committed")]);
+    let producer = Transactions::new(&queue, "cli-markers");
+    for commits in [true, false] {
+        producer.begin(&commits.to_string());
+        producer.end(commits);
+    }
+    assert_eq!(queue.cli("consume cli-markers --share cli-markers -e"), "true\n");
+}

@@ -8,7 +8,7 @@ use loggos_client::{
 };
 use loggos_harness::brokers::batch_of;
 use loggos_harness::kafka::Kafka;
-use loggos_harness::{DEADLINE, combined, until};
+use loggos_harness::{DEADLINE, combined, eventually, until};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -60,7 +60,8 @@ fn only_what_the_program_accepts_or_rejects_is_finished() {
         let group = admin.describe_group(&queue.name.as_str().into()).await.expect("the group");
         assert_eq!((group.kind.as_str(), group.members.len()), ("share", 0));
     });
-    queue.wait_until_finished(5);
+    // Apache Kafka reports an older start offset.
+    eventually("all records are finished", || queue.progress().1 == 0);
 }
 
 #[test]

@@ -21,9 +21,9 @@ pub fn consume_takes_no_more_than_it_prints_and_a_reset_replays() {
         assert_eq!(queue.cli("consume cli --share cli --from beginning -n 1"), format!("{number}\n"));
     }
     assert_eq!(queue.cli("consume cli --share cli -e"), "3\n4\n5\n");
-    queue.wait_until_finished(6);
+    assert_eq!(queue.cli("consume cli --share cli-new -e"), "");
     assert!(queue.cli("group list").lines().any(|line| line.starts_with("cli ") && line.contains("share")));
-    queue.cli("group reset-offsets cli --shift-by -2 --execute");
+    queue.cli("group reset-offsets cli --to-offset 4 --execute");
     assert_eq!(queue.cli("consume cli --share cli -e"), "4\n5\n");
     queue.cli("group delete cli");
     assert!(failure(&queue, "group describe cli").contains("GROUP_ID_NOT_FOUND"));
@@ -47,6 +47,8 @@ fn a_redrive_returns_each_letter_once_to_a_live_group_and_republishes_what_is_go
     let queue = Queue::new("redo", &[]);
     assert!(failure(&queue, "group redrive redo").contains("no dead-letter topic"));
     assert!(failure(&queue, "group configure redo share.delivery.count.limit=99").contains("INVALID_CONFIG"));
+    assert!(failure(&queue, "group configure redo --dead-letter=no-prefix").contains("dlq."));
+    eventually("its topic is gone", || queue.brokers.topic("no-prefix").is_none());
     queue.cli("group configure redo --backoff 1s --dead-letter share.delivery.count.limit=3");
     eventually("the configs are shown", || {
         let configs = Vec::from_iter(queue.cli("group configure redo").split_whitespace()).join(" ");

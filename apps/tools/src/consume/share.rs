@@ -53,12 +53,13 @@ pub async fn run(
         queue.begin_at(topics.partitions(&cluster, &[]).await?, start).await?;
     }
     let ends = if stop_at_end {
-        if start.is_none() && queue.admin.share_group_offsets(&group).await?.is_empty() {
-            complain(&format!(
-                "group '{group}' is new, so by default it begins at the end; see --from beginning"
-            ));
+        let partitions = topics.partitions(&cluster, &[]).await?;
+        if !queue.without_start(partitions.clone()).await?.is_empty() && queue.begins_at_end().await {
+            complain(&format!("group '{group}' is new here, so it begins at the end; see --from beginning"));
+            // Apache Kafka reports no start before the first acknowledgement, so the end would never be seen.
+            let _ = queue.begin_at(partitions.clone(), OffsetSpec::Latest).await;
         }
-        Some(queue.offsets(topics.partitions(&cluster, &[]).await?, OffsetSpec::Latest).await?)
+        Some(queue.offsets(partitions, OffsetSpec::Latest).await?)
     } else {
         report_absent(&cluster, &names).await;
         None
@@ -112,6 +113,13 @@ impl Queue {
             }
             result => Ok(result?),
         }
+    }
+
+    async fn begins_at_end(&self) -> bool {
+        let configs = self.admin.describe_group_configs(&self.group).await.unwrap_or_default();
+        configs
+            .iter()
+            .any(|one| one.name == "share.auto.offset.reset" && one.value.as_deref() == Some("latest"))
     }
 
     /// Whether the group has finished all records before `ends`, also those that other members hold.
