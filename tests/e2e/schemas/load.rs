@@ -205,6 +205,7 @@ async fn a_load_waits_while_the_schemas_are_unreachable() {
     stopped.signal(Signal::TERM);
     stopped.ends(0, &["1 records in 1 files\n"]);
     let run = waiting();
+    site.server.kill();
     site.server.restart_with(&["--api-listen", &address]);
     run.ends(0, &["1 records in 1 files\n"]);
 }
