@@ -88,6 +88,7 @@ interop: setup build
 	$(CARGO) test --release -p loggos-coordinator --test differential
 	tests/interop/conformance --release
 	$(CARGO) test --release -p loggos-schema --test schemas -- --ignored --nocapture interop_
+	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --features json-validation --lib
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
 

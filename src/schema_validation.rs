@@ -1,13 +1,13 @@
 //! The broker's check of produced records, against the schemas of its schema registry.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use futures::future::BoxFuture;
 use loggos_broker::api::{RecordCheck, SchemaValidator, Violation};
 use loggos_broker::config::{SchemaValidation, SubjectNameStrategy, TopicConfig};
 use loggos_protocol::batch::RawRecord;
 use loggos_protocol::ids::TopicName;
-use loggos_schema::{DecodeError, Frame, KEY_HEADER, Schema, SchemaId, VALUE_HEADER};
+use loggos_schema::{DecodeError, Format, Frame, KEY_HEADER, Schema, SchemaId, VALIDATES_JSON, VALUE_HEADER};
 use loggos_schema_registry::Store;
 
 pub struct Validator(pub Store);
@@ -91,6 +91,15 @@ impl Rule<'_> {
         let unknown =
             |why: &str| Violation::Unknown(format!("the {} has schema {id}, which {why}", self.part));
         let stored = self.store.lookup(id).ok_or_else(|| unknown("is not registered"))?;
+        if self.decodes && stored.format == Format::Json && !VALIDATES_JSON {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    topic = %self.topic,
+                    "this build lacks the feature json-validation, so records with a JSON Schema only have to be JSON"
+                );
+            });
+        }
         self.store.parse(&stored).map_err(|_| unknown("can't be parsed"))
     }
 

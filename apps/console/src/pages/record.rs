@@ -124,7 +124,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
     let producer = batch.has_producer().then_some(batch.producer_id);
     if request.is_api {
         let mut model = encoding::to_json(&id.topic, id.partition, &record, uncommitted);
-        encoding::add_decoded(&mut model, &decoded);
+        decoded.add_to(&mut model);
         model["groups"] = json!({ "passed": passed, "pending": pending });
         model["batch"] = json!({
             "records": batch.record_count, "compression": compression, "producer_id": producer,

@@ -193,7 +193,7 @@ impl Output {
 /// A record as the API lists it: an export's object, and what a page derives from it.
 fn model(list: &List, found: &Found, decoded: &Decoded) -> Value {
     let mut model = encoding::to_json(&list.topic, found.partition, &found.record, found.uncommitted);
-    encoding::add_decoded(&mut model, decoded);
+    decoded.add_to(&mut model);
     // A string, so that no reader rounds it.
     if let Some(integer) = found.record.key.as_deref().and_then(encoding::integer) {
         model["key_integer"] = integer.to_string().into();

@@ -43,6 +43,20 @@ impl Decoded {
         [("key", &self.key), ("value", &self.value)]
     }
 
+    /// Adds them to a record's JSON, as strings so that no reader rounds numbers, or the reasons instead.
+    pub fn add_to(&self, object: &mut serde_json::Value) {
+        for (name, part) in self.parts() {
+            match part {
+                Decoding::Plain => {}
+                Decoding::Json { schema_id, json } => {
+                    object[format!("{name}_schema_id")] = (*schema_id).into();
+                    object[format!("{name}_decoded")] = json.as_str().into();
+                }
+                Decoding::Failed(reason) => object[format!("{name}_error")] = reason.to_string().into(),
+            }
+        }
+    }
+
     /// Why a part could not even be tried.
     pub fn outage(&self) -> Option<&str> {
         self.parts().into_iter().find_map(|(_, part)| match part {

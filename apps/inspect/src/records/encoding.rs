@@ -9,8 +9,6 @@ use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use serde_json::{Value, json};
 
-use super::decoding::{Decoded, Decoding};
-
 /// The columns that every CSV export has.
 const CSV_COLUMNS: &str = "partition,offset,timestamp,key,key_encoding,value,value_encoding,headers";
 /// Bytes on a line of a hex dump.
@@ -125,20 +123,6 @@ pub fn to_json(
         object["transaction"] = uncommitted.name().into();
     }
     object
-}
-
-/// Adds the decoded key and value, as strings too, or the reasons why they are not decoded.
-pub fn add_decoded(object: &mut Value, decoded: &Decoded) {
-    for (name, part) in decoded.parts() {
-        match part {
-            Decoding::Plain => {}
-            Decoding::Json { schema_id, json } => {
-                object[format!("{name}_schema_id")] = (*schema_id).into();
-                object[format!("{name}_decoded")] = json.as_str().into();
-            }
-            Decoding::Failed(reason) => object[format!("{name}_error")] = reason.to_string().into(),
-        }
-    }
 }
 
 fn quoted(text: &str) -> String {

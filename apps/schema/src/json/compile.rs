@@ -62,6 +62,12 @@ pub fn compile<'a>(root: &'a Value<'a>, references: &'a [(&str, Value<'a>)]) -> 
     let mut measured = vec![None; compiler.nodes.len()];
     let mut heights = (0..measured.len()).map(|at| measure(&compiler.nodes, at, 0, &mut measured));
     let height = heights.try_fold(0, |max, own| own.map(|(height, _)| max.max(height)))?;
+    // A validator follows all of them for each such keyword.
+    let tracks = |node: &Node| node.keywords.iter().any(|(name, _)| name.starts_with("unevaluated"));
+    let counts = compiler.nodes.iter().zip(measured).filter_map(|(node, own)| own.filter(|_| tracks(node)));
+    if counts.map(|(_, count)| count).sum::<usize>() > APPLIED_MAX {
+        return Err(invalid("unevaluatedProperties", "not depend on more than 100,000 schemas in all"));
+    }
     Ok((compiler.nodes, height))
 }
 

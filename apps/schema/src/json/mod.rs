@@ -119,10 +119,11 @@ impl Schema {
     pub fn validate(&self, bytes: &[u8]) -> Result<(), DecodeError> {
         let _value = self.decode(bytes)?;
         #[cfg(feature = "json-validation")]
-        self.validator
-            .0
-            .get_or_init(|| validator::Validator::new(&self.graph))
-            .check(&_value, self.validator.1)?;
+        self.validator.0.get_or_init(|| validator::Validator::new(&self.graph)).check(
+            &_value,
+            bytes.len(),
+            self.validator.1,
+        )?;
         Ok(())
     }
 

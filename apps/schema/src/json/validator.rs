@@ -1,6 +1,8 @@
 //! Checks records with the crate `jsonschema`. It gets the graph as one document, which names no other.
 
-use jsonschema::{Draft, PatternOptions};
+use std::cell::Cell;
+
+use jsonschema::{Draft, PatternOptions, ValidationError};
 use serde_json::{Map, Value as Json, json};
 
 use super::compile::canonical;
@@ -11,7 +13,28 @@ use crate::value::Value;
 /// The memory for all patterns of a schema.
 const PATTERN_BYTES: usize = 32 << 20;
 /// The schemas within each other that a record can reach, each of which takes stack.
-const LEVELS_MAX: usize = 1_000;
+const LEVELS_MAX: usize = 500;
+/// The subschemas that one check may apply, and the further ones for each byte of the record.
+const STEPS: usize = 1_000_000;
+const STEPS_PER_BYTE: usize = 8;
+
+thread_local! {
+    static STEPS_LEFT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// A keyword that holds while steps are left. It guards each subschema, because the library has no limit and
+/// a small schema can take exponential time.
+struct Step;
+
+impl<'i> jsonschema::Keyword<'i> for Step {
+    fn validate(&self, _: &'i Json) -> Result<(), ValidationError<'i>> {
+        Ok(())
+    }
+
+    fn is_valid(&self, _: &'i Json) -> bool {
+        STEPS_LEFT.replace(STEPS_LEFT.get().saturating_sub(1)) > 0
+    }
+}
 
 #[derive(Debug)]
 pub struct Validator(Result<jsonschema::Validator, DecodeError>);
@@ -28,6 +51,7 @@ impl Validator {
             .offline()
             .with_draft(Draft::Draft202012)
             .should_validate_formats(false)
+            .with_keyword("step", |_, _, _| Ok(Box::new(Step)))
             // Unlike the default engine, this one takes linear time.
             .with_pattern_options(PatternOptions::regex().size_limit(bytes).dfa_size_limit(bytes))
             .build(&json!({ "$ref": "#/$defs/0", "$defs": definitions }));
@@ -36,20 +60,28 @@ impl Validator {
     }
 
     /// `height` is how many schemas within each other can apply to one value.
-    pub fn check(&self, value: &Value<'_>, height: usize) -> Result<(), DecodeError> {
+    pub fn check(&self, value: &Value<'_>, bytes: usize, height: usize) -> Result<(), DecodeError> {
         let validator = self.0.as_ref().map_err(Clone::clone)?;
         let instance = instance(value, LEVELS_MAX / height.max(1)).ok_or_else(|| {
             DecodeError::Invalid(
                 "the data and its schema together are nested too deeply to be checked".into(),
             )
         })?;
-        if validator.is_valid(&instance) {
-            return Ok(());
-        }
-        validator.validate(&instance).map_err(|error| {
-            let text = format!("${}: {}", error.instance_path(), error.masked());
-            DecodeError::Invalid(text[..text.floor_char_boundary(300)].to_owned())
-        })
+        STEPS_LEFT.set(STEPS + STEPS_PER_BYTE * bytes);
+        let problem = match validator.validate(&instance) {
+            _ if STEPS_LEFT.get() == 0 => {
+                "checking the data against its schema takes too many steps".to_owned()
+            }
+            Ok(()) => return Ok(()),
+            Err(error) if error.schema_path().as_str().ends_with("/else") => {
+                format!(
+                    "${}: value fits no branch of anyOf, or not exactly one of oneOf",
+                    error.instance_path()
+                )
+            }
+            Err(error) => format!("${}: {}", error.instance_path(), error.masked()),
+        };
+        Err(DecodeError::Invalid(problem[..problem.floor_char_boundary(300)].to_owned()))
     }
 }
 
@@ -63,8 +95,12 @@ fn instance(value: &Value<'_>, levels: usize) -> Option<Json> {
 }
 
 fn document(node: &Node) -> Json {
-    let link = |at: &usize| json!({ "$ref": format!("#/$defs/{at}") });
-    let keywords = node.keywords.iter().filter(|(name, _)| *name != "$ref").map(|(name, keyword)| {
+    if node.types == 0 {
+        return false.into();
+    }
+    let link = |at: &usize| json!({ "if": { "step": true }, "then": { "$ref": format!("#/$defs/{at}") } });
+    let (mut keywords, mut all) = (Map::new(), Vec::new());
+    for (name, keyword) in &node.keywords {
         let content = match keyword {
             Keyword::Plain(value) => value.clone(),
             Keyword::Set(values) => values.values().cloned().collect(),
@@ -72,10 +108,15 @@ fn document(node: &Node) -> Json {
             Keyword::Many(children) => children.iter().map(link).collect(),
             Keyword::Named(children) => children.iter().map(|(name, child)| (name, link(child))).collect(),
         };
-        (*name, content)
-    });
-    match node.types {
-        0 => false.into(),
-        set => keywords.chain((set != types::ALL).then(|| ("type", types::names(set).into()))).collect(),
+        match (*name, content) {
+            ("$ref", _) => {}
+            ("allOf", Json::Array(parts)) => all.extend(parts),
+            // As a condition, a choice doesn't collect the errors of all branches, with copies of the data.
+            ("anyOf" | "oneOf", branches) => all.push(json!({ "if": { *name: branches }, "else": false })),
+            (name, content) => _ = keywords.insert(name.into(), content),
+        }
     }
+    keywords.extend((!all.is_empty()).then(|| ("allOf".into(), all.into())));
+    keywords.extend((node.types != types::ALL).then(|| ("type".into(), types::names(node.types).into())));
+    keywords.into()
 }

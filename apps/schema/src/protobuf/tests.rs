@@ -1,5 +1,7 @@
 //! Examples of each rule, seeded properties, and input that aims at the limits.
 
+use std::process::Command;
+
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use prost_types::{DescriptorProto, FileDescriptorProto, MessageOptions};
 use rand::prelude::*;
@@ -386,7 +388,17 @@ fn mutated_texts_descriptors_and_records_never_panic() {
 }
 
 #[test]
-fn schemas_beyond_the_limits_are_rejected_before_the_libraries_see_them() {
+fn the_limits_of_protobuf_and_json_schema_hold_within_256_mib_and_a_cpu_minute() {
+    let script = r#"ulimit -d 262144 && ulimit -t 60 && exec "$0" --ignored --test-threads 1 ::capped_"#;
+    let output =
+        Command::new("sh").args(["-c", script]).arg(std::env::current_exe().unwrap()).output().unwrap();
+    let passed = format!("ok. {} passed", 3 + usize::from(crate::VALIDATES_JSON));
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&passed), "{output:?}");
+}
+
+#[test]
+#[ignore = "runs under a cap"]
+fn capped_schemas_beyond_the_limits_are_rejected_before_the_libraries_see_them() {
     let nested =
         |depth| "message A {".repeat(depth) + "map<int32, A> m = 1 [deprecated = true];" + &"}".repeat(depth);
     assert!(parse(&parse(&nested(30)).descriptor()).record_name(&[0; 30]).is_some());
@@ -443,7 +455,8 @@ fn malformed_descriptors_are_rejected() {
 }
 
 #[test]
-fn records_beyond_the_limits_are_rejected() {
+#[ignore = "runs under a cap"]
+fn capped_records_beyond_the_limits_are_rejected() {
     let name = "n".repeat(900);
     let schema =
         parse(&proto3(&format!("message A {{ repeated A a = 1; repeated bool b = 2; int32 {name} = 3; }}")));
