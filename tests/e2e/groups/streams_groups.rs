@@ -3,7 +3,7 @@
 use loggos_harness::brokers::Brokers;
 use loggos_harness::streams::{Member, subtopology};
 use loggos_harness::wire::{Client, name, text};
-use loggos_harness::{Server, combined, eventually, loggos, loggos_ok, until};
+use loggos_harness::{Server, combined, eventually, http_get, loggos, loggos_ok, until};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 use tempfile::TempDir;
@@ -72,6 +72,10 @@ fn a_streams_group_takes_over_offsets_and_works_with_the_tools() {
     let has_row =
         |line: &str| line.split_whitespace().take(3).eq(["shared", "1", "5"]) && line.contains("first");
     assert!(described.contains("protocol streams") && described.lines().any(has_row), "{described}");
+    eventually("the console shows the group", || {
+        let (status, page) = http_get(server.addresses().http, "/ui/groups/app");
+        status == 200 && page.contains("streams") && page.contains("first")
+    });
     assert!(!cli("group delete app").status.success());
     assert_eq!(classic_join(&mut client).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL.raw());
     assert_eq!(first.leave(&mut client), ErrorCode::NONE);

@@ -30,7 +30,10 @@ fn assert_waits_for_broker_2(server: &Server) {
         .call(1, &group_configs_request("jobs", &[("share.delivery.count.limit", "3")]))
         .responses
         .remove(0);
+    let topology = vec![loggos_harness::streams::subtopology("0", "old", None)];
+    let streams = client.call(0, &loggos_harness::streams::Member::new("app", "a", topology).request);
     for (code, message) in [
+        (streams.error_code, streams.error_message),
         (join.error_code, join.error_message),
         (alter.error_code, alter.error_message),
         (configure.error_code, configure.error_message),

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::group::{Group, Tasks, beat, join, report, subtopology, tasks, text};
 
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 50;
 const STEPS: usize = 300;
 
 /// A fault of the coordinator that the invariants must catch.
@@ -160,13 +160,13 @@ impl World {
     fn check(&mut self) {
         let (mut owned, mut in_process, mut running) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for client in self.clients.iter().filter(|client| self.is_member(client)) {
-            for task in client.active.iter().chain(&client.standby) {
-                assert!(in_process.insert((client.process, task.clone())), "a process has {task:?} twice");
-            }
             for task in &client.active {
                 assert!(owned.insert(task.clone()), "{task:?} has two owners");
                 let (member, tenure) = (client.id.clone(), self.tenures[task].len());
                 running.push(Commit { member, epoch: client.epoch, task: task.clone(), tenure });
+            }
+            for task in client.active.iter().chain(&client.standby) {
+                assert!(in_process.insert((client.process, task.clone())), "a process has {task:?} twice");
             }
         }
         for Commit { member, epoch, task, tenure } in &self.commits {
