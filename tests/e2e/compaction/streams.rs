@@ -1,10 +1,10 @@
 //! Kafka Streams' own system tests under `exactly_once_v2`, with processors and servers killed and stores
 //! restored from compacted changelogs. Each runs with a classic group and with a streams group (KIP-1071).
 
-use loggos_harness::Server;
 use loggos_harness::brokers::Brokers;
 use loggos_harness::wire::{Client, text};
-use loggos_protocol::kafka::messages::FindCoordinatorRequest;
+use loggos_harness::{Server, until};
+use loggos_protocol::kafka::messages::ListGroupsRequest;
 use rustix::process::Signal;
 
 use super::jvm::{Cluster, Program, java};
@@ -39,12 +39,12 @@ impl Application {
 
     /// The index of the server that coordinates a group.
     fn coordinator(&self, group: &str) -> usize {
-        let described = cli(&self.cluster.servers[0], &format!("group describe {group}"));
-        assert!(described.contains(&format!("protocol {}", self.protocol)), "{described}");
-        let request = FindCoordinatorRequest::default().with_key(text(group));
-        let port = Client::connect(&self.cluster.servers[0]).call(3, &request).port;
-        let is_it = |server: &Server| i32::from(server.addresses().kafka.port()) == port;
-        self.cluster.servers.iter().position(is_it).expect("a coordinator")
+        let request = ListGroupsRequest::default().with_types_filter(vec![text(self.protocol)]);
+        let is_it = |server: &Server| {
+            let listed = Client::connect(server).call(5, &request).groups;
+            listed.iter().any(|one| one.group_id.as_str() == group)
+        };
+        until("a server lists the group", || self.cluster.servers.iter().position(is_it))
     }
 
     /// Starts an instance with an empty state directory.
