@@ -88,7 +88,7 @@ fn a_slow_job_keeps_its_lock_until_max_hold() {
 
 #[test]
 #[ignore = "starts Kafka: make interop"]
-fn the_rust_share_consumer_works_with_apache_kafka() {
+fn apache_kafka_serves_the_rust_share_consumer() {
     let Some(kafka) = Kafka::start_with(
         "group.share.min.record.lock.duration.ms=1000\noffsets.topic.num.partitions=1\n\
          share.coordinator.state.topic.num.partitions=1\n",
