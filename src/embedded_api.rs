@@ -36,6 +36,10 @@ impl Server for Records {
         };
         Access { reads, writes }
     }
+
+    fn descriptors(&self) -> usize {
+        loggos_coordinator::config::descriptor_limit()
+    }
 }
 
 pub fn api_routes(schemas: &Store, records: Records) -> Router {

@@ -63,3 +63,22 @@ impl Options {
         Ok(Policy { is_on, writes, records })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_that_was_opened_for_metrics_neither_shows_nor_takes_records() {
+        let allowed = |console: &str, records: &str, is_trusted| {
+            let options = Options { console: console.to_owned(), console_records: records.to_owned() };
+            options.policy().unwrap().allows_records(is_trusted)
+        };
+        assert_eq!(
+            [allowed("auto", "auto", false), allowed("auto", "auto", true)],
+            [(false, false), (true, true)]
+        );
+        assert_eq!([allowed("off", "on", true), allowed("full", "off", true)], [(false, false); 2]);
+        assert_eq!([allowed("read", "auto", true), allowed("auto", "on", false)], [(true, false); 2]);
+    }
+}

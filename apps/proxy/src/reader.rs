@@ -32,6 +32,8 @@ loggos_metrics::declare! {
 
 /// The longest wait of a fetch, and so the delay with which an idle reader notices new partitions.
 const WATCH: Duration = Duration::from_secs(5);
+/// After it, a leader counts as silent, and the next page looks for its successor.
+const WATCH_MARGIN: Duration = Duration::from_secs(1);
 /// How long even a short poll waits for a leader, or for records that are known to exist.
 const GRACE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -177,7 +179,7 @@ impl Reader {
                 self.watches.spawn(watch(cluster.clone(), self.cursor.topic.clone(), leader, from));
             }
         }
-        let until = deadline.min(Instant::now() + WATCH);
+        let until = deadline.min(Instant::now() + WATCH + WATCH_MARGIN);
         if let Ok(Some(Ok(leader))) = timeout_at(until, self.watches.join_next()).await {
             self.watched.remove(&leader);
         }

@@ -11,6 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const IN_FLIGHT_BYTES: usize = 64 << 20;
 /// Polls and streams at a time.
 const READERS_MAX: usize = 1_000;
+/// Under a low limit there are fewer, so that their connections don't take the descriptors of the logs.
+const DESCRIPTORS_PER_READER: usize = 20;
 
 /// What a port allows, whatever a user's ACLs are.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +26,9 @@ pub trait Server: Send + Sync {
     fn backend(&self) -> &dyn Backend;
 
     fn access(&self, request: &Extensions, user: &User) -> Access;
+
+    /// The process's limit of open files.
+    fn descriptors(&self) -> usize;
 }
 
 pub struct Proxy {
@@ -38,7 +43,8 @@ pub struct Proxy {
 impl Proxy {
     pub fn new(server: Box<dyn Server>, schemas: Store) -> Self {
         let (clusters, requests, responses) = Default::default();
-        Self { server, schemas, clusters, readers: Slots::new(READERS_MAX), requests, responses }
+        let readers = Slots::new(READERS_MAX.min(server.descriptors() / DESCRIPTORS_PER_READER));
+        Self { server, schemas, clusters, readers, requests, responses }
     }
 }
 

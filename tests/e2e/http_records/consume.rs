@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use loggos_harness::brokers::Brokers;
-use loggos_harness::{DEADLINE, STEADY, Server, eventually, until};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_address, until};
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -22,6 +22,23 @@ fn cursors_lead_through_polls_streams_and_groups() {
     a_group_continues_at_its_committed_cursor(&site);
     only_committed_records_are_read(&site);
     a_lost_position_is_gone(&site);
+}
+
+#[test]
+fn readers_are_limited_and_a_browser_is_told_to_come_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = free_address();
+    let address = api.to_string();
+    let _server =
+        Server::start_limited(dir.path(), &[STEADY, ["--api-listen", &address]].concat(), Some(400));
+    let http = Http::at(api);
+    http.lines("t", 0, "a");
+    let streams: Vec<_> = (0..20).map(|_| http.events("/topics/t/records", None)).collect();
+    assert_eq!(http.error("/topics/t/records"), 50301);
+    let refused = http.call("GET", "/topics/t/records", &[("Accept", "text/event-stream")], "");
+    assert_eq!(refused, (200, json!(": not available now\nretry: 1000\n")));
+    drop(streams);
+    eventually("closed streams make room", || http.error("/topics/t/records").is_null());
 }
 
 fn cursor(page: &Value) -> &str {
