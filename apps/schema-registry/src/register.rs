@@ -66,6 +66,8 @@ impl Request {
         let mut schema = Stored::new(subject::context(subject), NewSchema { guid: None, ..json })?;
         if schema.text.trim().is_empty() {
             return Err(ParseError::Invalid("the request has no \"schema\"".to_owned()).into());
+        } else if !schema.metadata.iter().chain(&schema.rule_set).all(Value::is_object) {
+            return Err(Error::BadRequest("metadata and ruleSet must be objects".to_owned()));
         } else if schema.size() - schema.text.len() > EXTRA_BYTES_MAX {
             return Err(Error::TooLarge("The schema's references, metadata and rules exceed 256 KiB"));
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::{ClientError, Cluster, ErrorCode, TopicId};
+use loggos_client::{ClientError, Cluster, ErrorCode};
 use loggos_schema::{Guid, Schema, SchemaId, Strictness};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -20,7 +20,7 @@ use crate::register::{self, Request, View};
 use crate::rights::{Permission, Rights, Unrestricted};
 use crate::state::{Selector, State};
 use crate::subject;
-use crate::topic::Topic;
+use crate::topic::{LogId, Topic};
 
 loggos_metrics::declare! {
     LOADED: Gauge(Bytes) = "loggos_schemas_loaded_bytes", "Memory of the loaded schemas; new ones are rejected at 256 MiB";
@@ -69,7 +69,7 @@ struct Inner {
 struct Loaded {
     state: Arc<State>,
     /// `None` if the topic doesn't exist.
-    topic: Option<TopicId>,
+    topic: Option<LogId>,
 }
 
 /// It keeps what a cancelled catch-up has read.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use loggos_client::admin::{ConfigOwner, LATEST, NewTopic};
 use loggos_client::{
-    Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, Fetched, Isolation, Lane, Offset,
-    PartitionId, SimpleConsumer, TopicId, TopicName, TopicPartition,
+    Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, Fetched, Isolation, Lane, LeaderEpoch,
+    Offset, PartitionId, SimpleConsumer, TopicId, TopicName, TopicPartition,
 };
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::StrBytes;
@@ -24,6 +24,10 @@ pub const WRITABLE: &str = "loggos.schemas.writable";
 const FETCH_BYTES: usize = 1 << 20;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// With another id or leader epoch, an offset may have another record: the topic was created again, or a
+/// replica was elected uncleanly.
+pub type LogId = (TopicId, Option<LeaderEpoch>);
+
 pub struct Topic(pub Cluster);
 
 fn partition() -> TopicPartition {
@@ -39,12 +43,14 @@ fn refused(code: ErrorCode) -> ClientError {
 }
 
 impl Topic {
-    /// The topic's id, and an offset after all acknowledged records; `None` if there is no such topic.
-    pub async fn end(&self) -> Result<Option<(TopicId, i64)>, ClientError> {
+    /// The log's identity, and an offset after all acknowledged records; `None` if there is no such topic.
+    pub async fn end(&self) -> Result<Option<(LogId, i64)>, ClientError> {
         let partition = partition();
         let metadata = self.0.refresh_now(from_ref(&partition.topic)).await?;
-        let id = match metadata.topics.get(&partition.topic).map(|topic| (topic.error, topic.id)) {
-            Some((ErrorCode::NONE, id)) => id,
+        let id = match metadata.topics.get(&partition.topic).map(|topic| (topic.error, topic)) {
+            Some((ErrorCode::NONE, topic)) => {
+                (topic.id, topic.partitions.values().next().map(|one| one.leader_epoch))
+            }
             None | Some((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
                 // One broker may not have heard of a new topic yet, but its leader has.
                 try_join_all(metadata.brokers.keys().map(|broker| self.confirm_absence(*broker))).await?;

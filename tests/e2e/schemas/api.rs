@@ -204,6 +204,7 @@ fn bad_input_is_rejected_clearly(api: &Schemas) {
     for (code, body) in [
         (400, json!([1])),
         (400, json!({ "schema": { "type": "string" } })),
+        (400, json!({ "schema": "\"int\"", "metadata": 5 })),
         (42201, json!({})),
         (42201, typed("XML", "<a/>")),
         (42201, typed("AVRO", "{")),
