@@ -48,5 +48,11 @@ fn interop_kafkajs_encodes_and_decodes_in_all_formats() {
     let Some(_) = fetched("node/node_modules/@kafkajs") else { return };
     let server =
         round(Command::new("node").arg("node/schemas.js").env("NODE_PATH", peer_path("node/node_modules")));
-    assert_eq!(decoded(&server, "people", "").matches(r#"{"name":"Ada"}"#).count(), 3);
+    // Its Protobuf framing lacks the message indexes.
+    let lines = decoded(&server, "people", "--json");
+    assert_eq!(
+        [r#"{"name":"Ada"}"#, "message indexes"].map(|text| lines.matches(text).count()),
+        [2, 1],
+        "{lines}"
+    );
 }
