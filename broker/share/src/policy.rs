@@ -5,7 +5,8 @@ pub const WAITING_MAX: i64 = 10_000;
 /// A back-off varies by this share, so that records that failed together don't return together.
 const JITTER_PERCENT: i64 = 20;
 
-/// Both clocks, in milliseconds. Due times are stored and so need the wall clock; locks must not depend on it.
+/// Both clocks, in milliseconds. Due times are stored and so need the wall clock; locks must not depend on
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     pub wall: i64,

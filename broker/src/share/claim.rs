@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use loggos_protocol::ids::{GroupId, LeaderEpoch};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Write};
+use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Tally, Write};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::dead_letters::Attempts;
-use super::now;
+use super::{now, report};
 use crate::config::GroupConfig;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
@@ -53,6 +52,14 @@ impl From<AcknowledgeError> for Failure {
         };
         Self::new(code, error)
     }
+}
+
+/// How a claim's letters fare.
+#[derive(Default)]
+pub(super) struct Attempts {
+    pub error: Option<String>,
+    pub is_running: bool,
+    pub failed_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -210,11 +217,19 @@ impl Claim {
 
     /// Drops the state, and fails the acknowledgements that wait.
     pub(super) fn end(self: &Arc<Self>, code: ErrorCode) {
-        super::report::record(self);
+        self.report();
         let mut inner = self.inner.lock();
         let _ = self.durable.send_replace(Err(code));
         inner.loaded = None;
         inner.wake();
+    }
+
+    /// Reports what the state has counted since the last call.
+    pub(super) fn report(self: &Arc<Self>) {
+        let taken = self.change(|state| (std::mem::take(&mut state.tally), state.policy.has_dead_letters));
+        if let Some((tally, has_dead_letters)) = taken.ok().filter(|(tally, _)| *tally != Tally::default()) {
+            report::record(&self.group, &self.partition, &tally, has_dead_letters);
+        }
     }
 
     pub(super) fn wake(&self) {

@@ -2,7 +2,7 @@
 //! target have its letter.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, Record, RecordHeader, RecordView, records};
@@ -13,8 +13,9 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_registry::clock;
 use loggos_share::{Cause, Letters};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-use super::claim::Claim;
+use super::claim::{Attempts, Claim};
 use super::{Shares, acquire};
 use crate::config::keys::topic::errors_deadletterqueue_group_enable as ENABLE;
 use crate::config::{GroupConfig, TopicConfig};
@@ -51,14 +52,6 @@ enum LetterError {
     Unreachable(TopicName),
     #[error("the topic {0} rejects the letters: {1}")]
     Rejected(TopicName, ErrorCode),
-}
-
-/// How a claim's letters fare.
-#[derive(Default)]
-pub(super) struct Attempts {
-    pub error: Option<String>,
-    is_running: bool,
-    failed_at: Option<Instant>,
 }
 
 struct Writer {

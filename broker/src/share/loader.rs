@@ -128,7 +128,8 @@ fn resolve_start(cold: &ColdReads, claim: &Claim) -> Result<Offset, Unready> {
     })
 }
 
-/// Forgets what an unclean election has truncated, so that the records that reuse those offsets are delivered.
+/// Forgets what an unclean election has truncated, so that the records that reuse those offsets are
+/// delivered.
 fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
     let partition = &claim.partition;
     let mut end = partition.log().log_end();

@@ -135,7 +135,7 @@ impl Shares {
         let config = self.group_config(group);
         let claim = Claim::new(group.clone(), Arc::clone(partition), epoch, config, self.writes.clone());
         if let Some(replaced) = claims.insert(key, Arc::clone(&claim)) {
-            report::record(&replaced);
+            replaced.report();
         }
         // The receiver is gone only at shutdown.
         let _ = self.loads.send(Arc::clone(&claim));
@@ -205,7 +205,7 @@ impl Shares {
                 });
                 letters.poll(&claim);
                 if is_report_due {
-                    report::record(&claim);
+                    claim.report();
                 }
                 tokio::task::consume_budget().await;
             }
@@ -226,7 +226,7 @@ impl Shares {
         let removed: Vec<_> = claims.extract_if(|_, claim| is_over(claim)).collect();
         drop(claims);
         for (_, claim) in removed {
-            report::record(&claim);
+            claim.report();
             claim.wake();
         }
     }

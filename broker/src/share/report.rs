@@ -1,10 +1,9 @@
 //! Counts what happens to records, and logs those that end without being processed.
 
-use std::sync::Arc;
-
+use loggos_protocol::ids::GroupId;
 use loggos_share::Tally;
 
-use super::claim::Claim;
+use crate::partition::Partition;
 
 loggos_metrics::declare! {
     ACCEPTED: Counter(Count) = "loggos_share_records_accepted_total", "Records that a share group accepted";
@@ -20,13 +19,8 @@ loggos_metrics::declare! {
         "Records that were deleted from the log before a share group had finished them";
 }
 
-/// Reports what a claim has counted since the last call.
-pub(super) fn record(claim: &Arc<Claim>) {
-    let taken = claim.change(|state| (std::mem::take(&mut state.tally), state.policy.has_dead_letters));
-    let Some((tally, has_dead_letters)) = taken.ok().filter(|(tally, _)| *tally != Tally::default()) else {
-        return;
-    };
-    let (group, topic, partition) = (&claim.group, claim.partition.topic(), claim.partition.id());
+pub(super) fn record(group: &GroupId, partition: &Partition, tally: &Tally, has_dead_letters: bool) {
+    let (topic, partition) = (partition.topic(), partition.id());
     // A counter that is 0 is recorded too, so that an alert sees its first increase.
     for (metric, count) in [
         (&ACCEPTED, tally.accepted),
