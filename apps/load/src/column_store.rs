@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loggos_runtime::telemetry;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -49,11 +50,10 @@ pub async fn grow(root: &Root, subject: &Subject, needed: &column_tree::Root) ->
     };
     let stored = update(root, &subject.topic, subject.layout.text.unwrap_or_default(), change).await?;
     if !added.is_empty() {
-        tracing::warn!(
-            columns = ?added,
-            "earlier files lack these new columns, and readers drop them unless DuckDB gets union_by_name=true, \
-             or pyarrow the newest schema"
-        );
+        telemetry::complain(&format!(
+            "new columns: {}; readers drop them unless DuckDB gets union_by_name=true, or pyarrow the newest schema",
+            added.join(", ")
+        ));
     }
     Ok(stored.columns.unwrap_or_default())
 }

@@ -9,6 +9,7 @@ use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
 use loggos_registry::clock;
+use loggos_runtime::telemetry;
 use loggos_schema_registry::{Part, Resolver};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -425,6 +426,7 @@ impl Drain<'_> {
         mut open: Option<&mut Option<Open>>,
         stop: &mut watch::Receiver<bool>,
     ) -> Held<Option<Row>> {
+        let mut said = None;
         while let Some(decoder) = &mut self.decoder {
             let found = match decoder.find(&record, Part::Key, open.is_some()).await {
                 Ok(key) => decoder.find(&record, Part::Value, open.is_some()).await.map(|value| [key, value]),
@@ -438,7 +440,10 @@ impl Drain<'_> {
                 }
                 Err(Obstacle::Unreachable(reason)) => {
                     held!(self.end(open.as_mut().and_then(|open| open.take())).await);
-                    tracing::warn!(partition = %self.tp, offset = %record.offset, reason, "waiting for the schemas");
+                    if said.as_ref() != Some(&reason) {
+                        telemetry::complain(&format!("{} is waiting for the schemas: {reason}", self.tp));
+                        said = Some(reason);
+                    }
                     tokio::select! {
                         () = sleep(SCHEMA_RETRY) => {}
                         _ = stop.wait_for(|stop| *stop) => return Ok(Ok(None)),

@@ -46,7 +46,8 @@ orders = [
         parent='{"id":2,"price":"","state":"NEW","payer":7,"parent":null}',
     ),
 ]
-same([value for (value,) in query("orders", "value")], orders)
+# DuckDB 2.0 fails on the whole struct here, also if pyarrow has written the files.
+same(query("orders", "value.*"), [tuple((value or order()).values()) for value in orders])
 same(
     query("orders", "key, key_bytes, value_schema_id, value_bytes, value_error is not null"),
     [
