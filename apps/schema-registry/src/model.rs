@@ -110,7 +110,7 @@ impl Stored {
     /// Roughly, its bytes in memory.
     pub(crate) fn size(&self) -> usize {
         let references = self.references.iter().map(|one| one.name.len() + one.subject.len() + 128);
-        let extras = self.metadata.iter().chain(&self.rule_set).map(|json| json.to_string().len());
+        let extras = self.metadata.iter().chain(&self.rule_set).map(memory);
         self.text.len() + references.chain(extras).sum::<usize>()
     }
 
@@ -126,6 +126,20 @@ impl Stored {
             ..NewSchema::default()
         }
     }
+}
+
+fn memory(value: &Value) -> usize {
+    /// The first node of a map, however few entries it has.
+    const MAP_BYTES: usize = 640;
+    let own = match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(memory).sum(),
+        Value::Object(entries) => {
+            MAP_BYTES + entries.iter().map(|(key, value)| key.len() + memory(value)).sum::<usize>()
+        }
+        _ => 0,
+    };
+    own + 2 * size_of::<Value>()
 }
 
 /// Appends the texts in a value, in the order of Java's sorted maps and sets.

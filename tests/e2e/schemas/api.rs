@@ -211,6 +211,8 @@ fn bad_input_is_rejected_clearly(api: &Schemas) {
         (42201, typed("PROTOBUF", "message {")),
         (42201, typed("AVRO", nested)),
         (42209, typed("AVRO", large)),
+        (42209, json!({ "schema": "\"int\"", "ignored": vec![json!({ "a": 0 }); 6000] })),
+        (42209, json!({ "schema": "\"int\"", "metadata": { "a": vec![json!({ "a": 0 }); 1000] } })),
         (42209, json!({ "schema": "\"int\"", "metadata": { "properties": { "a": "x".repeat(300_000) } } })),
     ] {
         api.fails(code, "POST /subjects/bad/versions", body);

@@ -86,3 +86,17 @@ pub fn selector(text: &str) -> Result<Selector, Error> {
         _ => Err(Error::InvalidVersion(text.to_owned())),
     }
 }
+
+/// At least the number of values in the arrays and objects of a JSON text, without parsing it.
+pub fn count_values(json: &[u8]) -> usize {
+    let (mut bytes, mut is_quoted, mut count) = (json.iter(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_quoted = !is_quoted,
+            b'[' | b'{' | b',' if !is_quoted => count += 1,
+            _ => {}
+        }
+    }
+    count
+}

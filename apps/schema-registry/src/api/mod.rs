@@ -14,10 +14,10 @@ use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use serde_json::Value;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use self::call::Call;
+use self::call::{Call, count_values};
 use crate::error::{CONTENT_TYPE, Error};
 use crate::rights::Rights;
 use crate::store::Store;
@@ -29,11 +29,22 @@ pub const PATHS: [&str; 8] =
 const BODY_BYTES_MAX: usize = 3 << 20;
 /// The bodies of all requests in progress.
 const IN_FLIGHT_BYTES_MAX: usize = 24 << 20;
+/// The JSON values of one body, and of all. Parsed, a value can take a hundred times its bytes.
+const BODY_VALUES_MAX: usize = 10_000;
+const IN_FLIGHT_VALUES_MAX: usize = 50_000;
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
+
+struct InFlight {
+    bytes: Semaphore,
+    values: Semaphore,
+}
 
 /// The routes. They expect an `Arc<dyn Rights>` among a request's extensions.
 pub fn routes(store: Store) -> Router {
-    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
+    let in_flight = Arc::new(InFlight {
+        bytes: Semaphore::new(IN_FLIGHT_BYTES_MAX),
+        values: Semaphore::new(IN_FLIGHT_VALUES_MAX),
+    });
     let handler = any(move |request: Request| {
         let (store, in_flight) = (store.clone(), Arc::clone(&in_flight));
         async move { handle(&store, &in_flight, request).await }
@@ -44,18 +55,21 @@ pub fn routes(store: Store) -> Router {
     paths.fold(Router::new(), |router, path| router.route(&path, handler.clone()))
 }
 
-async fn handle(store: &Store, in_flight: &Semaphore, request: Request) -> Result<Response, Error> {
+async fn handle(store: &Store, in_flight: &InFlight, request: Request) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let rights = head.extensions.get::<Arc<dyn Rights>>().ok_or(Error::NoRoute)?;
     let too_large = || Error::TooLarge("The request is larger than 3 MiB; a schema may have 1 MB");
     let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
     let receiving = async {
-        // An empty body must not queue behind large ones.
-        let permit = if bytes > 0 { in_flight.acquire_many(bytes as u32).await.ok() } else { None };
-        to_bytes(body, BODY_BYTES_MAX).await.map(|body| (permit, body)).map_err(|_| too_large())
+        let bytes = reserve(&in_flight.bytes, bytes as usize).await;
+        let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| too_large())?;
+        match count_values(&body) {
+            values @ ..=BODY_VALUES_MAX => Ok(((bytes, reserve(&in_flight.values, values).await), body)),
+            _ => Err(Error::TooLarge("The request has more than 10,000 JSON values beside its schema")),
+        }
     };
     let late = |_| Error::Unavailable("receiving the request takes too long".to_owned());
-    let (_permit, body) = timeout(BODY_TIMEOUT, receiving).await.map_err(late)??;
+    let (_permits, body) = timeout(BODY_TIMEOUT, receiving).await.map_err(late)??;
     let call = Call::new(&head.uri, body)?;
     let mut outcome = respond(store, &head.method, &call, &**rights).await;
     if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
@@ -68,6 +82,11 @@ async fn handle(store: &Store, in_flight: &Semaphore, request: Request) -> Resul
         json => json.to_string(),
     };
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], body).into_response())
+}
+
+/// A request that needs nothing doesn't queue behind large ones.
+async fn reserve(budget: &Semaphore, amount: usize) -> Option<SemaphorePermit<'_>> {
+    if amount == 0 { None } else { budget.acquire_many(amount as u32).await.ok() }
 }
 
 /// The response's JSON; a string is the whole body.
