@@ -35,7 +35,12 @@ impl Schema {
         strictness: Strictness,
     ) -> Result<Self, ParseError> {
         let types = parse::parse(text, references, strictness)?;
-        Ok(Self { text: print::print(&types, false)?, types })
+        let text = print::print(&types, false)?;
+        if strictness == Strictness::Strict {
+            // Printing can move a definition behind a name that finds it only if it comes first.
+            parse::parse(&text, references, Strictness::Lenient)?;
+        }
+        Ok(Self { types, text })
     }
 
     pub fn text(&self) -> &str {

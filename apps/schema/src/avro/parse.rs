@@ -121,7 +121,7 @@ impl Parser {
         if let Some(kind) = primitive(name) {
             return Ok(kind);
         }
-        let full = self.qualify(name, space)?;
+        let full = if name.contains('.') { name.to_owned() } else { self.qualify(name, space)? };
         let defined =
             |name: &str| self.indexes.get(name).copied().filter(|&index| self.named[index].is_some());
         Ok(Kind::Named(defined(&full).or_else(|| defined(name)).unwrap_or_else(|| self.index(full))))

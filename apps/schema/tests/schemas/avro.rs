@@ -66,6 +66,15 @@ fn a_stored_schema_with_a_bad_default_or_name_loads_and_decodes() {
 }
 
 #[test]
+fn a_schema_whose_stored_text_would_not_parse_is_refused() {
+    // Printed, c.B is defined inside A, where its "A" would mean c.A.
+    let first = r#"{"type":"record","name":"A","fields":[{"name":"b","type":["null","c.B"]}]}"#;
+    let second = r#"{"type":"record","name":"c.B","fields":[{"name":"a","type":"A"}]}"#;
+    let parsed = Schema::parse(Format::Avro, &format!("[{first},{second}]"), &[], Strictness::Strict);
+    assert_eq!(parsed.err(), Some(ParseError::Unresolved("c.A".into())));
+}
+
+#[test]
 fn decimals_are_shown_as_numbers_and_times_as_rfc_3339() {
     let decimal = r#""bytes","logicalType":"decimal","precision":45,"scale":2"#;
     let wide = [&[36, 1][..], &[0; 17]].concat();

@@ -5,13 +5,13 @@ use loggos_schema::{Format, Frame, JsonEncoding, Payload, Policy, Schema, Strict
 /// A text that parses is stored as a text that parses, and can be compared and described.
 pub fn schema(format: Format, text: &[u8]) {
     let Ok(text) = str::from_utf8(text) else { return };
-    let _ = Schema::parse(format, text, &[], Strictness::Strict);
+    let is_valid = Schema::parse(format, text, &[], Strictness::Strict).is_ok();
     let Ok(schema) = Schema::parse(format, text, &[], Strictness::Lenient) else { return };
     for printed in [schema.text(), &schema.normalized()] {
         // Java's printing can change what a name without a namespace refers to.
         match Schema::parse(format, printed, &[], Strictness::Lenient) {
             Ok(stored) => drop(stored.incompatibilities(&schema, Policy::Strict)),
-            Err(error) => assert!(format == Format::Avro && text.contains('.'), "{error}: {text}\n{printed}"),
+            Err(error) => assert!(format == Format::Avro && !is_valid, "{error}: {text}\n{printed}"),
         }
     }
     let _ = (schema.shape(&[]), schema.record_name(&[]), schema.descriptor());
