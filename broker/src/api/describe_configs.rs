@@ -133,11 +133,9 @@ fn describe(
         GROUP => {
             let own =
                 context.metadata.view().group_configs.get(&GroupId::new(name)).cloned().unwrap_or_default();
-            let entries = GROUP_KEYS.iter().map(|key| {
-                let mut entry = ConfigEntry::of_broker(key, brokers.sources().group_synonyms(&own, key));
-                entry.synonyms.retain(|synonym| synonym.name.is_some());
-                entry
-            });
+            let entries = GROUP_KEYS
+                .iter()
+                .map(|key| ConfigEntry::of_broker(key, brokers.sources().group_synonyms(&own, key)));
             Ok(entries.collect())
         }
         other => invalid(without_configs(other)),

@@ -595,6 +595,11 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("a broker's inter.broker.listener.name", "only the listeners in use are named"),
     ("a broker's listener.security.protocol.map", "only the listeners in use are named"),
     ("a broker's log.cleaner.dedupe.buffer.size", "the broker has tens of MiB in all"),
+    ("a group's consumer.assignment.interval.ms", "it has no effect, and so no broker-wide default"),
+    ("a group's share.assignment.interval.ms", "it has no effect, and so no broker-wide default"),
+    ("a group's streams.assignment.interval.ms", "it has no effect, and so no broker-wide default"),
+    ("group share.auto.offset.reset=", "the message names the value once"),
+    ("group share.isolation.level=", "the message has the values in another order"),
     ("a broker's broker.id", "no number stands for none"),
     (
         "topic, set cleanup.policy Some(\"compact, delete\"), subtract",
