@@ -135,3 +135,39 @@ impl Schemas {
         self.store.lookup(id).map(drop).ok_or_else(unknown)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use loggos_protocol::ids::{Offset, Timestamp};
+    use loggos_schema_registry::Unrestricted;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unavailable_schemas_are_reported_and_tried_once_and_plain_data_needs_none() {
+        static ATTEMPTS: AtomicUsize = AtomicUsize::new(0);
+        let store = Store::new(|| {
+            ATTEMPTS.fetch_add(1, Relaxed);
+            None
+        });
+        let decoder = Decoder::new(store, Arc::new(Unrestricted));
+        let record = |value: &'static [u8]| Record {
+            offset: Offset::new(0),
+            timestamp: Timestamp::new(0),
+            key: None,
+            value: Some(value.into()),
+            headers: Vec::new(),
+        };
+        for plain in [&b"text"[..], &[0, 0, 0, 0, 0, 0, 0, 7]] {
+            assert!(matches!(decoder.decode(&record(plain)).await.value, Decoding::Plain));
+        }
+        assert_eq!(ATTEMPTS.load(Relaxed), 0);
+        for framed in [&[0, 0, 0, 0, 1, 2], &[0, 0, 0, 0, 2, 2]] {
+            decoder.fetched();
+            assert!(decoder.decode(&record(framed)).await.outage().is_some());
+        }
+        assert_eq!(ATTEMPTS.load(Relaxed), 1);
+    }
+}

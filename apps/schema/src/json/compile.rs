@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use serde_json::Value as Json;
 
-use super::graph::{IN_PLACE, Keyword, Node, type_of, types};
+use super::graph::{IN_PLACE, Keyword, Node, OLD_CONTAINS, type_of, types};
 use super::uri;
 use crate::error::ParseError;
 use crate::limits::SCHEMA_DEPTH;
@@ -382,6 +382,9 @@ impl<'a> Compiler<'a> {
                 values.iter().map(canonical).map(|one| (one.to_string(), one)).collect();
             self.nodes[position].types &= values.values().fold(0, |sum, one| sum | type_of(one));
             self.put(position, "enum", Keyword::Set(values));
+        }
+        if draft < Draft::V2020 && value.get("contains").is_some() {
+            self.put(position, OLD_CONTAINS, Keyword::Plain(true.into()));
         }
         if let Some(required) = value.get("required") {
             self.put(position, "required", names("required", required)?);

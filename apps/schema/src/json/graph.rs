@@ -34,6 +34,9 @@ pub mod types {
 /// The keywords whose schemas apply to the same value as their parent.
 pub const IN_PLACE: [&str; 8] = ["allOf", "anyOf", "oneOf", "not", "if", "then", "else", "dependentSchemas"];
 
+/// Marks a `contains` from before 2020-12, whose items don't count as evaluated.
+pub const OLD_CONTAINS: &str = "oldContains";
+
 /// Subschemas are positions in the graph.
 #[derive(Debug, PartialEq)]
 pub enum Keyword {

@@ -330,6 +330,14 @@ fn generated_schemas_read_themselves_and_lenient_accepts_what_strict_does() {
     assert!((300..800).contains(&compatible), "{compatible}");
 }
 
+#[test]
+fn contains_evaluates_items_only_from_2020_on() {
+    let [old, new] = [DRAFTS[3], DRAFTS[4]]
+        .map(|draft| parse(&format!("{{'$schema':'{draft}','contains':{{}},'unevaluatedItems':false}}")));
+    assert_eq!(kinds(&new, &old, Policy::Strict), "UNEVALUATED_CHANGED");
+    assert_eq!([old, new].map(|schema| schema.validate(b"[1]").is_ok()), [!VALIDATES_JSON, true]);
+}
+
 /// The judge gets the original documents, so it also checks their translation.
 #[cfg(feature = "json-validation")]
 #[test]

@@ -6,7 +6,7 @@ use jsonschema::{Draft, PatternOptions, ValidationError};
 use serde_json::{Map, Value as Json, json};
 
 use super::compile::canonical;
-use super::graph::{Keyword, Node, types};
+use super::graph::{Keyword, Node, OLD_CONTAINS, types};
 use crate::error::DecodeError;
 use crate::value::Value;
 
@@ -115,6 +115,11 @@ fn document(node: &Node) -> Json {
             ("anyOf" | "oneOf", branches) => all.push(json!({ "if": { *name: branches }, "else": false })),
             (name, content) => _ = keywords.insert(name.into(), content),
         }
+    }
+    if keywords.remove(OLD_CONTAINS).is_some() {
+        let names = ["contains", "minContains", "maxContains"].into_iter();
+        let contains: Map<_, _> = names.filter_map(|name| keywords.remove_entry(name)).collect();
+        all.push(json!({ "not": { "not": contains } }));
     }
     keywords.extend((!all.is_empty()).then(|| ("allOf".into(), all.into())));
     keywords.extend((node.types != types::ALL).then(|| ("type".into(), types::names(node.types).into())));
