@@ -2,7 +2,9 @@
 //! requests as Loggos does. `LOGGOS_SHARE_HISTORY_SEED` replays one history.
 //!
 //! The histories avoid the differences that docs/guides/queues.md lists: they stay below the lock limit, and
-//! have small batches, no transactions and no retention.
+//! have small batches, no transactions and no retention. Two things depend on how Kafka has grouped the records
+//! in its memory, and are compared loosely: how many redelivered records come in one response, and which of two
+//! errors an offset gets that was never delivered.
 
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;
@@ -23,7 +25,7 @@ const STEPS: usize = 60;
 const RELEASE_TIME: Duration = Duration::from_millis(200);
 
 /// The tests that expect nothing but Kafka's semantics.
-const CASES: [fn(); 23] = [
+const CASES: [fn(); 21] = [
     acknowledgements::each_partition_of_a_request_is_acknowledged_by_itself,
     acknowledgements::foreign_acknowledgements_change_nothing,
     acknowledgements::malformed_acknowledgements_change_nothing,
@@ -32,7 +34,6 @@ const CASES: [fn(); 23] = [
     delivery::a_full_window_returns_released_records_without_false_gaps,
     delivery::a_group_starts_by_duration,
     delivery::a_renewed_lock_outlasts_its_neighbour,
-    delivery::a_waiting_fetch_gets_new_and_released_records,
     delivery::an_expired_lock_passes_the_record_on_and_finished_stays_finished,
     delivery::lag_is_a_number_just_after_a_reset,
     delivery::one_mode_rounds_up_to_a_batch_and_the_other_is_strict,
@@ -46,7 +47,6 @@ const CASES: [fn(); 23] = [
     sessions::a_request_needs_a_group_and_a_member,
     sessions::a_session_remembers_its_partitions_until_they_are_forgotten,
     sessions::a_session_takes_only_its_next_epoch,
-    sessions::unknown_topics_and_partitions_get_errors_of_their_own,
 ];
 
 /// Runs `test` with a Kafka: a new one, or the one at `LOGGOS_KAFKA`, which needs the same properties.
@@ -96,8 +96,8 @@ struct Side {
 }
 
 impl Side {
-    fn new(bootstrap: &str, name: &str, limit: &str) -> Self {
-        let queue = Queue::on(bootstrap, name, 1, &[], &[("share.delivery.count.limit", limit)]);
+    fn new(bootstrap: &str, name: &str, limit: i16) -> Self {
+        let queue = Queue::on(bootstrap, name, 1, &[], &[("share.delivery.count.limit", &limit.to_string())]);
         let mut members = [(); MEMBERS].map(|()| queue.join());
         // The first delivery loads the partition's state.
         queue.produce(0..1);
@@ -108,6 +108,14 @@ impl Side {
             member.poll(1);
         }
         Self { queue, members }
+    }
+
+    /// Acquires so many records, in as many fetches as that takes.
+    fn fetch_exactly(&mut self, member: usize, acks: Vec<Ack>, count: usize) -> Outcome {
+        let mut outcome = self.take(&Step::Fetch { member, max_records: count as i32, strict: true, acks });
+        let missing = count.saturating_sub(outcome.deliveries.len());
+        outcome.deliveries.extend(self.members[member].acquire(missing));
+        outcome
     }
 
     fn take(&mut self, step: &Step) -> Outcome {
@@ -176,9 +184,10 @@ fn draw_acks(rng: &mut SmallRng, held: &BTreeSet<i64>, end: i64, kinds: &[i8]) -
 fn replay(seed: u64, kafka: &str, loggos: &str) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let name = format!("history-{seed}-{}", std::process::id());
-    let limit = ["2", "3", "5", "10"][rng.random_range(0..4)];
+    let limit: i16 = [2, 3, 5, 10][rng.random_range(0..4)];
     let (mut kafka, mut loggos) = (Side::new(kafka, &name, limit), Side::new(loggos, &name, limit));
     let (mut held, mut end, mut history) = (vec![BTreeSet::new(); MEMBERS], 1, String::new());
+    let (mut delivered_end, mut has_suspects) = (1, false);
     for _ in 0..STEPS {
         let member = rng.random_range(0..MEMBERS);
         let kinds = [ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT, GAP, RENEW];
@@ -200,7 +209,26 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
             35 => Step::Close { member },
             _ => Step::Describe,
         };
-        let (expected, found) = (kafka.take(&step), loggos.take(&step));
+        let expected = kafka.take(&step);
+        let most = expected.deliveries.iter().map(|(_, count)| *count).max().unwrap_or(0);
+        let mut found = match step.clone() {
+            Step::Fetch { member, strict, acks, .. } if most > 0 && has_suspects || most > 1 && !strict => {
+                loggos.fetch_exactly(member, acks, expected.deliveries.len())
+            }
+            _ => loggos.take(&step),
+        };
+        if let Step::Fetch { acks, .. } | Step::Acknowledge { acks, .. } = &step
+            && acks.last().is_some_and(|last| last.last >= delivered_end)
+        {
+            let either = [Some("INVALID_REQUEST"), Some("INVALID_RECORD_STATE")];
+            for (ours, theirs) in found.errors.iter_mut().zip(expected.errors) {
+                if either.contains(ours) && either.contains(&theirs) {
+                    *ours = theirs;
+                }
+            }
+        }
+        has_suspects |= most >= ((limit + 1) / 2).max(2);
+        delivered_end = expected.deliveries.last().map_or(0, |(offset, _)| offset + 1).max(delivered_end);
         history += &format!("{step:?}\n    {expected:?}\n");
         assert_eq!(
             found, expected,

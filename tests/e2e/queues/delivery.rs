@@ -136,7 +136,7 @@ pub fn renewal_can_be_disabled() {
 }
 
 #[test]
-pub fn a_waiting_fetch_gets_new_and_released_records() {
+fn a_waiting_fetch_gets_new_and_released_records() {
     let queue = Queue::new("waiting", &[]);
     let (mut holder, mut waiter) = (queue.join(), queue.join());
     queue.produce(0..1);

@@ -108,7 +108,7 @@ pub fn a_session_remembers_its_partitions_until_they_are_forgotten() {
 }
 
 #[test]
-pub fn unknown_topics_and_partitions_get_errors_of_their_own() {
+fn unknown_topics_and_partitions_get_errors_of_their_own() {
     let queue = Queue::new("unknown", &[]);
     let mut member = queue.join();
     member.partition = 7;
