@@ -20,8 +20,8 @@ const TOPICS: [&str; 2] = ["jobs", "dlq.jobs"];
 fn no_letter_is_lost_in_many_kills() {
     let kills = std::env::var("LOGGOS_LETTER_KILLS").map_or(100, |text| text.parse().expect("a number"));
     let dir = TempDir::with_prefix("loggos-letters-").expect("a temporary directory");
-    let rebalancing = ["--set", "leader.imbalance.check.interval.seconds=1"];
-    let mut servers = combined::cluster(&dir, &[&EAGER[..], &rebalancing].concat());
+    let options = ["--session-timeout-ms", "4000", "--set", "leader.imbalance.check.interval.seconds=1"];
+    let mut servers = combined::cluster(&dir, &[&EAGER[..], &options].concat());
     let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
     let brokers = Brokers::new(&bootstrap);
     brokers.create(TOPICS[0], PARTITIONS, 3, &[]);
