@@ -128,7 +128,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench scale -- $(BENCH_SCALE)
 	$(CARGO) bench -p loggos-benches --bench transactions -- loggos kafka
 	$(CARGO) bench -p loggos-benches --bench groups -- $(BENCH_GROUPS)
-	$(CARGO) bench -p loggos-benches --bench streams_groups -- --runs 3
+	$(CARGO) bench -p loggos-benches --bench streams -- --runs 3
 	for scenario in deliver single retry; do for servers in 1 3; do \
 	  $(CARGO) bench -p loggos-benches --bench queues -- $$scenario --servers $$servers || exit; done; done
 	for scenario in member-killed leader-killed write-budget; do $(CARGO) bench -p loggos-benches --bench queues -- $$scenario || exit; done

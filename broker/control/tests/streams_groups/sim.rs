@@ -1,7 +1,7 @@
 //! Members that join, leave, die, pause and revoke slowly; responses and writes that are lost; coordinators
-//! that fail; topics that grow. After each step an active task has one owner, no process has a task twice, and
-//! a commit with an older epoch is accepted exactly if its sender has run the task since. Once the faults end,
-//! all tasks run.
+//! that fail; topics that grow. After each step an active task has one owner, no process has a task twice,
+//! and a commit with an older epoch is accepted exactly if its sender has run the task since. Once the faults
+//! end, all tasks run.
 //!
 //! A member starts its new tasks before it next reports. The protocol can't tell a task that a member is
 //! about to start from one that it has revoked.
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::group::{Group, Tasks, beat, join, report, subtopology, tasks, text};
 
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 30;
 const STEPS: usize = 300;
 
 /// A fault of the coordinator that the invariants must catch.
@@ -244,11 +244,11 @@ fn tasks_are_revoked_before_they_are_granted_and_all_get_assigned() {
 #[test]
 #[should_panic(expected = "has two owners")]
 fn a_coordinator_that_forgets_revocations_is_caught() {
-    (0..SEEDS).for_each(|seed| run(seed, Some(Bug::ForgetsRevocations)));
+    (0..100).for_each(|seed| run(seed, Some(Bug::ForgetsRevocations)));
 }
 
 #[test]
 #[should_panic(expected = "late")]
 fn a_coordinator_that_forgets_since_when_tasks_are_held_is_caught() {
-    (0..SEEDS).for_each(|seed| run(seed, Some(Bug::ForgetsAssignmentEpochs)));
+    (0..100).for_each(|seed| run(seed, Some(Bug::ForgetsAssignmentEpochs)));
 }

@@ -6,15 +6,13 @@ use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::streams_group::{Subtopology, TopicInfo};
 
 use super::assignor::TaskId;
-use super::topology::{Topology, inputs, internal_topics};
+use super::topology::{Counts, Topology, count_partitions, internal_topics, largest_input};
 use crate::group::assignor::Topics;
 
 /// One member's record must hold them all, and a node of the registry has at most 1 MiB.
 const TASKS_MAX: i64 = 10_000;
 /// The topics that a status names.
 const NAMES_MAX: usize = 3;
-
-type Counts<'a> = BTreeMap<&'a str, i32>;
 
 /// Why a topology can't run.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -82,33 +80,6 @@ impl Layout {
         let partitions = counts.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
         Ok(Self { partitions, tasks })
     }
-}
-
-/// Sizes the source and repartition topics. One without a count follows the largest input of its writers.
-pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> i32) -> Counts<'_> {
-    let mut fixed = Counts::new();
-    for subtopology in &topology.subtopologies {
-        let sized = subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions > 0);
-        fixed.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
-        fixed.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
-    }
-    let (mut counts, mut has_grown) = (fixed.clone(), true);
-    while std::mem::take(&mut has_grown) {
-        for writer in &topology.subtopologies {
-            let Some(size) = largest_input(writer, &counts) else { continue };
-            for sink in writer.repartition_sink_topics.iter().map(|name| name.as_str()) {
-                if !fixed.contains_key(sink) && counts.get(sink).is_none_or(|count| *count < size) {
-                    counts.insert(sink, size);
-                    has_grown = true;
-                }
-            }
-        }
-    }
-    counts
-}
-
-fn largest_input(subtopology: &Subtopology, counts: &Counts<'_>) -> Option<i32> {
-    inputs(subtopology).filter_map(|name| counts.get(name).copied()).max()
 }
 
 /// Gives the topics of each copartition group one count: that of those which can't change, else the largest.

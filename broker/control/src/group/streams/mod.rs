@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `topology` | a valid topology, and its stored form |
+//! | `topology` | a valid topology, its stored form, and the sizes that follow from its sources |
 //! | `layout` | its partition and task counts, given the cluster's topics |
 //! | `assignor` | the target assignment: even and sticky, with standbys |
 //! | `member` | one member and its reconciliation |

@@ -1,11 +1,12 @@
 //! An application's topology: validated once, and stored as the version and bytes of Kafka's struct.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::streams_group::{self as wire, Subtopology, TopicInfo};
 use loggos_protocol::kafka::{ErrorCode, decode_body, encode_body};
 
-use super::layout::count_partitions;
 use crate::group::event::Rejection;
 
 const WHAT: &str = "a topology";
@@ -14,6 +15,9 @@ const VERSION: i16 = 0;
 const BYTES_MAX: usize = 384 << 10;
 /// Sizing takes up to one pass for each subtopology.
 const SUBTOPOLOGIES_MAX: usize = 1_000;
+
+/// Partition counts by topic.
+pub(super) type Counts<'a> = BTreeMap<&'a str, i32>;
 
 #[derive(Debug, PartialEq)]
 pub struct Topology {
@@ -82,6 +86,33 @@ pub(super) fn internal_topics(subtopology: &Subtopology) -> impl Iterator<Item =
 pub fn topics_in(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
     let others = subtopology.source_topics.iter().chain(&subtopology.repartition_sink_topics);
     others.chain(internal_topics(subtopology).map(|topic| &topic.name)).map(|name| name.as_str())
+}
+
+/// Sizes the source and repartition topics. One without a count follows the largest input of its writers.
+pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> i32) -> Counts<'_> {
+    let mut fixed = Counts::new();
+    for subtopology in &topology.subtopologies {
+        let sized = subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions > 0);
+        fixed.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
+        fixed.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
+    }
+    let (mut counts, mut has_grown) = (fixed.clone(), true);
+    while std::mem::take(&mut has_grown) {
+        for writer in &topology.subtopologies {
+            let Some(size) = largest_input(writer, &counts) else { continue };
+            for sink in writer.repartition_sink_topics.iter().map(|name| name.as_str()) {
+                if !fixed.contains_key(sink) && counts.get(sink).is_none_or(|count| *count < size) {
+                    counts.insert(sink, size);
+                    has_grown = true;
+                }
+            }
+        }
+    }
+    counts
+}
+
+pub(super) fn largest_input(subtopology: &Subtopology, counts: &Counts<'_>) -> Option<i32> {
+    inputs(subtopology).filter_map(|name| counts.get(name).copied()).max()
 }
 
 fn check(subtopology: &Subtopology) -> Result<(), Rejection> {

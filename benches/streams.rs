@@ -1,7 +1,7 @@
-//! How soon a streams group settles, and the broker's CPU time until then: Loggos beside Apache Kafka, both on
-//! their defaults, with bare members that keep the heartbeat intervals that the broker gives them.
+//! How soon a streams group settles, and the broker's CPU time until then: Loggos beside Apache Kafka, both
+//! on their defaults, with bare members that keep the heartbeat intervals that the broker gives them.
 //!
-//! `cargo bench -p loggos-benches --bench streams_groups -- --runs 3 loggos kafka`
+//! `cargo bench -p loggos-benches --bench streams -- --runs 3 loggos kafka`
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
