@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use loggos_harness::{Server, combined, eventually, loggos_ok};
+use loggos_harness::schemas::Schemas;
+use loggos_harness::{STEADY, Server, combined, eventually, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
@@ -225,6 +226,23 @@ fn a_broker_goes_on_with_its_transactions_and_leaves_the_originals_alone() {
     scratch.ok(&format!("topic delete {TOPIC} --bootstrap {bootstrap}"));
     drop(servers);
     assert!(contents(&originals) == before, "Kafka's files have changed");
+}
+
+#[test]
+fn imported_schemas_keep_their_ids_and_are_adopted() {
+    let (scratch, mut metadata, mut schemas) = (Scratch::new(), Log::default(), Log::default());
+    metadata.metadata(27, &[&7i32.to_be_bytes(), &[0; 17], &[1, 1]]);
+    metadata.topic("_schemas", &[7], &[7]);
+    metadata.metadata(4, &[&[2], &compact("_schemas"), &compact("cleanup.policy"), &compact("compact")]);
+    let key = br#"{"keytype":"SCHEMA","subject":"a","version":1,"magic":1}"#;
+    schemas.append(key, br#"{"subject":"a","version":1,"id":21,"schema":"\"int\""}"#, None, clock::now());
+    metadata.write(&log_dir(&scratch, "a", 7), METADATA, 0);
+    schemas.write(&log_dir(&scratch, "a", 7), "_schemas", 0);
+    scratch.run("import kafka a --data-dir new", 0, &["loggos schema adopt"]);
+    let server = Server::start_in(&scratch.path("new"), &STEADY);
+    scratch.run(&format!("schema adopt {}", server.as_server()), 0, &["start after 21"]);
+    let api = Schemas::of(&server);
+    assert_eq!((api.register("a", "\"int\""), api.register("a", "\"long\"")), (21, 22));
 }
 
 #[test]
