@@ -1,11 +1,13 @@
 //! The routes for applications, on the HTTP port and on `--api-listen`.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::http::Extensions;
 use loggos_console::Policy;
-use loggos_proxy::{Access, Server};
+use loggos_proxy::Server;
 use loggos_runtime::http::{Backend, OnApiPort, User};
-use loggos_schema_registry::Store;
+use loggos_schema_registry::{Access, Store};
 
 /// The first segments of the paths of records over HTTP.
 const PROXY_PATHS: [&str; 5] = ["topics", "groups", "consumers", "v3", "openapi.json"];
@@ -23,18 +25,29 @@ pub struct Records {
     pub is_on_loopback: bool,
 }
 
+impl Records {
+    /// The HTTP port may have been opened only for Prometheus, so it allows no more than its console does.
+    fn access_by(
+        &self,
+        allows: fn(Policy, bool) -> (bool, bool),
+        request: &Extensions,
+        user: &User,
+    ) -> Access {
+        let (reads, writes) = match request.get::<OnApiPort>() {
+            Some(_) => (true, true),
+            None => allows(self.policy, self.is_on_loopback || user.name().is_some()),
+        };
+        Access { reads, writes }
+    }
+}
+
 impl Server for Records {
     fn backend(&self) -> &dyn Backend {
         &*self.backend
     }
 
-    /// The HTTP port may have been opened only for Prometheus, so it allows no more than its console does.
     fn access(&self, request: &Extensions, user: &User) -> Access {
-        let (reads, writes) = match request.get::<OnApiPort>() {
-            Some(_) => (true, true),
-            None => self.policy.allows_records(self.is_on_loopback || user.name().is_some()),
-        };
-        Access { reads, writes }
+        self.access_by(Policy::allows_records, request, user)
     }
 
     fn descriptors(&self) -> usize {
@@ -43,6 +56,10 @@ impl Server for Records {
 }
 
 pub fn api_routes(schemas: &Store, records: Records) -> Router {
-    loggos_schema_registry::routes(schemas.clone())
-        .merge(loggos_proxy::routes(Box::new(records), schemas.clone()))
+    let records = Arc::new(records);
+    let proxy = loggos_proxy::routes(Arc::<Records>::clone(&records), schemas.clone());
+    let access = move |request: &Extensions| {
+        records.access_by(Policy::allows_schemas, request, &records.backend.user(request))
+    };
+    loggos_schema_registry::routes(schemas.clone(), access).merge(proxy)
 }

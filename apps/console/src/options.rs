@@ -34,6 +34,11 @@ impl Policy {
         let reads = self.is_on && self.records.unwrap_or(is_trusted);
         (reads, reads && self.writes.unwrap_or(is_trusted))
     }
+
+    /// Likewise, whether schemas may be read, and whether they may be changed.
+    pub fn allows_schemas(self, is_trusted: bool) -> (bool, bool) {
+        (self.is_on, self.writes.unwrap_or(is_trusted))
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -80,5 +85,16 @@ mod tests {
         );
         assert_eq!([allowed("off", "on", true), allowed("full", "off", true)], [(false, false); 2]);
         assert_eq!([allowed("read", "auto", true), allowed("auto", "on", false)], [(true, false); 2]);
+    }
+
+    #[test]
+    fn a_port_that_was_opened_for_metrics_changes_no_schemas() {
+        let allowed = |console: &str, is_trusted| {
+            let options = Options { console: console.to_owned(), console_records: "off".to_owned() };
+            options.policy().unwrap().allows_schemas(is_trusted)
+        };
+        assert_eq!([allowed("auto", true), allowed("full", false)], [(true, true); 2]);
+        assert_eq!([allowed("auto", false), allowed("read", true)], [(true, false); 2]);
+        assert_eq!(allowed("off", true), (false, false));
     }
 }

@@ -27,4 +27,4 @@ mod writer;
 
 pub use consume::{reconnect_later, wants_events};
 pub use routes::routes;
-pub use state::{Access, Server};
+pub use state::Server;

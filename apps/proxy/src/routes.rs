@@ -24,7 +24,7 @@ const HEADERS: [(HeaderName, &str); 2] =
 
 /// They connect at the first request. The caller checks logins, `Host` and `Origin`, and puts the user's
 /// `Arc<dyn Rights>` among a request's extensions.
-pub fn routes(server: Box<dyn Server>, schemas: Store) -> Router {
+pub fn routes(server: Arc<dyn Server>, schemas: Store) -> Router {
     Router::new()
         .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI)))
         .route("/topics", get(topics::list))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::Extensions;
 use loggos_runtime::http::{Backend, SharedClusters, Slots, User};
-use loggos_schema_registry::Store;
+use loggos_schema_registry::{Access, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The bytes of the requests in flight, and likewise of the responses.
@@ -13,13 +13,6 @@ const IN_FLIGHT_BYTES: usize = 64 << 20;
 const READERS_MAX: usize = 1_000;
 /// Under a low limit there are fewer, so that their connections don't take the descriptors of the logs.
 const DESCRIPTORS_PER_READER: usize = 20;
-
-/// What a port allows, whatever a user's ACLs are.
-#[derive(Clone, Copy, Debug)]
-pub struct Access {
-    pub reads: bool,
-    pub writes: bool,
-}
 
 /// The server that the proxy runs in.
 pub trait Server: Send + Sync {
@@ -32,7 +25,7 @@ pub trait Server: Send + Sync {
 }
 
 pub struct Proxy {
-    pub server: Box<dyn Server>,
+    pub server: Arc<dyn Server>,
     pub schemas: Store,
     pub clusters: SharedClusters,
     pub readers: Slots,
@@ -41,7 +34,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(server: Box<dyn Server>, schemas: Store) -> Self {
+    pub fn new(server: Arc<dyn Server>, schemas: Store) -> Self {
         let (clusters, requests, responses) = Default::default();
         let readers = Slots::new(READERS_MAX.min(server.descriptors() / DESCRIPTORS_PER_READER));
         Self { server, schemas, clusters, readers, requests, responses }

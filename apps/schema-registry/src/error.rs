@@ -18,6 +18,8 @@ pub enum Error {
     /// It doesn't name the schema's subjects, which the caller may not know.
     #[error("Not authorized: schema {0} needs Describe on the topic of one of its subjects; see loggos acl")]
     SchemaDenied(SchemaId, Permission),
+    #[error("This port does not let you {0} schemas: use the port of --api-listen, or see --console")]
+    Closed(&'static str),
     #[error("HTTP 404 Not Found")]
     NoRoute,
     #[error("Subject '{0}' not found.")]
@@ -83,6 +85,7 @@ impl Error {
         match self {
             Self::BadRequest(_) => 400,
             Self::Denied(_) | Self::SchemaDenied(..) => 40301,
+            Self::Closed(_) => 40302,
             Self::NoRoute => 404,
             Self::SubjectNotFound(_) => 40401,
             Self::VersionNotFound(_) => 40402,

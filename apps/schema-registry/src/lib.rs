@@ -34,6 +34,6 @@ pub use error::Error;
 pub use model::{Level, NewSchema, Reference, Stored, Version};
 pub use remote::{Remote, RemoteError, Url, parse_response, path_segment};
 pub use resolver::{DecodeError, DecodeOptions, Decoded, Framed, Part, Resolved, Resolver, SourceOptions};
-pub use rights::{Permission, Rights, Unrestricted};
+pub use rights::{Access, Permission, Rights, Unrestricted};
 pub use store::{Inventory, Store};
 pub use topic::{TOPIC, WRITABLE};

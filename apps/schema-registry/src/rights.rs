@@ -7,6 +7,13 @@ use loggos_protocol::acl::{Operation, Resource};
 
 use crate::subject;
 
+/// What a port allows, whatever a caller's ACLs are.
+#[derive(Clone, Copy, Debug)]
+pub struct Access {
+    pub reads: bool,
+    pub writes: bool,
+}
+
 /// What a caller may do.
 pub trait Rights: Send + Sync {
     fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool;

@@ -49,6 +49,16 @@ fn the_http_port_is_no_more_open_than_its_console_and_other_sites_are_refused() 
     let (port, api) = (&site.http, Http::at(api));
     api.lines("t", 0, "kept");
     assert_eq!(port.call("POST", "/topics/t/records", &[], "x").1["error_code"], 40302);
+    let registered = api.register("t-value", "AVRO", r#""int""#);
+    assert_eq!(port.register("t-value", "AVRO", r#""int""#), registered, "this changes nothing");
+    for (method, path, body) in [
+        ("POST", "/subjects/t-key/versions", r#"{"schema":"\"int\""}"#),
+        ("PUT", "/config", r#"{"compatibility":"NONE"}"#),
+        ("DELETE", "/subjects/t-value", ""),
+    ] {
+        assert_eq!(port.call(method, path, &[], body).1["error_code"], 40302, "{path}");
+    }
+    assert_eq!(port.get("/subjects"), json!(["t-value"]));
 
     // What a form, `fetch` with `no-cors` and an image send without a preflight, and a rebound name.
     let form = |origin| [("Origin", origin), ("Content-Type", "text/plain")];

@@ -10,16 +10,17 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{HttpBody, to_bytes};
 use axum::extract::Request;
-use axum::http::{Method, header};
+use axum::http::{Extensions, Method, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use loggos_protocol::acl::{Operation, Resource};
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use self::call::{Call, count_values};
 use crate::error::{CONTENT_TYPE, Error};
-use crate::rights::Rights;
+use crate::rights::{Access, Rights};
 use crate::store::Store;
 
 /// The first segments of the routes' paths.
@@ -40,14 +41,18 @@ struct InFlight {
 }
 
 /// The routes. They expect an `Arc<dyn Rights>` among a request's extensions.
-pub fn routes(store: Store) -> Router {
+pub fn routes(
+    store: Store,
+    access: impl Fn(&Extensions) -> Access + Clone + Send + Sync + 'static,
+) -> Router {
     let in_flight = Arc::new(InFlight {
         bytes: Semaphore::new(IN_FLIGHT_BYTES_MAX),
         values: Semaphore::new(IN_FLIGHT_VALUES_MAX),
     });
     let handler = any(move |request: Request| {
-        let (store, in_flight) = (store.clone(), Arc::clone(&in_flight));
-        async move { handle(&store, &in_flight, request).await }
+        let (store, in_flight, access) =
+            (store.clone(), Arc::clone(&in_flight), access(request.extensions()));
+        async move { handle(&store, &in_flight, access, request).await }
     });
     let paths = PATHS
         .iter()
@@ -55,7 +60,15 @@ pub fn routes(store: Store) -> Router {
     paths.fold(Router::new(), |router, path| router.route(&path, handler.clone()))
 }
 
-async fn handle(store: &Store, in_flight: &InFlight, request: Request) -> Result<Response, Error> {
+async fn handle(
+    store: &Store,
+    in_flight: &InFlight,
+    access: Access,
+    request: Request,
+) -> Result<Response, Error> {
+    if !access.reads {
+        return Err(Error::Closed("read"));
+    }
     let (head, body) = request.into_parts();
     let rights = head.extensions.get::<Arc<dyn Rights>>().ok_or(Error::NoRoute)?;
     let too_large = || Error::TooLarge("The request is larger than 3 MiB; a schema may have 1 MB");
@@ -71,15 +84,23 @@ async fn handle(store: &Store, in_flight: &InFlight, request: Request) -> Result
     let late = |_| Error::Unavailable("receiving the request takes too long".to_owned());
     let (_permits, body) = timeout(BODY_TIMEOUT, receiving).await.map_err(late)??;
     let call = Call::new(&head.uri, body)?;
-    let mut outcome = respond(store, &head.method, &call, &**rights).await;
+    // Only the state tells whether a registration changes anything, so the port limits the rights.
+    let is_open = |operation: Operation| access.writes || operation == Operation::Describe;
+    let limited = |operation: Operation, resource: Resource<'_>| {
+        is_open(operation) && rights.allows(operation, resource)
+    };
+    let mut outcome = respond(store, &head.method, &call, &limited).await;
     if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
+        && is_open(denied.operation)
         && rights.recheck(denied).await
     {
-        outcome = respond(store, &head.method, &call, &**rights).await;
+        outcome = respond(store, &head.method, &call, &limited).await;
     }
-    let body = match outcome? {
-        Value::String(schema) => schema,
-        json => json.to_string(),
+    let body = match outcome {
+        Ok(Value::String(schema)) => schema,
+        Ok(json) => json.to_string(),
+        Err(Error::Denied(denied)) if !is_open(denied.operation) => return Err(Error::Closed("change")),
+        Err(error) => return Err(error),
     };
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], body).into_response())
 }
