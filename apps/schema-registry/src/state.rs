@@ -29,6 +29,15 @@ enum Term {
     Reference(String, i32),
 }
 
+impl Term {
+    fn of(context: &str, id: SchemaId) -> Self {
+        match id {
+            SchemaId::Id(id) => Self::Id(context.to_owned(), id),
+            SchemaId::Guid(guid) => Self::Guid(guid),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Selector {
     Latest,
@@ -183,10 +192,16 @@ impl State {
 
     /// The versions that have an id in `context`, or a GUID in any context.
     pub fn with_id<'a>(&'a self, context: &str, id: SchemaId) -> impl Iterator<Item = &'a Version> + use<'a> {
-        self.under(match id {
-            SchemaId::Id(id) => Term::Id(context.to_owned(), id),
-            SchemaId::Guid(guid) => Term::Guid(guid),
-        })
+        self.under(Term::of(context, id))
+    }
+
+    /// It doesn't visit the other subjects, of which thousands may share a key's schema.
+    pub fn has_version(&self, subject: &str, id: SchemaId) -> bool {
+        let (term, name) = (Term::of(subject::context(subject), id), Arc::<str>::from(subject));
+        self.index
+            .range((term.clone(), Arc::clone(&name), i32::MIN)..=(term, name, i32::MAX))
+            .next()
+            .is_some()
     }
 
     pub fn referrers<'a>(&'a self, target: &Version) -> impl Iterator<Item = &'a Version> + use<'a> {

@@ -217,7 +217,7 @@ impl Store {
     /// Whether that schema is a version of `subject`, even a soft-deleted one.
     pub fn has_version(&self, subject: &str, id: SchemaId) -> bool {
         self.refresh();
-        self.state().with_id(subject::context(subject), id).any(|version| version.subject == subject)
+        self.state().has_version(subject, id)
     }
 
     /// The loaded versions that have this schema.

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use super::record_errors::{NAMED_MAX, Rejection};
 use super::replicas::Topic;
 use super::{RequestContext, names, throttling};
-use crate::config::{SchemaValidation, TopicConfig};
+use crate::config::{SchemaValidation, SubjectNameStrategy, TopicConfig};
 
 loggos_metrics::declare! {
     REJECTED_TOTAL: Counter(Count) = "loggos_schema_validation_rejected_batches_total",
@@ -70,6 +70,13 @@ impl Default for Validation {
 pub(super) fn is_required(config: &TopicConfig) -> bool {
     (config.confluent_value_schema_validation || config.confluent_key_schema_validation)
         && !config.offsets_given()
+}
+
+/// Whether a record can need its schema parsed, which may take long.
+fn parses(config: &TopicConfig) -> bool {
+    config.loggos_schema_validation == SchemaValidation::Payload
+        || config.confluent_key_subject_name_strategy != SubjectNameStrategy::TopicName
+        || config.confluent_value_subject_name_strategy != SubjectNameStrategy::TopicName
 }
 
 /// A batch that needs a verdict.
@@ -175,7 +182,7 @@ impl Checking {
     async fn run(self, context: &RequestContext) -> Option<Self> {
         let is_light = |one: &Unchecked| {
             let codec = Batch::from_bytes(&one.records).and_then(|batch| batch.header.compression());
-            one.config.loggos_schema_validation == SchemaValidation::Id && codec == Ok(Compression::None)
+            !parses(&one.config) && codec == Ok(Compression::None)
         };
         let throttle = context.throttle.clone();
         if self.batches.iter().all(is_light) {
@@ -219,12 +226,12 @@ impl Checking {
         Unchecked { topic, config, records }: &Unchecked,
         deadline: Instant,
     ) -> Result<Vec<BatchIndexAndErrorMessage>, Stopped> {
-        let decodes = config.loggos_schema_validation == SchemaValidation::Payload;
+        let is_slow = parses(config);
         let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(Stopped::Timeout) };
         in_time()?;
         let (mut check, mut invalid) = (self.validator.record_check(topic, config), Vec::new());
         for (record, index) in Decompressed::new(&Batch::from_bytes(records)?)?.records().zip(0..) {
-            if decodes {
+            if is_slow {
                 in_time()?;
             }
             let why = match check(&record?) {

@@ -26,6 +26,12 @@ fn a_secured_server_acts_as_its_user_also_in_a_stream() {
     }
     let foreign_id = &site.http.get("/subjects/avro-value/versions/1")["id"];
     assert_eq!(alice.v2("avro", "inbox", &json!({ "value_schema_id": foreign_id, "records": [] })).0, 403);
+    site.run("topic alter inbox --config confluent.value.schema.validation=true");
+    eventually("the broker validates", || post(&alice, "inbox") == 422);
+    let own = json!({ "value_schema": r#""boolean""#, "records": [{ "value": true }] });
+    assert_eq!(alice.v2("avro", "inbox", &own).0, 200, "validation needs no right on `_schemas`");
+    let foreign = [&[0][..], &(foreign_id.as_i64().unwrap() as i32).to_be_bytes()].concat();
+    assert_eq!(alice.call("POST", "/topics/inbox/records", &[], foreign).0, 422);
     let commit = json!({ "cursor": alice.get("/topics/public/records")["cursor"] }).to_string();
     let committed = |group| alice.call("POST", &format!("/groups/{group}/offsets"), &[], &commit).0;
     assert_eq!([committed("readers"), committed("others")], [204, 403]);
