@@ -1,5 +1,7 @@
 //! The records of one response or event, as a JSON list of a limited size.
 
+use std::time::{Duration, Instant};
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use loggos_client::{Record, TopicPartition};
@@ -15,6 +17,8 @@ use crate::state::Memory;
 
 /// The size of pages while slow clients hold all memory for responses, so that they can't stop the others.
 const FALLBACK_BYTES: usize = 64 << 10;
+/// A few bytes can take long to decode, so a page lets the broker's tasks run this often.
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How records are spelt.
 pub enum Style {
@@ -65,6 +69,7 @@ pub struct Page {
     text: Vec<u8>,
     pub records: u64,
     pub max_bytes: usize,
+    yielded_at: Instant,
     _memory: Option<OwnedSemaphorePermit>,
 }
 
@@ -72,13 +77,17 @@ impl Page {
     pub fn new(memory: &Memory, max_bytes: usize) -> Self {
         let held = memory.take(max_bytes);
         let max_bytes = if held.is_some() { max_bytes } else { max_bytes.min(FALLBACK_BYTES) };
-        Self { text: Vec::new(), records: 0, max_bytes, _memory: held }
+        Self { text: Vec::new(), records: 0, max_bytes, yielded_at: Instant::now(), _memory: held }
     }
 
     /// Adds a record, and returns whether it fitted. The first one always does.
     pub async fn push(&mut self, style: &Style, at: &TopicPartition, record: &Record) -> Result<bool> {
         let (topic, mut decoded) = (at.topic.as_str(), [None, None]);
         if let Style::Lines(Some(resolver)) = style {
+            if self.yielded_at.elapsed() >= YIELD_INTERVAL {
+                tokio::task::yield_now().await;
+                self.yielded_at = Instant::now();
+            }
             decoded =
                 resolver.for_line(record).await.map_err(|error| Error::Unavailable(error.to_string()))?;
         }
