@@ -248,6 +248,8 @@ impl State {
         }
         // The choice must not depend on the caller, where another schema registry gave an id twice.
         let preferred = found.iter().find(|one| one.subject == subject);
+        // In another context, the references of the same GUID name other schemas.
+        let preferred = preferred.or_else(|| found.iter().find(|one| one.schema.context == context));
         let chosen = *preferred.or(found.first()).ok_or(Error::IdNotFound(id))?;
         let mut same = [chosen].into_iter().chain(found).filter(|one| one.schema.guid == chosen.schema.guid);
         let readable = same.find(|one| self.may_read(one, rights));

@@ -208,10 +208,12 @@ impl Store {
         Some(runtime.spawn(async move { drop(store.catch_up().await) }))
     }
 
-    /// The loaded schema with this id in the default context, or with this GUID.
+    /// The loaded schema with this id in the default context, or with this GUID, preferably there.
     pub fn lookup(&self, id: SchemaId) -> Option<Arc<Stored>> {
         self.refresh();
-        self.state().with_id("", id).next().map(|version| Arc::clone(&version.schema))
+        let state = self.state();
+        let preferred = state.with_id("", id).find(|version| version.schema.context.is_empty());
+        preferred.or_else(|| state.with_id("", id).next()).map(|version| Arc::clone(&version.schema))
     }
 
     /// Whether that schema is a version of `subject`, even a soft-deleted one.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::change::{self, Decision};
 use crate::error::Error;
-use crate::model::{Config, Level, Stored, Version};
+use crate::model::{Config, Level, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
 use crate::rights::Unrestricted;
@@ -244,4 +244,18 @@ fn a_subject_has_one_spelling() {
         assert_eq!(subject::qualify(context, given), expected);
     }
     assert!(["", ":.eu:", ":.eu::.us:a", ":.:a", ":*:a", "a\n"].iter().all(|name| !subject::is_valid(name)));
+}
+
+#[test]
+fn a_guid_resolves_in_the_callers_context_first() {
+    let mut state = State::default();
+    for (subject, id) in [(":.dev:t-value", 1), ("t-value", 2), ("u-value", 2)] {
+        let json = NewSchema { id: Some(id), schema: r#""int""#.to_owned(), ..NewSchema::default() };
+        state.insert_json(subject, 1, json).unwrap();
+    }
+    let guid = SchemaId::Guid(state.get("t-value", 1).unwrap().schema.guid);
+    let resolved = |context| state.resolve(guid, context, &Unrestricted).unwrap().schema.id;
+    assert_eq!([resolved(""), resolved(":.dev:"), resolved(":.other:")], [2, 1, 1]);
+    assert!(state.has_version("u-value", guid) && state.has_version("u-value", SchemaId::Id(2)));
+    assert!(!state.has_version("t", guid) && !state.has_version("t-value", SchemaId::Id(1)));
 }
