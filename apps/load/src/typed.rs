@@ -169,10 +169,11 @@ impl Cells {
             (Leaf::Unsigned, Value::Int(number @ 0..)) => *number,
             (Leaf::Float, Value::Double(number)) => bits(*number),
             (Leaf::Float, Value::Float(number)) => bits((*number).into()),
-            (Leaf::Float, Value::Int(number)) => bits(*number as f64),
-            (Leaf::Float, Value::Number(text)) => {
-                bits(text.parse().ok().filter(|number: &f64| number.is_finite())?)
+            (Leaf::Float, Value::Int(number)) if number.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS => {
+                bits(*number as f64)
             }
+            (Leaf::Float, Value::Int(number)) => bits(double(&number.to_string())?),
+            (Leaf::Float, Value::Number(text)) => bits(double(text)?),
             (Leaf::Date, Value::Date(days)) => (*days).into(),
             (Leaf::Timestamp { .. }, Value::Timestamp { seconds, nanos, .. }) => {
                 seconds.checked_mul(1_000_000)?.checked_add((nanos / 1_000).into())?
@@ -190,6 +191,13 @@ impl Cells {
             _ => return None,
         })
     }
+}
+
+/// A JSON number. An integer may be an id, so it must be a double's exact or shortest digits.
+fn double(text: &str) -> Option<f64> {
+    let number = text.parse().ok().filter(|number: &f64| number.is_finite())?;
+    (text.contains(['.', 'e', 'E']) || text == number.to_string() || text == format!("{number:.0}"))
+        .then_some(number)
 }
 
 /// Ends the path here in every leaf.
@@ -320,4 +328,20 @@ fn primitive(name: &str, leaf: Leaf, repetition: Repetition) -> Result<TypePtr, 
         Leaf::Timestamp { utc } => of(Physical::INT64, Some(LogicalType::timestamp(utc, TimeUnit::MICROS))),
     };
     builder.with_repetition(repetition).build().map(Arc::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_integer_is_not_rounded_into_a_float_column() {
+        let fits = |json| Cells::default().convert(Leaf::Float, &Value::from_json(json).unwrap()).is_some();
+        for json in ["-7", "0.1", "1e30", "1152921504606846976", "1152921504606847000"] {
+            assert!(fits(json), "{json}");
+        }
+        for json in ["9007199254740993", "-9007199254740993", "18446744073709551615", "1e999"] {
+            assert!(!fits(json), "{json}");
+        }
+    }
 }
