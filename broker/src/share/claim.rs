@@ -191,6 +191,9 @@ impl Claim {
 
     pub(super) fn activate(self: &Arc<Self>, state: SharePartition, path: String) {
         let mut inner = self.inner.lock();
+        if self.has_ended() {
+            return;
+        }
         inner.awaited = state.durable() + 1;
         inner.loaded = Some((state, path));
         drop(inner);
@@ -230,10 +233,6 @@ impl Claim {
         if let Some((tally, has_dead_letters)) = taken.ok().filter(|(tally, _)| *tally != Tally::default()) {
             report::record(&self.group, &self.partition, &tally, has_dead_letters);
         }
-    }
-
-    pub(super) fn wake(&self) {
-        self.inner.lock().wake();
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -182,7 +182,7 @@ fn build(
     let (mut source, mut source_end) = (Vec::new(), 0);
     for &(offset, count, cause) in &letters.records {
         if copies && offset >= source_end {
-            (source, source_end) = match read_batch(cold, claim, offset) {
+            (source, source_end) = match read_batch(cold, claim, letters, offset) {
                 Err(_) if !builder.is_empty() => break,
                 read => read?,
             };
@@ -210,8 +210,14 @@ fn build(
     Ok(builder.build())
 }
 
-/// The records of the batch at `offset`, and where it ends. None for what is deleted or can't be decoded.
-fn read_batch(cold: &ColdReads, claim: &Claim, offset: i64) -> Result<(Vec<Record>, i64), LetterError> {
+/// The letters' records in the batch at `offset`, and where it ends. None for what is deleted or can't be
+/// decoded.
+fn read_batch(
+    cold: &ColdReads,
+    claim: &Claim,
+    letters: &Letters,
+    offset: i64,
+) -> Result<(Vec<Record>, i64), LetterError> {
     let slice = match acquire::read(cold, claim, offset, 1, false) {
         Err(Unready::Failed(ErrorCode::OFFSET_OUT_OF_RANGE)) => return Ok((Vec::new(), offset + 1)),
         Err(Unready::Failed(code)) => return Err(LetterError::Read(code)),
@@ -224,7 +230,10 @@ fn read_batch(cold: &ColdReads, claim: &Claim, offset: i64) -> Result<(Vec<Recor
     let bytes = slice.read().or(Err(LetterError::Read(ErrorCode::KAFKA_STORAGE_ERROR)))?;
     let batch = Batch::from_bytes(&bytes).or(Err(LetterError::Read(ErrorCode::CORRUPT_MESSAGE)))?;
     let decoded = records(&batch).into_iter().flatten().map_while(Result::ok);
-    Ok((decoded.collect(), batch.header.next_offset().raw()))
+    // A compressed batch may have millions of others.
+    let is_due =
+        |record: &Record| letters.records.binary_search_by_key(&record.offset.raw(), |due| due.0).is_ok();
+    Ok((decoded.filter(is_due).collect(), batch.header.next_offset().raw()))
 }
 
 fn headers(claim: &Claim, offset: i64, count: u16, cause: Cause) -> Vec<RecordHeader> {

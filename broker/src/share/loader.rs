@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use loggos_limits::LineBudget;
@@ -20,6 +20,8 @@ use crate::partition::tier::cold::{ColdReads, Unready};
 
 /// The claims that one request reads, each with a base of up to a few hundred KiB.
 const ROUND_CLAIMS: usize = 64;
+/// How long a claim whose disk hangs holds up the next one. It then completes in the background.
+const DISK_WAIT: Duration = Duration::from_millis(100);
 
 struct Nodes {
     path: String,
@@ -47,7 +49,11 @@ pub(super) async fn run(shares: &Arc<Shares>, mut queue: mpsc::UnboundedReceiver
                 continue;
             };
             match Stored::decode(&nodes.node.data, nodes.base.as_ref().map(|base| &base.data[..])) {
-                Ok(stored) => activate(shares, claim, stored, nodes).await,
+                Ok(stored) => {
+                    let shares = Arc::clone(shares);
+                    let task = tokio::task::spawn_blocking(move || activate(&shares, &claim, stored, nodes));
+                    let _ = tokio::time::timeout(DISK_WAIT, task).await;
+                }
                 Err(error) => {
                     if lines.take(Instant::now()) {
                         tracing::warn!(path = nodes.path, %error, "can't deliver to a share group; if this lasts, reset its offsets");
@@ -87,27 +93,23 @@ async fn read(shares: &Shares, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes
     Ok(nodes.collect())
 }
 
-async fn activate(shares: &Shares, claim: Arc<Claim>, stored: Option<Stored>, nodes: Nodes) {
-    let (cold, theirs) = (Arc::clone(&shares.cold), Arc::clone(&claim));
-    // A lookup by time reads files.
-    let fitted = tokio::task::spawn_blocking(move || {
-        let mut stored = match stored {
-            Some(stored) => fit(&cold, &theirs, stored)?,
-            None => Stored::starting_at(resolve_start(&cold, &theirs)?.raw()),
-        };
-        // A successor needs the epoch to detect a truncation.
-        let epoch = theirs.partition.log().epoch_of(Offset::new(stored.end - 1));
-        stored.end_epoch = epoch.map_or(stored.end_epoch, LeaderEpoch::raw);
-        Ok(stored)
-    });
-    match fitted.await {
-        Ok(Ok(stored)) => {
+/// Waits for the disk.
+fn activate(shares: &Shares, claim: &Arc<Claim>, stored: Option<Stored>, nodes: Nodes) {
+    let fitted = match stored {
+        Some(stored) => fit(&shares.cold, claim, stored),
+        None => resolve_start(&shares.cold, claim).map(|start| Stored::starting_at(start.raw())),
+    };
+    match fitted {
+        Ok(mut stored) => {
+            // A successor needs the epoch to detect a truncation.
+            let epoch = claim.partition.log().epoch_of(Offset::new(stored.end - 1));
+            stored.end_epoch = epoch.map_or(stored.end_epoch, LeaderEpoch::raw);
             let policy = shares.policy(&shares.group_config(&claim.group), &claim.partition);
             let node = (nodes.node.version, nodes.base.is_some());
             claim.activate(SharePartition::new(stored, node, claim.epoch.raw(), policy, now()), nodes.path);
         }
-        Ok(Err(Unready::Failed(code))) => claim.end(code),
-        Ok(Err(Unready::Pending)) | Err(_) => claim.end(LOST),
+        Err(Unready::Failed(code)) => claim.end(code),
+        Err(Unready::Pending) => claim.end(LOST),
     }
 }
 

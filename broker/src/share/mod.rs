@@ -195,7 +195,9 @@ impl Shares {
             let claims: Vec<_> = self.claims.lock().values().cloned().collect();
             for claim in claims {
                 self.configure(&claim, is_report_due);
-                let log_start = is_report_due.then(|| claim.partition.log_start());
+                // A follower's log may start after records that only the tier has.
+                let log_start =
+                    is_report_due.then(|| claim.partition.log_start()).filter(|_| claim.is_current());
                 let _ = claim.change(|state| {
                     state.advance(now);
                     if let Some(start) = log_start.filter(|start| state.status().start < start.raw()) {
@@ -226,8 +228,9 @@ impl Shares {
         let removed: Vec<_> = claims.extract_if(|_, claim| is_over(claim)).collect();
         drop(claims);
         for (_, claim) in removed {
-            claim.report();
-            claim.wake();
+            // A session must not go on with it: the broker may serve again in the same epoch, as after
+            // tiering is enabled.
+            claim.end(claim.durable().err().unwrap_or(claim::LOST));
         }
     }
 }

@@ -164,6 +164,21 @@ fn a_queue_delivers_and_copies_records_that_only_the_tier_has() {
 }
 
 #[test]
+fn a_session_still_acknowledges_after_tiering_is_enabled() {
+    let tiered = Tiered::lone(&[]);
+    let queue = Queue::on(&tiered.bootstrap(), "turned", 1, &[], &[]);
+    let mut member = queue.join();
+    queue.produce(0..1);
+    member.acquire(1);
+    member.acknowledge(&[ack(0..=0, ACCEPT)]);
+    // The leader serves nothing until it has settled with the tier, and then goes on in the same epoch.
+    tiered.alter("turned", "remote.storage.enable=true local.retention.ms=1");
+    tiered.wait_until_evicted("turned");
+    queue.produce(1..2);
+    assert_eq!(drain(&queue, &mut member, 2), ["1"]);
+}
+
+#[test]
 fn consume_reaches_the_end_through_gaps_markers_and_aborted_records() {
     let sparse = Queue::with_topic("cli-gaps", 1, &COMPACT, &[]);
     produce_keyed(&sparse, &["a", "b", "c"], "old");
