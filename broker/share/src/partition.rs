@@ -372,7 +372,8 @@ impl SharePartition {
                 start = open.end;
             }
         }
-        Ok(self.writer.latest())
+        // After a reset that this leader hasn't noticed, the offsets only seem to be open.
+        Ok(self.recheck())
     }
 
     /// Forces a write, which fails if the node was reset or claimed meanwhile.

@@ -224,3 +224,11 @@ fn attempts_back_off_through_a_short_outage() {
     }
     assert_eq!(queue.fetch("a", 1), [(0, 0, 5)]);
 }
+
+#[test]
+fn a_redrive_that_changes_nothing_still_waits_for_a_write_that_a_reset_would_fence() {
+    let mut queue = Queue::new(10, POLICY);
+    queue.fetch("a", 1);
+    let ranges = Acknowledgements::parse([(0, 5, &[ACCEPT][..])], false).expect("valid");
+    assert_eq!(queue.state.redrive(&ranges, queue.now), Ok(queue.state.durable() + 1));
+}
