@@ -8,13 +8,11 @@ use loggos_protocol::kafka::messages::share_group_heartbeat_response::{Assignmen
 use loggos_protocol::kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::guard::{Check, Denial, Verdict};
+use super::share_requests::MEMBER_ID_MAX;
 use super::{RequestContext, names};
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
 use crate::group::ownership::table::Groups;
 use crate::group::share::state::ShareHeartbeat;
-
-/// The length of a UUID.
-const MEMBER_ID_MAX: usize = 36;
 
 pub(super) fn guard(
     request: &ShareGroupHeartbeatRequest,

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::guard::{Check, Denial};
 use super::replicas::Topic;
 use super::{RequestContext, leader_hints};
+use crate::group::ownership::table::GROUP_ID_MAX;
 use crate::offsets_topic;
 use crate::partition::Partition;
 use crate::share::{Claim, Failure, PartitionKey, Session};
@@ -20,7 +21,7 @@ use crate::share::{Claim, Failure, PartitionKey, Session};
 /// The epoch of the request that closes a session.
 pub(super) const FINAL_EPOCH: i32 = -1;
 /// Kafka's limit, the length of a UUID.
-const MEMBER_ID_MAX: usize = 36;
+pub(super) const MEMBER_ID_MAX: usize = 36;
 
 /// The acknowledgements of one partition, as a request has them.
 pub(super) type Requested = (PartitionKey, Result<Acknowledgements, AcknowledgeError>);
@@ -46,8 +47,8 @@ pub(super) fn key(topic: uuid::Uuid, partition: i32) -> PartitionKey {
 }
 
 pub(super) fn group_id(group: Option<&messages::GroupId>) -> Result<GroupId, Failure> {
-    let group = group.filter(|group| !group.is_empty());
-    Ok(GroupId::new(group.ok_or_else(|| invalid("the group id is empty"))?.as_str()))
+    let group = group.filter(|group| (1..=GROUP_ID_MAX).contains(&group.len()));
+    Ok(GroupId::new(group.ok_or_else(|| invalid("the group id must have 1 to 32767 bytes"))?.as_str()))
 }
 
 pub(super) fn member_id(member: Option<&StrBytes>) -> Result<MemberId, Failure> {

@@ -7,6 +7,7 @@ use loggos_harness::{STEADY, Server, eventually};
 use loggos_protocol::ids::TopicId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::share_fetch_request::ForgottenTopic;
+use loggos_protocol::kafka::messages::{GroupId, ShareGroupDescribeRequest};
 
 use super::fixture::{Queue, attempt};
 
@@ -42,6 +43,18 @@ pub fn a_request_needs_a_group_and_a_member() {
     for bad in [request.clone().with_group_id(None), request.with_member_id(Some(text("")))] {
         assert_eq!(member.send_fetch(&bad).error, ErrorCode::INVALID_REQUEST, "{bad:?}");
     }
+}
+
+#[test]
+fn a_group_id_that_is_too_long_for_the_registry_is_rejected() {
+    let queue = Queue::new("long-id", &[]);
+    let mut member = queue.join();
+    let id = GroupId(text(&"%".repeat(400_000)));
+    let request = member.fetch_request(1, &[]).with_group_id(Some(id.clone()));
+    assert_eq!(member.send_fetch(&request).error, ErrorCode::INVALID_REQUEST);
+    let describe = ShareGroupDescribeRequest::default().with_group_ids(vec![id]);
+    let response = queue.brokers.call_any(1, &describe).expect("a response");
+    assert_eq!(ErrorCode::new(response.groups[0].error_code), ErrorCode::INVALID_GROUP_ID);
 }
 
 #[test]

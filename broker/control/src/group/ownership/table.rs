@@ -38,6 +38,9 @@ use loggos_config::BrokerConfig;
 
 /// The longest wait for a response: the longest rebalance timeout that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
+/// Kafka's limit for a string. The id is part of a path, and the registry disconnects a broker whose request
+/// is too large.
+pub const GROUP_ID_MAX: usize = i16::MAX as usize;
 
 pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 
@@ -213,6 +216,9 @@ impl Groups {
     /// Locks the group, loading it if necessary. Fails unless this broker is its coordinator and has a valid
     /// lease.
     pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
+        if id.as_str().len() > GROUP_ID_MAX {
+            return Err(ErrorCode::INVALID_GROUP_ID);
+        }
         self.liveness.ensure().await?;
         if !self.coordinates(id) {
             return Err(ErrorCode::NOT_COORDINATOR);
