@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use loggos_benches::cluster::Cluster;
 use loggos_harness::brokers::{Brokers, batch_of, produce_request};
 use loggos_harness::share::{ACCEPT, Acks, Consumer, Fetched, Limits};
+use loggos_harness::until;
 
 const RECORD_BYTES: usize = 1024;
 /// The records in a batch of the Java producer's default size, 16 KiB.
@@ -84,14 +85,17 @@ impl Bench {
         let batch = batch_of((0..batch_records).map(|_| value()));
         let batches = self.records.div_ceil(batch_records * partitions as usize);
         for partition in 0..partitions {
-            // This one waits until the leader is ready.
-            self.brokers.produce(&topic, partition, &batch);
-            let mut leader = self.brokers.try_leader(&topic, partition).expect("a leader");
-            let request = produce_request(&topic, partition, batch.clone()).with_acks(0);
-            (1..batches).for_each(|_| leader.send(9, &request).expect("a batch is sent"));
-            let end = (batches * batch_records) as i64;
-            loggos_harness::eventually("the backlog is written", || {
-                self.brokers.list_offset(&topic, partition, -1) == end
+            let request = produce_request(&topic, partition, batch.clone());
+            let unacknowledged = request.clone().with_acks(0);
+            // What a change of the leader loses is written again.
+            until("the backlog is written", || {
+                let written = self.brokers.list_offset(&topic, partition, -1) as usize / batch_records;
+                if written < batches {
+                    let mut leader = self.brokers.try_leader(&topic, partition)?;
+                    (written + 1..batches).try_for_each(|_| leader.send(9, &unacknowledged)).ok()?;
+                    leader.try_call(9, &request).ok()?;
+                }
+                (written >= batches).then_some(())
             });
         }
         Backlog { topic, records: batches * batch_records * partitions as usize }
