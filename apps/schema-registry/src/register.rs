@@ -245,6 +245,11 @@ impl Request {
                 (Stored { id, ..schema }, Permission::on(Operation::Write, subject))
             }
         };
+        // The GUID's input has no separators, so metadata can complete another schema's text and take its
+        // records.
+        if state.with_id("", SchemaId::Guid(schema.guid)).any(|one| one.schema.text != schema.text) {
+            return Err(Error::NotPermitted(format!("Another schema has the GUID {}", schema.guid)));
+        }
         if state.bytes + schema.size() > TOTAL_BYTES_MAX {
             return Err(Error::TooLarge(
                 "All schemas together would exceed 256 MiB; delete some permanently",

@@ -259,3 +259,12 @@ fn a_guid_resolves_in_the_callers_context_first() {
     assert!(state.has_version("u-value", guid) && state.has_version("u-value", SchemaId::Id(2)));
     assert!(!state.has_version("t", guid) && !state.has_version("t-value", SchemaId::Id(1)));
 }
+
+#[test]
+fn metadata_that_completes_another_schemas_text_does_not_get_its_guid() {
+    let (mut log, first, second) = (Log::default(), "syntax = \"proto3\"; message A {}", " message B {}");
+    let whole = json!({ "schemaType": "PROTOBUF", "schema": format!("{first}{second}") });
+    log.register("a", whole).expect("valid");
+    let split = json!({ "schemaType": "PROTOBUF", "schema": first, "metadata": { "sensitive": [second] } });
+    assert!(matches!(log.register("b", split), Err(Error::NotPermitted(_))));
+}
