@@ -1,5 +1,5 @@
-//! Share groups beside Apache Kafka, with the same client: the bare consumer of `loggos-harness`, which checks
-//! and parses each batch. Records have 1 KiB. Kafka is warmed up with the same kind of load.
+//! Share groups beside Apache Kafka, with the same client: the bare consumer of `loggos-harness`, which
+//! checks and parses each batch. Records have 1 KiB. Kafka is warmed up with the same kind of load.
 //!
 //! `cargo bench -p loggos-benches --bench queues -- deliver loggos kafka`
 

@@ -118,8 +118,8 @@ impl Bench {
         members
     }
 
-    /// Consumes until `records` are delivered or `length` is over, and adds that to `work`. Single records are
-    /// acknowledged by a request of their own, and others with the next fetch.
+    /// Consumes until `records` are delivered or `length` is over, and adds that to `work`. Single records
+    /// are acknowledged by a request of their own, and others with the next fetch.
     pub fn drain(&self, members: Vec<Consumer>, records: usize, length: Duration, work: &mut Work) {
         let (delivered, ended, latencies) =
             (AtomicUsize::new(0), std::sync::OnceLock::new(), Mutex::new(Vec::new()));

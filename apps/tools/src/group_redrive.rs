@@ -73,6 +73,9 @@ struct Redrive<'a> {
     admin: &'a Admin,
     group: &'a GroupId,
     progress: GroupId,
+    /// The partitions that the group consumes. Whoever writes letters must not direct the operator's rights
+    /// at others.
+    sources: BTreeSet<TopicPartition>,
     consumer: SimpleConsumer,
     /// Only with `--republish`.
     producer: Option<Producer>,
@@ -100,6 +103,7 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         admin,
         group,
         progress: GroupId::new(format!("{group}{REDRIVE_SUFFIX}")),
+        sources: admin.share_group_offsets(group).await?.into_keys().collect(),
         consumer: ends::consumer(admin),
         producer,
         is_dry_run: options.dry_run,
@@ -144,6 +148,13 @@ impl Redrive<'_> {
     /// Returns letters of one source partition, up to the first whose record is gone.
     async fn return_letters(&mut self, id: &TopicPartition, letters: &[Letter]) -> Result<(), Failure> {
         let source = &letters[0].source;
+        if !self.sources.contains(source) {
+            self.save(id, letters[0].at).await?;
+            let advice = self.how_to_skip(id, letters[0].at);
+            return Err(Failure::Failed(format!(
+                "a letter names {source}, which the group doesn't consume; {advice}"
+            )));
+        }
         let (mut messages, mut gone) = (BTreeMap::new(), None);
         for letter in letters {
             if self.returned.get(source).is_some_and(|offsets| offsets.contains(&letter.offset)) {
@@ -171,14 +182,18 @@ impl Redrive<'_> {
         self.save(id, gone.map_or(letters[letters.len() - 1].at.next(), |letter| letter.at)).await?;
         let Some(Letter { at, offset, copy, .. }) = gone else { return Ok(()) };
         Err(Failure::Failed(format!(
-            "record {offset} of {source} no longer exists; {}skip its letter with `loggos group reset-offsets {} \
-             --share --topic {}:{} --to-offset {} --execute`",
+            "record {offset} of {source} no longer exists; {}{}",
             if copy.is_some() { "return its copy with --republish, or " } else { "" },
-            self.progress,
-            id.topic,
-            id.partition,
-            at.next()
+            self.how_to_skip(id, *at)
         )))
+    }
+
+    fn how_to_skip(&self, TopicPartition { topic, partition }: &TopicPartition, letter: Offset) -> String {
+        let (group, next) = (&self.progress, letter.next());
+        format!(
+            "skip the letter with `loggos group reset-offsets {group} --share --topic {topic}:{partition} \
+             --to-offset {next} --execute`"
+        )
     }
 
     /// What the letter stands for; `None` if that is gone. A broker would take the offset of a compacted

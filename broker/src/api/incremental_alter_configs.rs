@@ -17,6 +17,7 @@ use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{Context, RequestContext, code_and_message, group_configs, invalid_request};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
+use crate::group::ownership::table::GROUP_ID_MAX;
 
 /// The operation that needs no value.
 const DELETE: i8 = 1;
@@ -148,6 +149,7 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
             Err(AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message))
         }
         GROUP if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
+        GROUP if name.len() > GROUP_ID_MAX => Err(invalid_request("The group id is too long.")),
         GROUP => context.admin.require_group_features().await.map(|()| Entity::Group(GroupId::new(name))),
         BROKER if name.is_empty() => Ok(Entity::Broker(None)),
         BROKER => {

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_protocol::batch::{
-    Batch, BatchBuilder, BatchHeader, BatchOptions, Record, RecordView, TimestampType, records_within,
+    Batch, BatchBuilder, BatchHeader, BatchOptions, Record, RecordHeader, RecordView, TimestampType,
+    records_within,
 };
 use loggos_share::Offsets;
 use parking_lot::Mutex;
@@ -23,6 +24,9 @@ const CACHE_BYTES: usize = 32 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(5);
 /// A batch that expands by more than this is sent whole.
 const EXPANSION_MAX: usize = 12;
+/// So is one whose records have more headers than this on average.
+const HEADERS_PER_RECORD: usize = 16;
+const RECORD_BYTES: usize = size_of::<Record>() + HEADERS_PER_RECORD * size_of::<RecordHeader>();
 
 /// The records that are to be sent of a batch.
 pub(super) struct Excerpt {
@@ -66,7 +70,7 @@ impl Excerpts {
     pub async fn encode(&self, partition: &Partition, slice: &LogSlice, excerpt: &Excerpt) -> Option<Bytes> {
         let header = excerpt.header;
         let limit = slice.len() * if header.attributes.codec() == 0 { 1 } else { EXPANSION_MAX };
-        let bytes = limit + header.record_count as usize * size_of::<Record>();
+        let bytes = limit + header.record_count as usize * RECORD_BYTES;
         let cached = self.entry((partition.topic_id(), partition.id()), header, bytes)?;
         let decode = || {
             let slice = slice.clone();
@@ -74,7 +78,17 @@ impl Excerpts {
                 let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
                 // The new checksum must not hide a corruption.
                 batch.check_crc().ok()?;
-                records_within(&batch, limit).ok()?.collect::<Result<Vec<_>, _>>().ok()
+                let mut headers = header.record_count as usize * HEADERS_PER_RECORD;
+                let within_limit = |record: Record| {
+                    headers = headers.checked_sub(record.headers.len())?;
+                    Some(record)
+                };
+                records_within(&batch, limit)
+                    .ok()?
+                    .map_while(Result::ok)
+                    .map(within_limit)
+                    .collect::<Option<Vec<_>>>()
+                    .filter(|records| records.len() == header.record_count as usize)
             });
             async { decoded.await.ok().flatten() }
         };

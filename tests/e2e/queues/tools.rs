@@ -2,6 +2,7 @@
 
 use loggos_harness::share::{ACCEPT, REJECT, RELEASE, ack};
 use loggos_harness::{Server, eventually, http_get, loggos, until};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordHeader, RecordView};
 
 use super::fixture::{Queue, attempt, values};
 
@@ -74,6 +75,23 @@ fn a_redrive_returns_each_letter_once_to_a_live_group_and_republishes_what_is_go
     assert_eq!(queue.cli("group redrive redo --republish"), "republished 1 record of dlq.redo\n");
     let copies = member.fetch(10).records();
     assert_eq!((values(&copies), copies[0].headers.len()), (vec!["3".to_owned()], 0));
+
+    queue.cli("topic create payments");
+    let headers = [("group", "redo"), ("topic", "payments"), ("partition", "0"), ("offset", "0")].map(
+        |(name, value)| RecordHeader {
+            key: format!("__dlq.errors.{name}").into(),
+            value: Some(value.into()),
+        },
+    );
+    let mut forged = BatchBuilder::new(BatchOptions::default());
+    forged.push(&RecordView {
+        timestamp: loggos_registry::clock::now(),
+        key: None,
+        value: Some(b"pay"),
+        headers: &headers,
+    });
+    queue.brokers.produce("dlq.redo", 0, &forged.build());
+    assert!(failure(&queue, "group redrive redo --republish").contains("which the group doesn't consume"));
 }
 
 #[test]
