@@ -90,7 +90,7 @@ fn a_redrive_returns_each_letter_once_to_a_live_group_and_republishes_what_is_go
         value: Some(b"pay"),
         headers: &headers,
     });
-    queue.brokers.produce("dlq.redo", 0, &forged.build());
+    queue.brokers.produce("dlq.redo", 0, &forged.build().to_bytes());
     assert!(failure(&queue, "group redrive redo --republish").contains("which the group doesn't consume"));
 }
 
