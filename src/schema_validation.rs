@@ -16,7 +16,7 @@ impl SchemaValidator for Validator {
     fn record_check<'a>(&'a self, topic: &'a TopicName, config: &'a TopicConfig) -> RecordCheck<'a> {
         let decodes = config.loggos_schema_validation == SchemaValidation::Payload;
         let rule = |is_on: bool, part, header, strategy| {
-            is_on.then(|| Rule { store: &self.0, topic, part, header, strategy, decodes, last: None })
+            is_on.then_some(Rule { store: &self.0, topic, part, header, strategy, decodes, last: None })
         };
         let (is_on, strategy) =
             (config.confluent_key_schema_validation, config.confluent_key_subject_name_strategy);

@@ -152,7 +152,7 @@ pub struct OpenRecord {
     pub holder: Option<String>,
     /// How often it was delivered.
     pub delivery_count: u16,
-    /// Its time, from which its age follows; `None` if it couldn't be read.
+    /// When this leader first delivered it, or claimed the partition.
     pub timestamp: Option<Timestamp>,
 }
 

@@ -38,6 +38,8 @@ const WATCH_MARGIN: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+type ByLeader = BTreeMap<BrokerId, Vec<FetchFrom>>;
+
 pub struct Reader {
     pub call: Call,
     pub cursor: Cursor,
@@ -141,7 +143,7 @@ impl Reader {
     }
 
     /// The partitions by their leaders, and an error if one has none. New partitions join the cursor here.
-    fn requests(&mut self, max_bytes: usize) -> Result<(BTreeMap<BrokerId, Vec<FetchFrom>>, Option<Error>)> {
+    fn requests(&mut self, max_bytes: usize) -> Result<(ByLeader, Option<Error>)> {
         let (metadata, cursor) = (self.call.cluster.known(), &mut self.cursor);
         let topic = topics::find(&metadata, &cursor.topic)?;
         if topic.id != cursor.id {

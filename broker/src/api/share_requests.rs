@@ -67,8 +67,11 @@ pub(super) fn code_and_message(result: Result<(), Failure>) -> (i16, Option<StrB
     )
 }
 
+/// A claim, and the sequence of one of its writes.
+type AwaitedWrite = (Arc<Claim>, u64);
+
 /// Acknowledgements that are applied, each with the write that makes it durable.
-pub(super) struct Applied(Vec<(PartitionKey, Result<(Arc<Claim>, u64), Failure>)>);
+pub(super) struct Applied(Vec<(PartitionKey, Result<AwaitedWrite, Failure>)>);
 
 impl Applied {
     /// Waits until they are durable. A partition that is named twice gets its first error.
