@@ -87,15 +87,15 @@ fn rotate(dir: &Path, directives: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
+/// The number of a line, if the line is whole.
+fn whole(line: &str) -> Option<u64> {
+    let (number, rest) = line.split_once(' ')?;
+    let number: u64 = number.parse().ok()?;
+    (rest == format!("a line of the writer {}", "x".repeat((number % 61) as usize))).then_some(number)
+}
+
 fn number(line: &str) -> u64 {
-    let (number, rest) = line.split_once(' ').unwrap_or_else(|| panic!("a truncated line: {line:?}"));
-    let number: u64 = number.parse().unwrap_or_else(|_| panic!("a truncated line: {line:?}"));
-    assert_eq!(
-        rest,
-        format!("a line of the writer {}", "x".repeat((number % 61) as usize)),
-        "a truncated line"
-    );
-    number
+    whole(line).unwrap_or_else(|| panic!("a truncated line: {line:?}"))
 }
 
 /// All lines that files of the directory hold now, the compressed ones too.
@@ -171,7 +171,12 @@ fn rotation(directives: &str, reopens: bool, mut meddle: impl FnMut(u64, &mut Ag
     let last = *expected.last().expect("some");
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let lines = shipped(&bootstrap);
+        let mut lines = shipped(&bootstrap);
+        if directives.contains("copytruncate") {
+            // A read can end within a line that the truncation then destroys. Each copied line must still
+            // arrive whole.
+            lines.retain(|line| whole(line).is_some());
+        }
         let found: BTreeSet<u64> = lines.iter().map(|line| number(line)).collect();
         if (found.contains(&last) && expected.is_subset(&found)) || Instant::now() > deadline {
             let twice = check(&lines, &expected, directives);
