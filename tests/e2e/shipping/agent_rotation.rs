@@ -98,7 +98,8 @@ fn number(line: &str) -> u64 {
     whole(line).unwrap_or_else(|| panic!("a truncated line: {line:?}"))
 }
 
-/// All lines that files of the directory hold now, the compressed ones too.
+/// All whole lines that files of the directory hold now, the compressed ones too. The copy of `copytruncate`
+/// can end within a line.
 fn on_disk(dir: &Path) -> BTreeSet<u64> {
     let mut numbers = BTreeSet::new();
     for entry in fs::read_dir(dir).expect("there") {
@@ -108,7 +109,7 @@ fn on_disk(dir: &Path) -> BTreeSet<u64> {
         } else {
             fs::read(&path).expect("readable")
         };
-        numbers.extend(String::from_utf8(bytes).expect("text").lines().map(number));
+        numbers.extend(String::from_utf8(bytes).expect("text").lines().filter_map(whole));
     }
     numbers
 }
