@@ -33,11 +33,16 @@ pub(super) fn brokers(ids: &[BrokerId]) -> Vec<messages::BrokerId> {
 pub(super) fn by_topic<'a>(
     partitions: impl IntoIterator<Item = &'a TopicIdPartition>,
 ) -> Vec<(TopicId, Vec<i32>)> {
-    let mut topics: Vec<(TopicId, Vec<i32>)> = Vec::new();
-    for (topic, partition) in partitions {
+    entries_by_topic(partitions.into_iter().map(|(topic, partition)| (*topic, partition.raw())))
+}
+
+/// The same for any entry of a partition. The order stays.
+pub(super) fn entries_by_topic<T>(entries: impl IntoIterator<Item = (TopicId, T)>) -> Vec<(TopicId, Vec<T>)> {
+    let mut topics: Vec<(TopicId, Vec<T>)> = Vec::new();
+    for (topic, entry) in entries {
         match topics.last_mut() {
-            Some((last, partitions)) if *last == *topic => partitions.push(partition.raw()),
-            _ => topics.push((*topic, vec![partition.raw()])),
+            Some((last, entries)) if *last == topic => entries.push(entry),
+            _ => topics.push((topic, vec![entry])),
         }
     }
     topics

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Requested, Results, code_and_message};
-use super::{Call, EarlyExit, Progress, RequestContext, leader_hints};
+use super::{Call, EarlyExit, Progress, RequestContext, leader_hints, names};
 use crate::share::Failure;
 
 pub(super) fn guard(
@@ -108,7 +108,7 @@ async fn reopen(
 }
 
 fn respond(context: &RequestContext, group: &GroupId, results: Results) -> ShareAcknowledgeResponse {
-    let (mut topics, mut leaders) = (Vec::<ShareAcknowledgeTopicResponse>::new(), Vec::new());
+    let (mut partitions, mut leaders) = (Vec::new(), Vec::new());
     for (key @ (topic, partition), result) in results {
         let (code, message) = code_and_message(result);
         let leader = context.share_leader(key, &[code]);
@@ -119,15 +119,11 @@ fn respond(context: &RequestContext, group: &GroupId, results: Results) -> Share
             .with_error_code(code)
             .with_error_message(message)
             .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch));
-        match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
-            Some(last) => last.partitions.push(data),
-            None => topics.push(
-                ShareAcknowledgeTopicResponse::default()
-                    .with_topic_id(topic.raw())
-                    .with_partitions(vec![data]),
-            ),
-        }
+        partitions.push((topic, data));
     }
+    let topics = names::entries_by_topic(partitions).into_iter().map(|(topic, partitions)| {
+        ShareAcknowledgeTopicResponse::default().with_topic_id(topic.raw()).with_partitions(partitions)
+    });
     let endpoints = leader_hints::endpoints(context, leaders.into_iter(), |endpoint| {
         NodeEndpoint::default()
             .with_node_id(endpoint.id)
@@ -137,6 +133,6 @@ fn respond(context: &RequestContext, group: &GroupId, results: Results) -> Share
     });
     ShareAcknowledgeResponse::default()
         .with_acquisition_lock_timeout_ms(context.lock_timeout_ms(group))
-        .with_responses(topics)
+        .with_responses(topics.collect())
         .with_node_endpoints(endpoints)
 }

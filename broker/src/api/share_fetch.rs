@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::fetch::MAX_WAIT;
 use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Results, code_and_message, invalid};
-use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, throttling};
+use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};
 use crate::partition::tier::cold::Unready;
 use crate::share::{Budget, Delivery, Failure, PartitionKey, Session};
 
@@ -174,8 +174,7 @@ fn respond(
     for key in acknowledged.keys() {
         fetched.entry(*key).or_insert_with(|| Ok(Delivery::default()));
     }
-    let (mut topics, mut records, mut leaders) =
-        (Vec::<ShareFetchableTopicResponse>::new(), Vec::new(), Vec::new());
+    let (mut partitions, mut records, mut leaders) = (Vec::new(), Vec::new(), Vec::new());
     for (key @ (topic, partition), result) in fetched {
         let code = result.as_ref().map_or_else(|code| code.raw(), |_| 0);
         let (acknowledge_code, message) = code_and_message(acknowledged.remove(&key).unwrap_or(Ok(())));
@@ -197,13 +196,11 @@ fn respond(
             .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch))
             .with_acquired_records(acquired.collect());
         records.push(delivery.records);
-        match topics.last_mut().filter(|last| last.topic_id == topic.raw()) {
-            Some(last) => last.partitions.push(data),
-            None => topics.push(
-                ShareFetchableTopicResponse::default().with_topic_id(topic.raw()).with_partitions(vec![data]),
-            ),
-        }
+        partitions.push((topic, data));
     }
+    let topics = names::entries_by_topic(partitions).into_iter().map(|(topic, partitions)| {
+        ShareFetchableTopicResponse::default().with_topic_id(topic.raw()).with_partitions(partitions)
+    });
     let endpoints = leader_hints::endpoints(context, leaders.into_iter(), |endpoint| {
         NodeEndpoint::default()
             .with_node_id(endpoint.id)
@@ -214,7 +211,7 @@ fn respond(
     let response = ShareFetchResponse::default()
         .with_throttle_time_ms(throttling::time_ms(&context.throttle, &context.header))
         .with_acquisition_lock_timeout_ms(context.lock_timeout_ms(&session.group))
-        .with_responses(topics)
+        .with_responses(topics.collect())
         .with_node_endpoints(endpoints);
     Outcome::Reply(encode_share_fetch(&context.header, &response, records))
 }
