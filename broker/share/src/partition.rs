@@ -26,6 +26,20 @@ pub struct Acquired {
     pub delivery_count: u16,
 }
 
+impl Acquired {
+    /// Extends the last of `ranges` if this one continues it with the same count.
+    pub fn append_to(self, ranges: &mut Vec<Self>) {
+        match ranges.last_mut() {
+            Some(last)
+                if (last.offsets.end, last.delivery_count) == (self.offsets.start, self.delivery_count) =>
+            {
+                last.offsets.end = self.offsets.end;
+            }
+            _ => ranges.push(self),
+        }
+    }
+}
+
 /// Records whose dead letters are due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Letters {
@@ -158,12 +172,7 @@ impl SharePartition {
             if offsets.end > self.end {
                 (self.end, self.end_epoch) = (offsets.end, batch.leader_epoch);
             }
-            match acquired.last_mut() {
-                Some(last) if (last.offsets.end, last.delivery_count) == (start, count) => {
-                    last.offsets.end = offsets.end;
-                }
-                _ => acquired.push(Acquired { offsets: offsets.clone(), delivery_count: count }),
-            }
+            Acquired { offsets: offsets.clone(), delivery_count: count }.append_to(acquired);
             (portion.left, portion.is_empty) = (portion.left - len(&offsets), false);
             self.runs.insert(Run {
                 offsets: offsets.clone(),

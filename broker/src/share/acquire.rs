@@ -8,7 +8,7 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::Part;
-use loggos_share::{Acquired, LogBatch, Offsets, Portion};
+use loggos_share::{Acquired, LogBatch, Portion};
 
 use super::claim::{Claim, LOST};
 use super::excerpts::Excerpt;
@@ -224,14 +224,7 @@ fn walk(
                 _ => pieces.push(Piece { bytes, excerpt }),
             }
         }
-        for Acquired { offsets: Offsets { start, end }, delivery_count } in taken {
-            match acquired.last_mut() {
-                Some(last) if (last.offsets.end, last.delivery_count) == (start, delivery_count) => {
-                    last.offsets.end = end;
-                }
-                _ => acquired.push(Acquired { offsets: start..end, delivery_count }),
-            }
-        }
+        taken.into_iter().for_each(|range| range.append_to(acquired));
         position = offsets.end;
         if next != Some(position) {
             return Ok(next);
