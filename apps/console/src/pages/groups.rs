@@ -187,13 +187,7 @@ fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) ->
     let rows = html! {
         @for row in partitions {
             tr {
-                td.name {
-                    a href=(Link::topic(&row.id.topic)) { (row.id) } " "
-                    @if let Some(reason) = row.reason { span.badge { (reason.replace('_', " ")) } }
-                }
-                td.n { (number(row.lag)) }
-                td.n { (seconds(row.lag_seconds)) }
-                td.n { (known(row.committed)) }
+                (lag_cells(row))
                 td.n { (known(row.position)) }
                 td.n { (known(row.end)) }
                 td.name title=[row.member.as_ref()] { (known(row.client.as_ref())) }
@@ -202,6 +196,19 @@ fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) ->
         }
     };
     widgets::table(request, &columns, rows)
+}
+
+/// The cells that begin a partition's row in every kind of group.
+fn lag_cells(row: &PartitionLag) -> Markup {
+    html! {
+        td.name {
+            a href=(Link::topic(&row.id.topic)) { (row.id) } " "
+            @if let Some(reason) = row.reason { span.badge { (reason.replace('_', " ")) } }
+        }
+        td.n { (number(row.lag)) }
+        td.n { (seconds(row.lag_seconds)) }
+        td.n { (known(row.committed)) }
+    }
 }
 
 fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag], now: Timestamp) -> Markup {
@@ -223,13 +230,7 @@ fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag
             @let facts = row.share.as_ref();
             @let oldest = facts.and_then(|facts| facts.oldest.as_ref());
             tr {
-                td.name {
-                    a href=(Link::topic(&row.id.topic)) { (row.id) } " "
-                    @if let Some(reason) = row.reason { span.badge { (reason.replace('_', " ")) } }
-                }
-                td.n { (number(row.lag)) }
-                td.n { (seconds(row.lag_seconds)) }
-                td.n { (known(row.committed)) }
+                (lag_cells(row))
                 td.n { (known(facts.map(|facts| facts.acquired))) }
                 td.n { (known(facts.map(|facts| facts.waiting))) }
                 td.n { (known(facts.map(|facts| facts.archiving))) }
