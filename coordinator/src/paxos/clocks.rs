@@ -24,7 +24,8 @@ struct Offset {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Observation {
-    began: Moment,
+    /// When the heartbeat of `base` was sent, and when it was acknowledged.
+    began: (Moment, Moment),
     base: Offset,
     /// A fault was found in this window, or in the one before it.
     fault: bool,
@@ -42,9 +43,10 @@ impl Clocks {
     pub fn sample(&mut self, server: ServerId, clock: Moment, sent: Moment, now: Moment, options: &Options) {
         let since = |own: Moment| clock.as_micros() as i64 - own.as_micros() as i64;
         let seen = Offset { least: since(now), most: since(sent) };
-        let fresh = Observation { began: now, base: seen, fault: false, fault_before: false };
+        let fresh = Observation { began: (sent, now), base: seen, fault: false, fault_before: false };
         let observation = self.observations.entry(server).or_insert(fresh);
-        let span = now.since(observation.began);
+        // The longest time between the two readings, whichever was first.
+        let span = now.since(observation.began.0).max(observation.began.1.since(sent));
         // The least change of the clock offset that any message delays can explain.
         let ahead = seen.least - observation.base.most;
         let behind = observation.base.least - seen.most;
@@ -53,7 +55,7 @@ impl Clocks {
         observation.fault |= ahead.max(behind) > allowed;
         if span >= WINDOW {
             *observation =
-                Observation { began: now, base: seen, fault: false, fault_before: observation.fault };
+                Observation { began: (sent, now), base: seen, fault: false, fault_before: observation.fault };
         }
     }
 
@@ -97,6 +99,12 @@ mod tests {
         let set_once = |time: u64| if time > 20_000_000 { time + 3_000_000 } else { time };
         assert!(!observation(30, &[300, 900], set_once).trusts(ServerId::new(2)));
         assert!(observation(200, &[300, 900], set_once).trusts(ServerId::new(2)));
+    }
+
+    #[test]
+    fn a_late_first_acknowledgement_makes_no_clock_suspect() {
+        let delays = [10, 257_547, 10, 10, 10];
+        assert!(observation(100, &delays, |time| time + time / 400).trusts(ServerId::new(2)));
     }
 
     proptest! {
