@@ -81,8 +81,8 @@ impl Fork {
         match report.snapshot {
             Some(snapshot) => {
                 let (number, time) = (snapshot.number, humanize::time(snapshot.time, "%F %T UTC"));
-                let rest = if is_short { "; only `loggos restore` brings back what was not" } else { "" };
-                writeln!(out, "it has what was tiered at snapshot {number}, of {time}{rest}")
+                let rest = if is_short { "; what is left out was written after that" } else { "" };
+                writeln!(out, "it has what was committed at snapshot {number}, of {time}{rest}")
             }
             None if is_short => {
                 writeln!(out, "it ends before the first transaction that is open in {source}")

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_client::Connection;
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::{
+    BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition,
+};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::registry::path;
@@ -20,8 +22,10 @@ use loggos_protocol::tiering::{
     self, FORK_AT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, Tagged, TierFacts, TierQuery,
 };
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
-use loggos_tier::catalog::{self, CATALOG};
-use loggos_tier::snapshot::{self, SnapshotError, Summary};
+use loggos_tier::catalog::{self, CATALOG, ROUND};
+use loggos_tier::decisions::Decisions;
+use loggos_tier::snapshot::{self, PartitionSnapshot, SnapshotError, Summary};
+use loggos_tier::tails::{Conversion, Converter};
 use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -49,6 +53,8 @@ const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
 /// The heads in one write, and the writes in a row that may fail their checks.
 const BATCH_MAX: usize = 256;
 const CONFLICTS_MAX: usize = 100;
+/// The bytes of a snapshot's tails in memory.
+const TAIL_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 enum ForkError {
@@ -72,6 +78,10 @@ enum ForkError {
     Upload(TopicName, PartitionId, String),
     #[error("Can't read the snapshots: {0}.")]
     Store(String),
+    #[error("The object store didn't respond in time.")]
+    Timeout,
+    #[error("This broker may not write to the store now; `loggos tier status` says why.")]
+    NotOwner,
     #[error("The source or the snapshots changed meanwhile; try again.")]
     Overtaken,
 }
@@ -80,9 +90,11 @@ impl From<ForkError> for AdminError {
     fn from(error: ForkError) -> Self {
         let code = match error {
             ForkError::NoTopic(_) | ForkError::NoSnapshot(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-            ForkError::Upload(..) | ForkError::Store(_) | ForkError::Overtaken => {
-                ErrorCode::KAFKA_STORAGE_ERROR
-            }
+            ForkError::Upload(..)
+            | ForkError::Store(_)
+            | ForkError::Timeout
+            | ForkError::NotOwner
+            | ForkError::Overtaken => ErrorCode::KAFKA_STORAGE_ERROR,
             _ => ErrorCode::INVALID_CONFIG,
         };
         Self::new(code, error.to_string())
@@ -109,7 +121,14 @@ pub struct Source {
     /// The highest of its partitions.
     leader_epoch: LeaderEpoch,
     partitions: Vec<PartitionId>,
-    snapshot: Option<(Summary, Vec<Share>)>,
+    snapshot: Option<Kept>,
+}
+
+/// What a snapshot has of a topic.
+struct Kept {
+    summary: Summary,
+    partitions: Vec<PartitionSnapshot>,
+    decisions: Arc<Decisions>,
 }
 
 /// What a fork gets of a partition.
@@ -207,21 +226,19 @@ impl Forker<'_> {
         let wanted = name.clone();
         let search = move || -> Result<Option<Source>, SnapshotError> {
             for summary in kept.into_iter().rev().filter(|summary| summary.time <= at) {
-                let topic = snapshot::load(store.as_ref(), summary.number)?.topics.remove(&wanted);
+                let mut snapshot = snapshot::load(store.as_ref(), summary.number)?;
+                let topic = snapshot.topics.remove(&wanted);
                 let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
                 let secret = credentials.as_ref().map(|credentials| credentials.secret());
                 let nodes = snapshot::load_nodes(store.as_ref(), summary.number, secret)?;
                 let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
-                let (Ok(record), Ok(configs)) = (
+                let (Ok(record), Ok(configs), Ok(decisions)) = (
                     TopicRecord::from_bytes(node(path::topic(&wanted))),
                     ConfigRecord::from_bytes(node(path::topic_config(&wanted))),
+                    Decisions::of(&snapshot, &nodes),
                 ) else {
                     continue;
                 };
-                let shares = topic
-                    .partitions
-                    .values()
-                    .map(|one| Share { head: one.tail.parts.unwrap_or(one.head), source_end: one.tail.end });
                 return Ok(Some(Source {
                     name: wanted,
                     id: topic.id,
@@ -234,14 +251,18 @@ impl Forker<'_> {
                         .max()
                         .unwrap_or_default(),
                     partitions: topic.partitions.keys().copied().collect(),
-                    snapshot: Some((summary, shares.collect())),
+                    snapshot: Some(Kept {
+                        summary,
+                        partitions: topic.partitions.into_values().collect(),
+                        decisions: Arc::new(decisions),
+                    }),
                 }));
             }
             Ok(None)
         };
         let found = match timeout_at(self.deadline, tokio::task::spawn_blocking(search)).await {
             Ok(Ok(found)) => found.map_err(|error| ForkError::Store(error.to_string()))?,
-            _ => return Err(ForkError::Store("the object store didn't respond in time".to_owned()).into()),
+            _ => return Err(ForkError::Timeout.into()),
         };
         Ok(found.ok_or(ForkError::NoSnapshot(name))?)
     }
@@ -390,11 +411,8 @@ impl Forker<'_> {
         goals: &[Goal],
         batch: Range<usize>,
     ) -> Result<(Vec<Share>, Vec<Op>), AdminError> {
-        if let Some((summary, shares)) = &source.snapshot {
-            let (catalog, version) = catalog::read(self.registry()).await?;
-            let version =
-                version.filter(|_| catalog.newest.kept.contains(summary)).ok_or(ForkError::Overtaken)?;
-            return Ok((shares[batch].to_vec(), vec![Op::Check { path: CATALOG.to_owned(), version }]));
+        if let Some(kept) = &source.snapshot {
+            return self.kept_shares(source, kept, batch).await;
         }
         let keys: Vec<_> = source.partitions[batch.clone()].iter().map(|id| (source.id, *id)).collect();
         let stored = heads::read(self.registry(), &keys).await?;
@@ -414,11 +432,49 @@ impl Forker<'_> {
         }
         Ok((shares, checks))
     }
+
+    /// The same of a snapshot, whose tails become parts. Those bear the id of no topic, so garbage collection
+    /// spares them until a round has passed, and then only if a head reaches them.
+    async fn kept_shares(
+        &self,
+        source: &Source,
+        kept: &Kept,
+        batch: Range<usize>,
+    ) -> Result<(Vec<Share>, Vec<Op>), AdminError> {
+        let (catalog, version) = catalog::read(self.registry()).await?;
+        let version = version.filter(|_| catalog.newest.kept.contains(&kept.summary));
+        let round = self.registry().session().get_latest(ROUND).await?.map(|node| node.version);
+        let check = |path: &str, version: Option<i32>| {
+            version.map(|version| Op::Check { path: path.to_owned(), version }).ok_or(ForkError::Overtaken)
+        };
+        let checks = vec![check(CATALOG, version)?, check(ROUND, round)?];
+        let tier = &self.reporter.tier;
+        let topic_id = TopicId::from_bytes(rand::random());
+        let writer = (catalog.newest.generation, source.leader_epoch);
+        let conversions = batch.clone().map(|at| Conversion {
+            partition: TopicPartition::new(source.name.clone(), source.partitions[at]),
+            old: kept.partitions[at].clone(),
+            topic_id,
+            writer,
+        });
+        if tier.generation() != Some(writer.0) {
+            return Err(ForkError::NotOwner.into());
+        }
+        let (history, decisions) = (Arc::clone(&tier.history), Arc::clone(&kept.decisions));
+        let converter = Converter { history, decisions, is_dry_run: false };
+        let heads =
+            timeout_at(self.deadline, converter.convert_all(conversions.collect(), TAIL_BYTES_MAX)).await;
+        let heads = heads
+            .map_err(|_| ForkError::Timeout)?
+            .map_err(|(_, error)| ForkError::Store(error.to_string()))?;
+        let shares = heads.into_iter().zip(&kept.partitions[batch]);
+        Ok((shares.map(|(head, old)| Share { head, source_end: old.tail.end }).collect(), checks))
+    }
 }
 
 fn report(source: &Source, shares: &[Share]) -> ForkReport {
     let mut report = ForkReport::default();
-    report.snapshot = source.snapshot.as_ref().map(|(summary, _)| snapshot_facts(summary));
+    report.snapshot = source.snapshot.as_ref().map(|kept| snapshot_facts(&kept.summary));
     report.partitions.extend(shares.iter().map(|Share { head, source_end }| {
         let mut one = ForkedPartition::default();
         (one.start, one.end, one.bytes, one.source_end) =

@@ -13,6 +13,9 @@ pub struct Head {
     pub start: Offset,
     /// The tiered end.
     pub end: Offset,
+    /// A leader has gone on without the records before it, so their transactions may have lost their markers.
+    #[serde(default)]
+    pub evicted_end: Offset,
     /// The leader epoch of the last batch.
     pub last_epoch: LeaderEpoch,
     /// The bytes of the batches in its parts. After DeleteRecords it is too high until the next retention

@@ -16,6 +16,7 @@
 //! | `catalog` | what the registry knows of snapshots |
 //! | `ownership` | whose a bucket is |
 //! | `decisions` | how the tails of a snapshot end, for a restore (pure) |
+//! | `tails` | turns those tails into parts |
 //! | `walk` | reads the registry for snapshots and garbage collection |
 //! | `round` | makes a snapshot of that and the brokers' reports; which snapshots are kept (pure) |
 //! | `collect` | garbage collection |
@@ -38,6 +39,7 @@ pub mod retention;
 pub mod round;
 pub mod snapshot;
 pub mod store;
+pub mod tails;
 pub mod walk;
 
 pub use error::TierError;

@@ -2,12 +2,12 @@
 //! `snapshots/<number>`, with three checksummed sections: the header, the topics and the nodes. Only the
 //! nodes are sealed, so a later owner collects garbage without the secret of an earlier one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes};
-use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, ProducerId, Timestamp, TopicId, TopicName};
 use loggos_trust::ClusterSecret;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -105,6 +105,9 @@ pub struct Snapshot {
     pub topics: BTreeMap<TopicName, TopicSnapshot>,
     /// Empty if it is exact.
     pub inexact: Vec<Inexact>,
+    /// The transactional producers that began between the reading of the nodes and that of the last tail.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub later_producers: BTreeSet<ProducerId>,
 }
 
 impl Snapshot {
@@ -292,7 +295,15 @@ mod tests {
         let inexact =
             vec![Inexact { partition: Some(("a".into(), PartitionId::new(1))), reason: "why".into() }];
         let node = |at| (format!("/ü/{at}"), (0..at * 9).map(|_| random.random::<u8>()).collect());
-        (Snapshot { header, topics: [("a".into(), topic)].into(), inexact }, (0..5).map(node).collect())
+        (
+            Snapshot {
+                header,
+                topics: [("a".into(), topic)].into(),
+                inexact,
+                later_producers: [ProducerId::new(7)].into(),
+            },
+            (0..5).map(node).collect(),
+        )
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::Head;
 use crate::heads::{self, HEADS};
 use crate::pack::Tail;
 use crate::round::{Draft, PartitionKey};
-use crate::snapshot::{Inexact, PartitionSnapshot, TopicSnapshot};
+use crate::snapshot::{Inexact, Nodes, PartitionSnapshot, TopicSnapshot};
 
 /// The subtrees that need no order among each other. Nodes of other ZooKeeper clients are in no snapshot.
 const SETTINGS: [&str; 6] =
@@ -95,6 +95,12 @@ pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, Registr
     });
     draft.nodes = tree.into_iter().map(|(path, node)| (path, node.data)).collect();
     Ok(draft)
+}
+
+/// The latest nodes of the transactions.
+pub async fn transactions(session: &Session) -> Result<Nodes, RegistryError> {
+    session.sync().await?;
+    Ok(read(session, &[TRANSACTIONS]).await?.into_iter().map(|(path, node)| (path, node.data)).collect())
 }
 
 /// The ids of the topics whose creation has finished.

@@ -135,6 +135,31 @@ fn a_snapshot_undeletes_a_topic_and_its_deleted_records() {
 }
 
 #[test]
+fn an_undeleted_topic_has_the_committed_records_that_were_in_no_part() {
+    let tiered = Tiered::lone(&[]);
+    let (producer, topics) = (producer(&tiered, Some("id")), ["delete", "compact"]);
+    for policy in topics {
+        tiered.cli(&format!("topic create {policy} --partitions 1 --config cleanup.policy={policy}"));
+    }
+    let begin = |value| {
+        producer.begin_transaction().expect("begun");
+        topics.iter().for_each(|topic| send(&producer, topic, &[value]));
+    };
+    begin("committed");
+    producer.commit_transaction(DEADLINE).expect("committed");
+    begin("aborted");
+    producer.abort_transaction(DEADLINE).expect("aborted");
+    begin("open");
+    tiered.cli("tier snapshot");
+    assert!(tiered.objects("parts").is_empty());
+    for topic in topics {
+        tiered.cli(&format!("topic delete {topic}"));
+        tiered.cli(&format!("topic fork {topic} {topic} --at now"));
+        assert_eq!(read(&tiered, topic), ["committed"], "{topic}");
+    }
+}
+
+#[test]
 fn a_fork_has_no_aborted_record_and_ends_before_an_open_transaction() {
     let tiered = Tiered::lone(&[]);
     let producer = producer(&tiered, Some("id"));

@@ -34,6 +34,7 @@ use loggos_runtime::options::{self, Bootstrap};
 use loggos_runtime::{instant, terminal};
 use loggos_tier::catalog::{self, Catalog};
 use loggos_tier::snapshot::{self, Header, Summary};
+use loggos_tier::store::blocking;
 use loggos_tier::{History, ownership, store};
 use loggos_trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,6 @@ use serde::{Deserialize, Serialize};
 use error::RestoreError;
 use plan::{Brokers, Plan};
 use retrying::Retrying;
-use tails::{Tails, blocking};
 use target::Target;
 
 /// The node of the [`Progress`].
@@ -188,9 +188,8 @@ impl Restore {
             say(&format!("The snapshot of {} is newer but inexact; `--at now` takes it", date(last.time)));
         }
         plan.notes.iter().for_each(|note| say(note));
-        let (plan, generation) = (Arc::new(plan), claim.as_ref().map(|claim| claim.generation));
-        let tails = Tails { history: Arc::clone(history), plan: Arc::clone(&plan), generation };
-        let (heads, ends) = tails.convert().await?;
+        let generation = claim.as_ref().map(|claim| claim.generation);
+        let (heads, ends) = tails::convert(history, &plan, generation).await?;
         let (offsets, lowered) = plan.offsets(&ends);
         lowered.iter().for_each(|note| say(note));
         let Some(claim) = claim else { return Ok(()) };

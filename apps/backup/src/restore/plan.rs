@@ -1,6 +1,7 @@
 //! What a snapshot becomes in the new cluster. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use loggos_config::{Configs, keys};
 use loggos_control::controller::placement::{self, Leads};
@@ -61,7 +62,7 @@ pub struct Plan {
     generation: u32,
     /// By their old names.
     pub topics: BTreeMap<TopicName, Topic>,
-    pub decisions: Decisions,
+    pub decisions: Arc<Decisions>,
     /// ACLs, users, quotas and the configs of groups and of all brokers.
     pub settings: Nodes,
     /// The groups' own nodes, without members.
@@ -88,18 +89,13 @@ impl Plan {
         brokers: &Brokers,
         secret: Option<&ClusterSecret>,
     ) -> Result<Self, RestoreError> {
-        let mut transactions = BTreeMap::new();
-        for path in nodes.keys() {
-            if let ["", "transactions", _, name] = path.split('/').collect::<Vec<_>>()[..] {
-                transactions
-                    .extend(path::transaction_of(name).zip(decode::<TransactionRecord>(nodes, path)?));
-            }
-        }
+        let decisions =
+            Decisions::of(&snapshot, nodes).map_err(|(path, source)| RestoreError::Node { path, source })?;
         let block = decode::<ProducerIdBlock>(nodes, path::PRODUCER_IDS)?.and_then(|block| block.range());
         let mut plan = Self {
             generation: snapshot.header.generation,
             topics: BTreeMap::new(),
-            decisions: Decisions::new(snapshot.header.time, transactions),
+            decisions: Arc::new(decisions),
             settings: Nodes::new(),
             groups: Nodes::new(),
             offsets: BTreeMap::new(),

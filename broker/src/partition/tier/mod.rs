@@ -15,6 +15,8 @@
 //! All of it is synchronous. The broker's `tier` module drives it, and so does the simulation.
 
 pub mod cold;
+#[cfg(test)]
+mod leader_tests;
 mod producers;
 mod retention;
 mod settling;

@@ -163,8 +163,15 @@ impl Partition {
         let body = history.body(part)?;
         let mut batches = batch::validate(body.batches, &Limits::replicated())
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
-        if part.location.part.topic_id != self.topic_id {
-            batches.iter_mut().for_each(|batch| remove_producer(batch, &body.aborted));
+        let is_forked = part.location.part.topic_id != self.topic_id;
+        for batch in &mut batches {
+            // Without their own marker, records would take the outcome of their producer's next transaction.
+            let may_lack_marker = batch.header.is_transactional()
+                && !batch.header.is_control()
+                && batch.header.last_offset() < head.evicted_end;
+            if is_forked || may_lack_marker {
+                remove_producer(batch, &body.aborted);
+            }
         }
         let _turn = self.leads_in(epoch)?;
         let appended = self.log.append_as_follower(&batches, now);
@@ -195,7 +202,7 @@ impl Partition {
     }
 }
 
-/// Leaves of a source's batch what a committed read shows. A fork may lack the markers of its source, and a
+/// Leaves of a batch what a committed read shows. A fork may lack the markers of its source, and a
 /// producer's first batches to it must not be taken for retries.
 fn remove_producer(batch: &mut Batch, aborted: &[AbortedTransaction]) {
     let header = batch.header;

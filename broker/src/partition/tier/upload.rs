@@ -148,6 +148,7 @@ impl Partition {
         self.inherit_producers(history)?;
         let (local_start, is_rewrite) = (self.log.log_start(), kind == UploadKind::Rewrite);
         let head = if is_rewrite { base.emptied(base.start) } else { base.starting_at(self.log_start()) };
+        let head = Head { evicted_end: head.evicted_end.max(local_start), ..head };
         let root = Page::clone(history.root(&head)?.as_ref());
         let builder =
             Builder { topic_id: self.topic_id, partition: self.id, writer: (generation, epoch), head, root };

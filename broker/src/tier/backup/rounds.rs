@@ -10,7 +10,7 @@ use loggos_registry::{Op, RegistryError};
 use loggos_tier::catalog::{self, CATALOG, Catalog, ROUND, Round, STATUS, Status};
 use loggos_tier::round::{Draft, Keeping, Report};
 use loggos_tier::snapshot::{self, Snapshot};
-use loggos_tier::{TierError, walk};
+use loggos_tier::{TierError, decisions, walk};
 use loggos_trust::{ClusterSecret, Mode};
 use tokio::time::Instant;
 
@@ -101,7 +101,9 @@ impl Backup {
         let (before, secret_id) =
             (newest.clone(), secret.as_ref().and_then(|secret| secret.ids().into_iter().next()));
         let earlier_topics = previous.topics.values().map(|topic| topic.id).collect();
+        let transactions = walk::transactions(session).await?;
         let composed = self.on_store(move |_| {
+            draft.snapshot.later_producers = decisions::later_producers(&draft.nodes, &transactions);
             draft.add_tails(&previous, &reports);
             Ok((draft.number_after(&before, secret_id, keeping), draft))
         });

@@ -13,11 +13,15 @@ use loggos_log::{Producers, precedes};
 use loggos_protocol::batch::{Batch, Marker};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp, TransactionalId};
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{Record, RecordError};
 use loggos_protocol::registry::transaction::{Outcome, Participant, TransactionRecord, TransactionState};
+
+use crate::snapshot::{Nodes, Snapshot};
 
 /// A producer id that began after the snapshot can't reach this epoch before its tails are read.
 const OLD_EPOCH: i16 = i16::MAX / 2;
-/// Nor can it have a marker that is so much older than the snapshot, by any broker's clock.
+/// Nor can it have a marker that is so much older than the snapshot, unless a broker's clock is wrong.
 const OLD_MARKER_MS: i64 = 30_000;
 
 /// The transactions of a snapshot.
@@ -26,6 +30,7 @@ pub struct Decisions {
     time: Timestamp,
     records: BTreeMap<TransactionalId, TransactionRecord>,
     ids: BTreeMap<ProducerId, TransactionalId>,
+    later_producers: BTreeSet<ProducerId>,
 }
 
 /// A tail without open transactions.
@@ -37,8 +42,15 @@ pub struct Finished {
 }
 
 impl Decisions {
+    /// # Errors
+    /// The path of a transaction's node that can't be decoded, and why.
+    pub fn of(snapshot: &Snapshot, nodes: &Nodes) -> Result<Self, (String, RecordError)> {
+        let later_producers = snapshot.later_producers.clone();
+        Ok(Self { later_producers, ..Self::new(snapshot.header.time, records_in(nodes)?) })
+    }
+
     /// `time` is when the registry was read.
-    pub fn new(time: Timestamp, records: BTreeMap<TransactionalId, TransactionRecord>) -> Self {
+    fn new(time: Timestamp, records: BTreeMap<TransactionalId, TransactionRecord>) -> Self {
         let mut ids = BTreeMap::new();
         for (id, record) in &records {
             // A decision that exhausts the epochs moves the record to a new producer id.
@@ -50,7 +62,7 @@ impl Decisions {
                 ids.insert(producer.id, id.clone());
             }
         }
-        Self { time, records, ids }
+        Self { time, records, ids, later_producers: BTreeSet::new() }
     }
 
     pub const fn records(&self) -> &BTreeMap<TransactionalId, TransactionRecord> {
@@ -73,7 +85,7 @@ impl Decisions {
                 || tail[at].header.max_timestamp.raw() < self.time.raw().saturating_sub(OLD_MARKER_MS)
         };
         let old: BTreeSet<_> = markers()
-            .filter(|(at, marker)| is_old(*at, marker))
+            .filter(|(at, marker)| is_old(*at, marker) && !self.later_producers.contains(&marker.producer_id))
             .map(|(_, marker)| marker.producer_id)
             .collect();
         let is_known = |marker: &Marker| match self.record(marker.producer_id) {
@@ -143,4 +155,23 @@ impl Decisions {
             record.end_transaction(pending.key, outcome.unwrap_or(Outcome::Abort))
         })
     }
+}
+
+/// The producer ids that the transactions have `after`, and didn't have `before`.
+pub fn later_producers(before: &Nodes, after: &Nodes) -> BTreeSet<ProducerId> {
+    // A restore reports a node that can't be decoded.
+    let [before, after] = [before, after]
+        .map(|nodes| Decisions::new(Timestamp::NONE, records_in(nodes).unwrap_or_default()).ids);
+    after.into_keys().filter(|id| !before.contains_key(id)).collect()
+}
+
+fn records_in(nodes: &Nodes) -> Result<BTreeMap<TransactionalId, TransactionRecord>, (String, RecordError)> {
+    let mut records = BTreeMap::new();
+    for (path, data) in nodes.iter().filter(|(_, data)| !data.is_empty()) {
+        if let ["", "transactions", _, name] = path.split('/').collect::<Vec<_>>()[..] {
+            let record = TransactionRecord::from_bytes(data).map_err(|error| (path.clone(), error))?;
+            records.extend(path::transaction_of(name).map(|id| (id, record)));
+        }
+    }
+    Ok(records)
 }

@@ -231,3 +231,15 @@ fn the_commits_of_an_expired_transactional_id_stay() {
     let tail = [commit(1, 3_600_000), commit(2, 0), data(None)];
     assert_eq!([0, 1].map(|previous_end| decisions.known_len(&tail, Offset::new(previous_end))), [1, 3]);
 }
+
+#[test]
+fn an_id_that_begins_during_the_round_is_truncated_whatever_its_leaders_clock_shows() {
+    let Producer { id: producer_id, epoch: producer_epoch } = Producer::new(7, 0);
+    let marker = Marker { producer_id, producer_epoch, committed: true, coordinator_epoch: 1 };
+    let tail = [data(None), marker.to_batch(Timestamp::new(NOW.raw() - 3_600_000))];
+    let record = TransactionRecord::new(Producer::new(7, 0), 60_000, NOW);
+    let (before, after) = (Nodes::new(), Nodes::from([(path::transaction(&name(0)), record.to_bytes())]));
+    let mut snapshot = Snapshot { later_producers: later_producers(&before, &after), ..Snapshot::default() };
+    snapshot.header.time = NOW;
+    assert_eq!(Decisions::of(&snapshot, &before).expect("no nodes").known_len(&tail, Offset::ZERO), 1);
+}

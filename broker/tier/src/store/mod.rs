@@ -135,3 +135,10 @@ pub trait Store: Debug + Send + Sync {
         Ok(content.into())
     }
 }
+
+/// Runs work that waits for the store.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}

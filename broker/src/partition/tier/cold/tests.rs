@@ -5,7 +5,7 @@ use std::io::IoSlice;
 use std::path::Path;
 
 use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, RecordView};
-use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::ids::TopicName;
 use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_tier::heads::StoredHead;
@@ -16,12 +16,9 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::config::{BrokerConfig, TopicConfig};
-use crate::log::LogDirOptions;
 use crate::partition::FetchOrigin;
-use crate::partition::fencing::Fencing;
-use crate::partition::replication::Role;
+use crate::partition::tier::leader_tests::{lone_leader, open};
 
-const ME: BrokerId = BrokerId::new(1);
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1000);
 
 /// Two leaders with the same batches; one has evicted some.
@@ -60,8 +57,7 @@ impl Twins {
     /// start by the log end.
     fn new(batches: &[Batch], bounds: impl FnOnce(i64) -> (i64, i64)) -> Self {
         let (disk, store) = (Arc::new(SimDisk::new(0, Faults::default())), Arc::new(MemoryStore::default()));
-        let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
-        let dir = LogDir::open(disk.clone(), Path::new("/data"), options, clock::now).unwrap();
+        let dir = open(disk.clone());
         let (start, local_start) = bounds(batches.last().unwrap().header.next_offset().raw());
         let leader = |name: &str, is_tiered: bool, first: i64| {
             let configs = BTreeMap::from([("remote.storage.enable".to_owned(), is_tiered.to_string())]);
@@ -75,19 +71,7 @@ impl Twins {
             log.append_as_follower(batches, clock::now()).unwrap();
             log.flush();
             log.delete_records_before(Offset::new(first)).unwrap();
-            let fencing = Arc::new(Fencing::default());
-            fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
-            let partition = Partition::new(ME, log, config, fencing);
-            let (elr, isr) = (Default::default(), [ME].into());
-            partition.set_role(Role {
-                leader: ME,
-                leader_epoch: EPOCH,
-                elr,
-                isr,
-                replicas: vec![ME],
-                version: 1,
-            });
-            partition
+            lone_leader(log, config, EPOCH)
         };
         let (tiered, whole) = (leader("tiered", true, local_start), leader("whole", false, start));
         let (topic_id, partition) = (tiered.topic_id(), tiered.id());

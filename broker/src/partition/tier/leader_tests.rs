@@ -1,0 +1,98 @@
+//! Lone leaders on simulated disks, which follow each other through the tier alone.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::batch::{self, BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
+use loggos_protocol::ids::{BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName};
+use loggos_registry::clock;
+use loggos_storage::disk_sim::{Faults, SimDisk};
+use loggos_tier::History;
+use loggos_tier::store::MemoryStore;
+
+use super::*;
+use crate::config::BrokerConfig;
+use crate::log::{Log, LogDir, LogDirOptions, MarkerSource};
+use crate::partition::Acks;
+use crate::partition::fencing::Fencing;
+use crate::partition::replication::Role;
+
+const ME: BrokerId = BrokerId::new(1);
+
+pub(super) fn open(disk: Arc<SimDisk>) -> LogDir {
+    let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
+    LogDir::open(disk, Path::new("/data"), options, clock::now).unwrap()
+}
+
+pub(super) fn lone_leader(
+    log: Arc<Log>,
+    config: Arc<TopicConfig>,
+    leader_epoch: LeaderEpoch,
+) -> Arc<Partition> {
+    let fencing = Arc::new(Fencing::default());
+    fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
+    let partition = Partition::new(ME, log, config, fencing);
+    let (elr, isr) = (Default::default(), [ME].into());
+    partition.set_role(Role { leader: ME, leader_epoch, elr, isr, replicas: vec![ME], version: 1 });
+    partition
+}
+
+/// The leader after `head`, which was elected with an empty disk.
+fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, LogDir) {
+    let configs = [("remote.storage.enable", "true"), ("cleanup.policy", policy)];
+    let configs = BTreeMap::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let config = Arc::new(TopicConfig::new(&configs, &BrokerConfig::default()));
+    let (dir, epoch) = (open(Arc::new(SimDisk::new(0, Faults::default()))), head.last_epoch.next());
+    let id = (TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0));
+    let leader = lone_leader(dir.create(&[id], &config).unwrap().remove(0), config, epoch);
+    let stored = StoredHead { head, version: Some(0) };
+    while leader.settle(epoch, stored, (history, clock::now())).unwrap() == Settling::Downloading {}
+    (leader, dir)
+}
+
+#[test]
+fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
+    for outcomes in [[true, false], [false, true]] {
+        let (history, mut head) = (History::new(Arc::new(MemoryStore::default())), Head::default());
+        for (number, committed) in (0..).zip(outcomes) {
+            let (leader, _dir) = successor(&history, head, "delete");
+            leader.inherit_producers(&history).unwrap();
+            let (id, epoch, now) = (ProducerId::new(7), ProducerEpoch::new(number), clock::now());
+            let producer = Some(BatchProducer { id, epoch, base_sequence: Sequence::new(0) });
+            let mut builder =
+                BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
+            builder.push(&RecordView {
+                timestamp: now,
+                key: Some(b"key"),
+                value: Some(b"value"),
+                headers: &[],
+            });
+            leader.append(builder.build(), Acks::All, now).unwrap();
+            let marker = Marker {
+                producer_id: id,
+                producer_epoch: epoch,
+                committed,
+                coordinator_epoch: number.into(),
+            };
+            leader.append_marker(&marker, MarkerSource::CoordinatorV1, now).unwrap();
+            leader.log().flush();
+            let mut upload = leader.begin_upload(UploadKind::Everything, 1, &history).unwrap().unwrap();
+            if number == 0 {
+                // The first leader is lost between the part with its record and the one with its marker.
+                upload.part_bytes = 1;
+            }
+            let built = upload.next(&mut Vec::new(), 0, now).unwrap().unwrap();
+            history.store().put(&built.name.to_string(), built.content).unwrap();
+            head = built.head;
+        }
+        let (leader, _dir) = successor(&history, head, "compact");
+        let is_visible = |offset: Offset| {
+            let slice = leader.log().read(offset, offset.next(), (1, true)).unwrap().unwrap();
+            batch::BatchHeader::decode(&slice.read().unwrap()).unwrap().record_count == 1
+                && leader.log().aborted_transactions(offset..offset.next()).unwrap().is_empty()
+        };
+        assert_eq!([0, 1].map(Offset::new).map(is_visible), outcomes);
+    }
+}
