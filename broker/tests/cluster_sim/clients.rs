@@ -1,6 +1,6 @@
 //! Plain, idempotent and transactional producers, mirrors, and consumers that read from any replica.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use loggos_broker::log::{AbortedTransaction, MarkerSource};
@@ -8,16 +8,29 @@ use loggos_broker::partition::{Acks, FetchOrigin, Partition, ReadRequest, Ticket
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
 };
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence};
+use loggos_protocol::ids::{
+    BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName,
+    TransactionalId,
+};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::Record as _;
+use loggos_protocol::registry::transaction::{
+    self, Outcome, Participant, TransactionRecord, TransactionState,
+};
 use loggos_registry::clock;
+use loggos_tier::snapshot::Nodes;
 use rand::RngExt;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::faults::Scenario;
+use crate::oracle::History;
+use crate::registry::TOPIC;
 use crate::replication;
 use crate::world::{Address, Event, PARTITIONS, World};
 
+/// By so much the id of a producer exceeds that of the one it replaces.
+const RENEWAL: i64 = 100;
 const KEYS: u8 = 12;
 const IN_FLIGHT_MAX: usize = 3;
 const REQUEST_TIMEOUT_MS: i64 = 300;
@@ -83,8 +96,29 @@ impl Producer {
 
     /// Replaces it by a new producer.
     pub fn renew(&mut self) {
-        (self.id, self.sequence, self.has_records) = (ProducerId::new(self.id.raw() + 100), 0, false);
+        (self.id, self.sequence, self.has_records) = (ProducerId::new(self.id.raw() + RENEWAL), 0, false);
         self.queue.clear();
+    }
+
+    /// The nodes of its transactional id, and of those that it has replaced.
+    pub fn transaction_nodes(&self, histories: &BTreeMap<PartitionId, History>) -> Nodes {
+        let next_number = histories[&self.partition].outcomes.len() as i32 * 2;
+        let node = |id: i64| {
+            let producer = transaction::Producer::new(id, 0);
+            let mut record = TransactionRecord::new(producer, 60_000, Default::default());
+            record.participants.insert(Participant::Partition(TopicName::new(TOPIC), self.partition));
+            let marker = self.queue.iter().find_map(|request| Marker::of(&request.batch));
+            (record.number, record.state) = match marker.filter(|marker| marker.producer_id == producer.id) {
+                Some(Marker { coordinator_epoch: number, committed, .. }) => {
+                    let outcome = Outcome::of(committed);
+                    (number, TransactionState::Prepare(transaction::Marker { producer, number, outcome }))
+                }
+                None => (next_number, TransactionState::Ongoing),
+            };
+            (path::transaction(&TransactionalId::new(id.to_string())), record.to_bytes())
+        };
+        let has_begun = self.kind == Kind::Transactional && (next_number > 0 || self.has_records);
+        (0..=self.id.raw()).rev().step_by(RENEWAL as usize).filter(|_| has_begun).map(node).collect()
     }
 
     pub fn is_idle(&self) -> bool {

@@ -77,6 +77,13 @@ pub(crate) enum Bug {
     ServesColdAborted,
     DeletesOnlyLocally,
     UploadsWithoutTimeout,
+    CollectsRunningUploads,
+    CollectsKeptSnapshots,
+    LeavesOrphans,
+    ReadsTransactionsAfterTails,
+    RestoresWholeTails,
+    CollectsForks,
+    RestoresWithoutClaim,
 }
 
 const BUGS: &[(Bug, Scenario)] = &[
@@ -108,6 +115,13 @@ const TIER_BUGS: &[(Bug, Scenario)] = &[
     (Bug::ExpiresEarly, Scenario::Network),
     (Bug::DeletesOnlyLocally, Scenario::Reconfiguration),
     (Bug::UploadsWithoutTimeout, Scenario::Network),
+    (Bug::CollectsRunningUploads, Scenario::Network),
+    (Bug::CollectsKeptSnapshots, Scenario::Network),
+    (Bug::LeavesOrphans, Scenario::Storm),
+    (Bug::ReadsTransactionsAfterTails, Scenario::Network),
+    (Bug::RestoresWholeTails, Scenario::Network),
+    (Bug::CollectsForks, Scenario::Reconfiguration),
+    (Bug::RestoresWithoutClaim, Scenario::Storm),
 ];
 
 fn variable(name: &str) -> Option<String> {

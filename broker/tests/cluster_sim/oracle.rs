@@ -44,7 +44,50 @@ pub struct History {
     acknowledgers: BTreeMap<LeaderEpoch, u64>,
 }
 
+/// What was committed in a partition at one time.
+pub struct Commitment {
+    /// The records that `read_committed` shows.
+    offsets: Vec<Offset>,
+    /// How many transactions were decided.
+    transactions: usize,
+    /// The furthest that a group could have committed.
+    group_offset: Offset,
+}
+
 impl History {
+    pub fn commitment(&self) -> Commitment {
+        let visible =
+            self.committed.iter().filter(|(_, known)| known.is_acknowledged && self.is_visible(known));
+        Commitment {
+            offsets: visible.map(|(offset, _)| *offset).collect(),
+            transactions: self.outcomes.len(),
+            group_offset: self.committed.keys().next_back().map_or(Offset::ZERO, |last| last.next()),
+        }
+    }
+
+    /// A restored partition has all that is `due`, and no record of an aborted or later transaction.
+    pub fn check_restored(&self, (head, records): (&Head, &[Record]), due: &Commitment, is_compacted: bool) {
+        assert!(due.group_offset <= head.end, "a group at {} is beyond {head:?}", due.group_offset);
+        for record in records {
+            let Some(known) = self.committed.get(&record.offset) else { continue };
+            let is_committed = self.is_visible(known) && known.transaction < Some(due.transactions);
+            let is_same = (&known.key, &known.value) == (&record.key, &record.value);
+            assert!(is_committed && is_same, "{head:?} restores {record:?} for {known:?}");
+        }
+        for offset in due.offsets.iter().filter(|offset| **offset >= self.deleted_end) {
+            let key = &self.committed[offset].key;
+            let is_restored = match records.iter().rfind(|record| record.key == *key) {
+                _ if !is_compacted => records.binary_search_by_key(offset, |record| record.offset).is_ok(),
+                Some(last) if last.offset >= self.deleted_end => last.offset >= *offset,
+                _ => self
+                    .committed
+                    .range(*offset..head.end)
+                    .any(|(_, later)| later.key == *key && later.value.is_none()),
+            };
+            assert!(is_restored, "{head:?} is restored without offset {offset}");
+        }
+    }
+
     pub fn note_flushed(&mut self, broker: BrokerId, end: Offset) {
         let flushed = self.flushed.entry(broker).or_default();
         *flushed = end.max(*flushed);

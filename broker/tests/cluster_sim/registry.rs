@@ -15,6 +15,7 @@ use loggos_registry::{Assignment, Fate, NewState, StoredState};
 use crate::Bug;
 
 pub const SESSION_MS: i64 = 300;
+pub const TOPIC: &str = "t";
 pub const TOPIC_ID: TopicId = TopicId::from_bytes([1; 16]);
 
 /// A write that a broker requests.
@@ -49,7 +50,7 @@ pub fn topic(view: &View) -> &TopicView {
 
 impl Registry {
     pub fn new(assignments: Vec<Vec<BrokerId>>, configs: Configs, bug: Option<Bug>) -> Self {
-        let name = TopicName::new("t");
+        let name = TopicName::new(TOPIC);
         let replicas = (0..).map(PartitionId::new).zip(assignments);
         let partitions: BTreeMap<_, _> = replicas
             .map(|(id, replicas)| (id, PartitionView { replicas, ..PartitionView::default() }))

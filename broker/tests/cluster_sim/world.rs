@@ -64,6 +64,11 @@ pub const EXPECTED: &[&str] = &[
     "restarted from the tier",
     "tiered records deleted",
     "uploaded anew",
+    "collected",
+    "forked from a snapshot",
+    "replaced as the owner",
+    "restored",
+    "restored inexactly",
 ];
 
 #[derive(Debug)]
@@ -85,6 +90,8 @@ pub enum Event {
     /// An object appears in the store.
     Put(String, Bytes),
     StoreFault,
+    /// The next step of snapshots, garbage collection and forks.
+    Backup,
 }
 
 #[derive(Debug)]
@@ -188,6 +195,7 @@ impl World {
         world.after(scenario.calm_ms(), Event::Fault);
         if is_tiered {
             world.after(scenario.calm_ms(), Event::StoreFault);
+            world.after(0, Event::Backup);
         }
         world
     }
@@ -270,7 +278,7 @@ impl World {
         loop {
             self.run_until(self.now + 100);
             self.is_draining = self.histories.values().all(|history| history.acknowledged_at > since);
-            match self.check_healed() {
+            match self.check_healed().and_then(|()| self.check_collected()) {
                 Ok(()) => return self.counts,
                 Err(reason) => assert!(self.now < deadline, "the cluster does not heal: {reason}"),
             }
@@ -301,6 +309,7 @@ impl World {
             Event::Fault if self.is_healing => {}
             Event::Fault => self.inject_fault(),
             Event::Put(name, content) => self.apply_put(&name, content),
+            Event::Backup => self.run_backup(),
             Event::StoreFault => self.change_store_fault(),
             Event::Coordinator { .. } | Event::Head(..) if !self.faults.has_quorum => {}
             Event::Head(from, request) => self.serve_head(from, request),

@@ -68,6 +68,7 @@ impl World {
         let elected =
             |state: &PartitionState| PartitionState::new(leader, state.leader_epoch.next(), 0, isr.clone());
         self.registry.rewrite(|_, state, _| Some(elected(state)));
+        self.tier.backup.excuse_round();
         self.producers.iter_mut().for_each(Producer::renew);
         for id in PARTITIONS {
             self.histories.get_mut(&id).unwrap().keep_only(&self.tier.head(id));

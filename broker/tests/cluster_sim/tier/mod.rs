@@ -4,13 +4,17 @@
 //! |---|---|
 //! | `mod` | a broker's settling, uploads, eviction and retention; heads in the registry |
 //! | `cold` | consumers and lookups before the local start |
+//! | `backup` | snapshots and garbage collection |
+//! | `restore` | restores and forks |
 //! | `store` | the object store and its faults |
 //! | `faults` | unclean elections, the loss of all disks, and changes of the topic's configs |
 //! | `oracle` | what must hold |
 
+mod backup;
 mod cold;
 mod faults;
 mod oracle;
+mod restore;
 mod store;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,6 +35,7 @@ use rand::rngs::SmallRng;
 use crate::Bug;
 use crate::faults::Scenario;
 use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
+use backup::Backup;
 use cold::Cold;
 pub use oracle::Known;
 use store::FaultyStore;
@@ -43,12 +48,13 @@ pub struct Tier {
     pub is_used: bool,
     store: Arc<FaultyStore>,
     heads: BTreeMap<PartitionId, StoredHead>,
+    backup: Backup,
 }
 
 impl Tier {
     pub fn new(is_used: bool) -> Self {
         let heads = PARTITIONS.map(|id| (id, StoredHead::default())).into();
-        Self { is_used, store: Arc::default(), heads }
+        Self { is_used, store: Arc::default(), heads, backup: Backup::default() }
     }
 
     pub fn head(&self, id: PartitionId) -> Head {

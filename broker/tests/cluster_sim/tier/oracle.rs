@@ -142,13 +142,13 @@ impl World {
         history.deleted_end = history.deleted_end.max(deleted_end);
     }
 
-    /// A leader's batches in both tiers, if its log can be read.
+    /// A leader's batches in both tiers, if its log can be read and its head is not collected.
     fn batches_of(&self, partition: &Partition, head: &Head) -> Option<Vec<BatchHeader>> {
         let (history, log, mut all) = (self.tier.store.history(), partition.log(), Vec::new());
         let headers =
             |bytes: &[u8]| scan(bytes).map_while(Result::ok).map(|view| view.header).collect::<Vec<_>>();
-        for part in history.parts_from(head, head.start, usize::MAX).unwrap() {
-            all.extend(headers(&history.body(&part).unwrap().batches));
+        for part in history.parts_from(head, head.start, usize::MAX).ok()? {
+            all.extend(headers(&history.body(&part).ok()?.batches));
         }
         let mut next = head.end.max(log.log_start());
         while next < log.log_end() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_tier::History;
+use loggos_tier::snapshot::SNAPSHOTS;
 use loggos_tier::store::{MemoryStore, Object, Store, StoreError};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -108,6 +109,8 @@ impl World {
     }
 
     pub fn apply_put(&self, name: &str, content: Bytes) {
-        assert_eq!(self.tier.store.intact.create(name, content), Ok(()), "a name gets two contents");
+        let is_created = self.tier.store.intact.create(name, content).is_ok();
+        // Only snapshots are written conditionally.
+        assert!(is_created || name.starts_with(SNAPSHOTS), "{name} gets two contents");
     }
 }
