@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskState;
@@ -29,6 +29,8 @@ loggos_metrics::declare! {
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a change, in which elections usually follow.
 const DEBOUNCE: Duration = Duration::from_millis(500);
+/// It lasts so many times as long as the count, which would otherwise slow a large cluster's elections.
+const REST_FACTOR: u32 = 30;
 /// The most partitions that a message names.
 const NAMED_MAX: usize = 5;
 
@@ -160,7 +162,9 @@ pub async fn run(
         let view = Arc::clone(&views.borrow_and_update());
         let configs = table.configs();
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
+        let began = Instant::now();
         let states = states(&view, me, min_isr);
+        let pause = (began.elapsed() * REST_FACTOR).clamp(DEBOUNCE, INTERVAL / 2);
         set_gauges(&states, view.brokers.len(), facts.has_quorum());
         sync.send_replace(match states.out_of_sync.len() {
             _ if !view.brokers.contains_key(&me) => ReplicaSync::Unknown,
@@ -192,7 +196,7 @@ pub async fn run(
                 if changed.is_err() {
                     return;
                 }
-                tokio::time::sleep(DEBOUNCE).await;
+                tokio::time::sleep(pause).await;
             }
             () = tokio::time::sleep(INTERVAL) => {}
         }
