@@ -243,6 +243,7 @@ impl CachedPart {
             avoids_empty_pairs: false,
             first_len,
             part: Some(Arc::clone(self)),
+            prefetched: None,
         };
         Ok(Some((slice, end >= readable)))
     }

@@ -17,6 +17,7 @@
 //! | `times` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
+//! | `direct_read` | the first read of a backlog, around the page cache |
 //! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
 //! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
@@ -34,6 +35,7 @@ mod checksums;
 mod commit;
 mod compaction;
 mod dir;
+mod direct_read;
 mod entry;
 mod epochs;
 mod erasure;
@@ -82,6 +84,7 @@ pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
 pub use dir::{DiskStatus, LogDir, LogDirOptions, ScrubPosition};
+pub use direct_read::{DirectRead, Prefetched};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::Uncertain;

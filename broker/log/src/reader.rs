@@ -106,11 +106,13 @@ pub struct LogSlice {
     pub(super) first_len: u64,
     /// The cached part that it is of; it has no log then.
     pub(super) part: Option<Arc<CachedPart>>,
+    /// Its checked bytes, and maybe more, if they were read around the page cache.
+    pub(super) prefetched: Option<Bytes>,
 }
 
 /// The bytes after a slice, which its consumer will fetch next.
 #[derive(Debug)]
-pub struct ReadAhead(LogSlice);
+pub struct ReadAhead(pub(super) LogSlice);
 
 impl ReadAhead {
     /// Brings them into the page cache and checks them. Waits for the disk. The fetch that reaches an error
@@ -200,6 +202,9 @@ impl LogSlice {
     /// Shortens a slice that has more after it to what is worth sending now: what is checked already, and no
     /// part of a large batch. Returns whether it [is checked](LogSlice::is_checked).
     pub fn trim(&mut self) -> bool {
+        if self.prefetched.is_some() {
+            return true;
+        }
         let lengths = self.first_len..self.len as u64;
         let unchecked = self.has_more.then(|| self.segment.unchecked.lock().first_from(self.position));
         let checked = unchecked.flatten().map(|end| end - self.position).filter(|len| lengths.contains(len));
@@ -225,7 +230,7 @@ impl LogSlice {
         }
         let position = self.position + self.len as u64;
         let in_segment = self.segment.len().saturating_sub(position).min(bytes as u64) as usize;
-        let next = Self { position, len: in_segment, ..self.clone() };
+        let next = Self { position, len: in_segment, prefetched: None, ..self.clone() };
         (in_segment == 0 || !next.is_checked()).then(|| ReadAhead(Self { len: bytes, ..next }))
     }
 
@@ -388,6 +393,7 @@ impl Log {
             avoids_empty_pairs: false,
             first_len,
             part: None,
+            prefetched: None,
         }))
     }
 

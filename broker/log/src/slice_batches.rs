@@ -36,6 +36,11 @@ impl LogSlice {
     /// Some of its batches, to be read or sent.
     pub fn narrow(&self, bytes: Range<usize>) -> Self {
         assert!(bytes.end <= self.len, "the range is within the slice");
-        Self { position: self.position + bytes.start as u64, len: bytes.len(), ..self.clone() }
+        Self {
+            position: self.position + bytes.start as u64,
+            len: bytes.len(),
+            prefetched: self.prefetched().map(|all| all.slice(bytes.clone())),
+            ..self.clone()
+        }
     }
 }

@@ -1,26 +1,38 @@
 //! Serves a consumer that is behind: paces its responses, rotates its partitions, and reads ahead
 //! (docs/decisions/0043).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::fetch_pacing::Pacer;
 use super::fetch_session::{PartitionKey, Session};
-use crate::log::ReadAhead;
+use crate::log::{DirectRead, LogSlice, Prefetched, ReadAhead};
 
 loggos_metrics::declare! {
     PACED_FETCHES: Counter(Count) = "loggos_broker_paced_fetches_total",
         "Fetches that were delayed because their consumer had overfilled its queue and paused";
+    DIRECT_READ_BYTES: Counter(Bytes) = "loggos_broker_direct_read_bytes_total",
+        "Bytes of backlogs that were read around the page cache for their first consumer";
 }
 
 /// A request costs time for each partition in it, so a response may have at least this much for each.
 const PARTITION_BYTES_MIN: usize = 4 << 10;
 /// The most read-aheads of a connection at once.
 const READ_AHEADS: u32 = 2;
+/// How long a direct read keeps its memory for a consumer that doesn't fetch it.
+const HOLD: Duration = Duration::from_secs(2);
+
+/// A direct read that is running, or waits for its fetch.
+struct Pending {
+    fetched: oneshot::Sender<()>,
+    task: JoinHandle<Option<Prefetched>>,
+}
 
 /// The state of one connection.
 pub(super) struct Backlog {
@@ -28,6 +40,7 @@ pub(super) struct Backlog {
     /// The partition that filled the last response. Without a session, nothing else remembers it.
     filled_by: Mutex<Option<PartitionKey>>,
     read_aheads: Arc<Semaphore>,
+    direct_reads: Mutex<BTreeMap<PartitionKey, Pending>>,
 }
 
 impl Backlog {
@@ -36,6 +49,7 @@ impl Backlog {
             pacer: Mutex::new(Pacer::new(round_trip)),
             filled_by: Mutex::default(),
             read_aheads: Arc::new(Semaphore::new(READ_AHEADS as usize)),
+            direct_reads: Mutex::default(),
         }
     }
 
@@ -82,6 +96,29 @@ impl Backlog {
                 reads.into_iter().for_each(ReadAhead::run);
                 drop(permit);
             });
+        }
+    }
+
+    pub(super) fn begin_direct_read(&self, key: PartitionKey, read: DirectRead) {
+        let (fetched, is_fetched) = oneshot::channel();
+        let reading = tokio::task::spawn_blocking(move || read.run());
+        let task = tokio::spawn(async move {
+            tokio::time::timeout(HOLD, is_fetched).await.ok()?.ok()?;
+            reading.await.ok()?
+        });
+        let mut reads = self.direct_reads.lock();
+        reads.retain(|_, pending| !pending.task.is_finished());
+        reads.insert(key, Pending { fetched, task });
+    }
+
+    /// Waits for the partition's direct read, if it has one, and gives its bytes to the slice.
+    pub(super) async fn finish_direct_read(&self, key: &PartitionKey, slice: &mut LogSlice) {
+        let Some(Pending { fetched, task }) = self.direct_reads.lock().remove(key) else { return };
+        if fetched.send(()).is_ok()
+            && let Ok(Some(prefetched)) = task.await
+        {
+            slice.adopt(prefetched);
+            DIRECT_READ_BYTES.increment(slice.prefetched().map_or(0, |bytes| bytes.len() as u64));
         }
     }
 

@@ -345,6 +345,9 @@ pub(super) async fn verify_slices(
     let mut reads = Vec::new();
     for (key, result) in results {
         let untrimmed = result.0.records.as_ref().map_or(0, LogSlice::len);
+        if let Some(slice) = result.0.records.as_mut().filter(|_| is_consumer) {
+            backlog.finish_direct_read(key, slice).await;
+        }
         if !is_ready(result)
             && let Some(cached) = session.partitions.get(key)
         {
@@ -354,8 +357,14 @@ pub(super) async fn verify_slices(
                 verify_slice(context, cached, limits, result).await?;
             }
         }
-        let slice = result.0.records.as_ref().filter(|_| is_consumer);
-        reads.extend(slice.and_then(|slice| slice.read_ahead(untrimmed)));
+        if let Some(slice) = result.0.records.as_ref().filter(|_| is_consumer)
+            && let Some(read) = slice.read_ahead(untrimmed)
+        {
+            match read.direct(slice) {
+                Some(direct) => backlog.begin_direct_read(key.clone(), direct),
+                None => reads.push(read),
+            }
+        }
     }
     backlog.read_ahead(reads);
     Ok(())

@@ -1,6 +1,6 @@
 //! Sends a response's parts: bytes by `send`, and file slices by `sendfile`, so that records never pass
 //! through this process (docs/decisions/0003). With TLS, slices are read and encrypted in steps that fit the
-//! CPU's cache.
+//! CPU's cache. A slice that was read by direct I/O is sent from its memory.
 
 use std::io;
 use std::sync::Arc;
@@ -35,7 +35,9 @@ pub(super) async fn send(stream: &Stream, parts: Vec<Part<LogSlice>>) -> io::Res
         match part {
             Part::Bytes(bytes) => gathered.extend_from_slice(&bytes),
             Part::Records(slice)
-                if slice.len() <= COPY_BYTES && is_cached(&slice, slice.position(), slice.len()) =>
+                if slice.len() <= COPY_BYTES
+                    && slice.prefetched().is_none()
+                    && is_cached(&slice, slice.position(), slice.len()) =>
             {
                 let start = gathered.len();
                 gathered.resize(start + slice.len(), 0);
@@ -76,6 +78,12 @@ async fn send_bytes(stream: &Stream, bytes: &[u8], more: bool) -> io::Result<()>
 }
 
 async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
+    if let Some(bytes) = slice.prefetched() {
+        for step in bytes.chunks(if stream.is_tls() { GATHER_BYTES } else { PIECE_BYTES }) {
+            send_bytes(stream, step, false).await?;
+        }
+        return Ok(());
+    }
     if slice.file().descriptor().is_none() {
         return send_bytes(stream, &slice.read()?, false).await;
     }

@@ -7,6 +7,7 @@ mod bad_input;
 mod configs;
 mod coordinator_outage;
 mod describe_requests;
+mod direct_reads;
 mod disk_faults;
 mod disk_full;
 mod fetch_fairness;

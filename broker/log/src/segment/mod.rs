@@ -54,6 +54,8 @@ pub(super) struct Segment {
     gaps_before: AtomicI64,
     /// Whether a long walk has had the index rebuilt.
     is_reindexed: AtomicBool,
+    /// The furthest position at which a consumer has read around the page cache.
+    pub read_directly_at: AtomicU64,
     /// It is known to have no records before this offset.
     pub erased_before: AtomicI64,
 }
@@ -157,6 +159,7 @@ impl Segment {
             holes: Mutex::default(),
             gaps_before: AtomicI64::new(0),
             is_reindexed: AtomicBool::new(false),
+            read_directly_at: AtomicU64::new(0),
             erased_before: AtomicI64::new(0),
         }
     }

@@ -1,0 +1,132 @@
+//! The first consumer of a backlog that is not cached reads it by direct I/O into reused memory, which costs
+//! less than filling the page cache and evicts nothing (docs/decisions/0043). Later consumers fill the cache.
+//!
+//! It is only a read-ahead. After any failure the fetch takes the ordinary path, which reports corruption.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use loggos_protocol::batch;
+use loggos_storage::buffer::Buffer;
+use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode};
+
+use crate::reader::LARGE_BATCH_BYTES;
+use crate::{LogSlice, ReadAhead};
+
+/// The most memory for all direct reads of the process, until their bytes are sent.
+const MEMORY_BYTES_MAX: usize = 12 << 20;
+/// For smaller slices, the kernel's read-ahead makes fewer requests to the disk.
+const SLICE_BYTES_MIN: usize = 256 << 10;
+/// The page cache is probed so far ahead, which is beyond the kernel's read-ahead.
+const PROBE_DISTANCE: u64 = 8 << 20;
+
+static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// A share of [`MEMORY_BYTES_MAX`].
+#[derive(Debug)]
+struct Reservation(usize);
+
+impl Reservation {
+    fn new(bytes: usize) -> Option<Self> {
+        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= MEMORY_BYTES_MAX);
+        MEMORY_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| Self(bytes))
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        MEMORY_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
+
+struct Filled {
+    buffer: Buffer,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Filled {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer
+    }
+}
+
+/// A read-ahead whose memory is reserved.
+#[derive(Debug)]
+pub struct DirectRead(LogSlice, Reservation);
+
+/// Checked batches, for the slice that begins with the first of them.
+#[derive(Debug)]
+pub struct Prefetched {
+    slice: LogSlice,
+    bytes: Bytes,
+    /// How often the segment had been truncated before the read.
+    truncations: u64,
+}
+
+impl ReadAhead {
+    /// The same as a direct read, if that is better and there is memory for it.
+    pub fn direct(&self, previous: &LogSlice) -> Option<DirectRead> {
+        let LogSlice { segment, file, position, len, .. } = &self.0;
+        let probe = position + PROBE_DISTANCE;
+        let is_cold = || segment.is_synced_at(probe) && file.is_cached(probe, 1) == Some(false);
+        let is_better = *len >= SLICE_BYTES_MIN
+            && *position < segment.len()
+            && (previous.prefetched.is_some() || is_cold())
+            && segment.read_directly_at.fetch_max(*position, Ordering::Relaxed) < *position;
+        is_better.then(|| Reservation::new(*len))?.map(|memory| DirectRead(self.0.clone(), memory))
+    }
+}
+
+impl DirectRead {
+    /// Waits for the disk.
+    pub fn run(self) -> Option<Prefetched> {
+        let Self(LogSlice { segment, log, position, len, upto, .. }, reservation) = self;
+        let (log, truncations) = (log.upgrade()?, segment.index.lock().truncations);
+        // These lookups also cache the pages that those of the fetch need.
+        let first = segment.find_ending_at(position + 1, log.config().index_interval_bytes).ok()??;
+        let mut slice = log.read(first.header.base_offset, upto, (len, false)).ok()??;
+        if slice.first_len >= LARGE_BATCH_BYTES {
+            log.drop_partial_batch(&mut slice);
+        }
+        let mode = OpenMode { read_only: true, direct: true, ..OpenMode::default() };
+        let file = segment.disk().open(segment.path(), mode).ok()?;
+        // The path of a retired segment names the file that has replaced it.
+        let is_current = Arc::ptr_eq(&slice.segment, &segment) && segment.index.lock().retired.is_none();
+        if !is_current || !segment.is_synced_at(slice.position + slice.len as u64 - 1) {
+            return None;
+        }
+        let start = slice.position as usize % DIRECT_ALIGNMENT;
+        let mut buffer = Buffer::new((start + slice.len).next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
+        let read = file.read_at(&mut buffer, slice.position - start as u64).ok()?;
+        let (epochs, mut next, mut end) = (log.writer.lock().epochs.clone(), slice.base, start);
+        for view in batch::scan(buffer.get(start..read.min(start + slice.len))?).map_while(Result::ok) {
+            // The ordinary check notes empty batches, of which some clients can't take two in a row.
+            let is_usual = view.header.base_offset == next && view.header.record_count > 0;
+            if !is_usual || view.check_crc().is_err() || !epochs.admits(&view.header) {
+                break;
+            }
+            (next, end) = (view.header.next_offset(), end + view.bytes.len());
+        }
+        let bytes = Bytes::from_owner(Filled { buffer, _reservation: reservation }).slice(start..end);
+        (end > start).then_some(Prefetched { slice, bytes, truncations })
+    }
+}
+
+impl LogSlice {
+    /// Takes its bytes from `prefetched` if they are its own, and then ends no later than they do.
+    pub fn adopt(&mut self, Prefetched { slice, bytes, truncations }: Prefetched) {
+        if Arc::ptr_eq(&self.segment, &slice.segment)
+            && self.position == slice.position
+            && self.segment.index.lock().truncations == truncations
+        {
+            (self.has_more, self.len) = (self.has_more || bytes.len() < self.len, self.len.min(bytes.len()));
+            self.prefetched = Some(bytes);
+        }
+    }
+
+    /// Its checked bytes, if they are in memory.
+    pub fn prefetched(&self) -> Option<Bytes> {
+        self.prefetched.as_ref().map(|bytes| bytes.slice(..self.len))
+    }
+}
