@@ -2,11 +2,14 @@
 
 mod api;
 mod clients;
+mod cluster;
 mod commands;
 mod consume_and_produce;
 mod load;
 mod moving;
 mod racing;
 mod rights;
+mod seams;
+mod secured;
 mod storage;
 mod validation;

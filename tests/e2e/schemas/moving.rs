@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::support::scratch::Scratch;
 
 /// A record of Confluent's, as a line for `loggos produce`.
-fn line(subject: &str, version: i32, id: i32, schema: &str) -> String {
+pub fn line(subject: &str, version: i32, id: i32, schema: &str) -> String {
     let key = format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":{version},"magic":1}}"#);
     let value =
         json!({ "subject": subject, "version": version, "id": id, "schema": schema, "deleted": false });

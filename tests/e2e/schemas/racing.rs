@@ -7,22 +7,24 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use loggos_harness::schemas::{Schemas, record};
-use loggos_harness::{ANY_PORT, DEADLINE, Server, eventually, free_address, http_get, until};
+use loggos_harness::schemas::record;
+use loggos_harness::{DEADLINE, eventually};
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
 use serde_json::Value::Null;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::support::faulty_disk::{Fault, FaultyDisk};
+use super::cluster::{Cluster, insist, leader_in_sync};
+use crate::support::faulty_disk::Fault;
 
 const WRITERS: usize = 9;
 const SUBJECTS: usize = 97;
 
 #[test]
-fn racing_registrations_survive_a_kill() {
-    race(60, 1, &[None]);
+fn racing_registrations_survive_a_kill_also_under_secure() {
+    for is_secured in [false, true] {
+        race(&mut Cluster::start(is_secured), 60, 1, &[None]);
+    }
 }
 
 #[test]
@@ -38,7 +40,7 @@ fn chaos_of_racing_registrations() {
         Some(Fault::FailedSyncs),
         Some(Fault::Slow(Duration::from_millis(300))),
     ];
-    race(count, (count / 400).max(faults.len()), &faults);
+    race(&mut Cluster::start(false), count, (count / 400).max(faults.len()), &faults);
 }
 
 /// Each schema is sent by two writers, to two subjects.
@@ -46,49 +48,16 @@ fn subject_and_schema(number: usize) -> (String, String) {
     (format!("race{}", number % SUBJECTS), record("Race", [format!("f{}", number / 2)]))
 }
 
-/// The response of any broker that isn't down or unavailable. Any other error is a bug.
-fn insist(apis: &[Schemas], rng: &mut SmallRng, line: &str, body: &Value) -> Value {
-    let began = Instant::now();
-    loop {
-        match apis[rng.random_range(0..apis.len())].send(line, body.clone()) {
-            (200, response) => return response,
-            (0 | 503, _) if began.elapsed() < 4 * DEADLINE => std::thread::sleep(Duration::from_millis(20)),
-            (status, response) => panic!("{line}: {status} {response}"),
-        }
-    }
-}
-
 /// Makes `count` registrations, and meanwhile `rounds` of the faults in turn; `None` is a kill.
-fn race(count: usize, rounds: usize, faults: &[Option<Fault>]) {
-    let dir = TempDir::with_prefix("loggos-racing-").expect("a directory");
-    let (disks, peers) = ([(); 3].map(|()| FaultyDisk::new()), [(); 3].map(|()| free_address().to_string()));
-    let (addresses, ensemble) = ([(); 3].map(|()| free_address()), peers.join(","));
-    let server = |at: usize| {
-        let api = addresses[at].to_string();
-        let options = [
-            "--servers",
-            &ensemble,
-            "--peer-listen",
-            &peers[at],
-            "--bulk-listen",
-            ANY_PORT,
-            "--api-listen",
-            &api,
-            "--session-timeout-ms",
-            "2000",
-        ];
-        disks[at].server(&dir.path().join(at.to_string()), &[], &options)
-    };
-    let mut servers: Vec<Server> = (0..3).map(server).collect();
-    let logs: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
-    servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
-    let (apis, next, given) = (addresses.map(Schemas::at), AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+fn race(cluster: &mut Cluster, count: usize, rounds: usize, faults: &[Option<Fault>]) {
+    let Cluster { servers, disks, apis, .. } = cluster;
+    let (next, given) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     // Writers wait here for the next fault, so that every fault meets some of them.
     let allowed = AtomicUsize::new(count / (rounds + 1));
     let done = || given.lock().expect("no panic").len();
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (apis, next, given, allowed) = (&apis, &next, &given, &allowed);
+            let (apis, next, given, allowed) = (&*apis, &next, &given, &allowed);
             scope.spawn(move || {
                 let mut rng = SmallRng::seed_from_u64(writer as u64);
                 for number in
@@ -120,11 +89,7 @@ fn race(count: usize, rounds: usize, faults: &[Option<Fault>]) {
         };
         for (round, fault) in faults.iter().cycle().take(rounds).enumerate() {
             wait_for(allowed.load(SeqCst));
-            let is_in_sync = |server: &Server| http_get(server.addresses().http, "/readyz/in-sync").0 == 200;
-            eventually("all replicas are in sync", || servers.iter().all(is_in_sync));
-            let leads =
-                |server: &Server| crate::tiering::fixture::list_offset(server, "_schemas", -1).is_some();
-            let leader = until("a leader", || servers.iter().position(leads));
+            let leader = leader_in_sync(servers, apis, "_schemas");
             let (victim, start) = (if round % 4 == 3 { (leader + 1) % 3 } else { leader }, done());
             allowed.store(count * (round + 2) / (rounds + 1), SeqCst);
             wait_for(start + 3);

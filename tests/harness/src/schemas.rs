@@ -54,6 +54,11 @@ impl Schemas {
     pub fn send(&self, line: &str, body: Value) -> (u16, Value) {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let request = ureq::http::Request::builder().method(method).uri(format!("{}{path}", self.url));
+        // A v2 produce request names the format of its records.
+        let request = match body.get("value_schema") {
+            Some(_) => request.header("Content-Type", "application/vnd.kafka.avro.v2+json"),
+            None => request,
+        };
         let response = match body {
             Value::Null => self.agent.run(request.body(()).expect("a request")),
             body => self.agent.run(request.body(body.to_string()).expect("a request")),
