@@ -54,6 +54,9 @@ struct Options {
     /// Our producer's first pause before a retry, in ms; Kafka's clients default to 100
     #[arg(long, default_value_t = 10)]
     retry_backoff_ms: u64,
+    /// Tiers the topic in a directory, and keeps 20 s of it locally (Loggos only)
+    #[arg(long)]
+    tiered: bool,
     /// A directory that keeps the servers' logs (LOGGOS_BENCH_LOG sets their level)
     #[arg(long)]
     logs: Option<PathBuf>,
@@ -237,7 +240,12 @@ type Rows = Vec<(String, Vec<String>)>;
 fn measure(kind: &Kind, options: &Options, rows: &mut Rows) -> Result<(), String> {
     let settings =
         [("leader.imbalance.check.interval.seconds", "1"), ("auto.leader.rebalance.enable", "true")];
-    let mut cluster = Cluster::start(kind, &options.peers, &settings).map_err(|error| error.to_string())?;
+    let store = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let tier = ["--tier", &store.path().to_string_lossy(), "--set", "log.local.retention.ms=20000"]
+        .map(str::to_owned);
+    let flags = |_| Ok(if options.tiered { tier.to_vec() } else { Vec::new() });
+    let mut cluster = Cluster::with_flags(SERVERS, kind, &options.peers, &settings, flags)
+        .map_err(|error| error.to_string())?;
     let shape = Shape {
         topic: TOPIC.to_owned(),
         partitions: options.partitions,

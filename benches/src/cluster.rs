@@ -7,9 +7,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use loggos_harness::wire::Client;
+use loggos_harness::wire::{Client, name};
 use loggos_harness::{ANY_PORT, Daemon, free_address, free_port, kafka};
-use loggos_protocol::kafka::messages::MetadataRequest;
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::{MetadataRequest, MetadataResponse};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rustix::process::Signal;
@@ -197,20 +198,18 @@ impl Cluster {
 
     /// The state of `topic` in the metadata of `server`.
     pub fn topic_state(&self, server: usize, topic: &str) -> io::Result<TopicState> {
-        let consumer: BaseConsumer = ClientConfig::new()
-            .set("bootstrap.servers", self.servers[server].address().to_string())
-            .create()
-            .map_err(io::Error::other)?;
-        let found = consumer.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(io::Error::other)?;
-        let topic = found.topics().first().ok_or_else(|| io::Error::other("no such topic"))?;
+        let found =
+            self.metadata(server, vec![MetadataRequestTopic::default().with_name(Some(name(topic)))])?;
+        let topic = found.topics.first().filter(|topic| !topic.partitions.is_empty());
+        let topic = topic.ok_or_else(|| io::Error::other("no such topic"))?;
         let mut topic_state = TopicState { in_sync: usize::MAX, ..TopicState::default() };
-        topic_state.leaders = vec![0; topic.partitions().len()];
-        for partition in topic.partitions() {
-            let leader = partition.leader().max(0);
+        topic_state.leaders = vec![0; topic.partitions.len()];
+        for partition in &topic.partitions {
+            let leader = partition.leader_id.0.max(0);
             *topic_state.led.entry(leader).or_default() += 1;
-            topic_state.in_sync = topic_state.in_sync.min(partition.isr().len());
-            topic_state.most_in_sync = topic_state.most_in_sync.max(partition.isr().len());
-            if let Some(known) = topic_state.leaders.get_mut(partition.id() as usize) {
+            topic_state.in_sync = topic_state.in_sync.min(partition.isr_nodes.len());
+            topic_state.most_in_sync = topic_state.most_in_sync.max(partition.isr_nodes.len());
+            if let Some(known) = topic_state.leaders.get_mut(partition.partition_index as usize) {
                 *known = leader;
             }
         }
@@ -219,10 +218,15 @@ impl Cluster {
 
     /// The controller's id in the metadata of `server`. Only Loggos reports the real one.
     pub fn controller(&self, server: usize) -> io::Result<usize> {
-        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let response = Client::try_connect(self.servers[server].address(), METADATA_TIMEOUT)?
-            .try_call(METADATA_VERSION, &request)?;
-        usize::try_from(response.controller_id.0).map_err(io::Error::other)
+        usize::try_from(self.metadata(server, Vec::new())?.controller_id.0).map_err(io::Error::other)
+    }
+
+    /// By a bare request, since starting and closing a real client would count into the measured times.
+    fn metadata(&self, server: usize, topics: Vec<MetadataRequestTopic>) -> io::Result<MetadataResponse> {
+        let request =
+            MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
+        Client::try_connect(self.servers[server].address(), METADATA_TIMEOUT)?
+            .try_call(METADATA_VERSION, &request)
     }
 
     /// Polls `server` until `topic` satisfies `condition`, and returns the time that took.

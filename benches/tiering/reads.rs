@@ -30,6 +30,7 @@ use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartitio
 use loggos_protocol::kafka::messages::{
     BrokerId, FetchRequest, IncrementalAlterConfigsRequest, ListOffsetsRequest,
 };
+use loggos_protocol::registry::record::Record;
 use loggos_tier::part::{Builder, PART_BYTES};
 use loggos_tier::store::{self, MemoryStore, Store};
 use loggos_tier::{Head, History, PARTS, Page};
@@ -66,7 +67,7 @@ enum Scenario {
     Minio,
     /// 1,000 partitions through a cache of 256 MiB
     Crowd,
-    /// The GETs of a cold seek in the manifest of 1 TiB
+    /// The GETs of a cold seek in a large manifest, and the size of its head
     Seek,
 }
 
@@ -83,6 +84,9 @@ struct Options {
     /// MiB of history
     #[arg(long, default_value_t = 1024)]
     mib: u64,
+    /// TiB in the manifest of the scenario `seek`; 8 make a million parts
+    #[arg(long, default_value_t = 1)]
+    tib: i64,
     #[arg(long, default_value_t = 1)]
     runs: usize,
     /// The directory that has `kafka-4.3.1/lib` with the plug-in
@@ -244,9 +248,9 @@ fn crowd(options: &Options, partitions: i32, figures: &mut Figures) -> Outcome {
     Ok(())
 }
 
-/// The manifest has as many parts as 1 TiB, but each has one small record.
-fn seek(figures: &mut Figures) -> Outcome {
-    let (store, parts) = (Arc::new(MemoryStore::default()), (1 << 40) / PART_BYTES as i64);
+/// The manifest has the parts of so many TiB, but each has one small record.
+fn seek(tib: i64, figures: &mut Figures) -> Outcome {
+    let (store, parts) = (Arc::new(MemoryStore::default()), (tib << 40) / PART_BYTES as i64);
     let (topic_id, partition) = (TopicId::from_bytes([1; 16]), PartitionId::new(0));
     let mut builder = Builder {
         topic_id,
@@ -263,6 +267,12 @@ fn seek(figures: &mut Figures) -> Outcome {
         batch.header.base_offset = offset;
         let built =
             builder.push(batch.to_bytes().to_vec(), Vec::new(), (0, Timestamp::new(0))).ok_or("no part")?;
+        if [0, parts - 1].contains(&offset.raw()) {
+            figures.note(
+                format!("Bytes in the registry at part {}", offset.next()),
+                built.head.to_bytes().len() as f64,
+            );
+        }
         // Only the parts with pages are kept, since the roots of all would take gigabytes.
         if built.root.entries.last().is_some_and(|entry| entry.level > 0) {
             store.put(&built.name.to_string(), built.content)?;
@@ -272,7 +282,10 @@ fn seek(figures: &mut Figures) -> Outcome {
     for offset in kept.into_iter().step_by(97) {
         let (history, before) = (History::new(store.clone()), store.reads.load(Ordering::Relaxed));
         history.body(&history.parts_from(&builder.head, offset, 1)?[0])?;
-        figures.note("GETs of a cold seek in 1 TiB", (store.reads.load(Ordering::Relaxed) - before) as f64);
+        figures.note(
+            format!("GETs of a cold seek in {tib} TiB"),
+            (store.reads.load(Ordering::Relaxed) - before) as f64,
+        );
     }
     Ok(())
 }
@@ -299,7 +312,7 @@ fn main() -> Outcome {
             Scenario::Crowd => {
                 each(&[1000]).into_iter().try_for_each(|count| crowd(&options, count, &mut figures))?
             }
-            Scenario::Seek => seek(&mut figures)?,
+            Scenario::Seek => seek(options.tib, &mut figures)?,
         }
     }
     println!("{}", side_by_side(&["loggos"], &[figures]));
