@@ -8,8 +8,7 @@ use tempfile::TempDir;
 use crate::daemon::Daemon;
 use crate::paths::fetched;
 use crate::ports::free_address;
-use crate::probes::http_get;
-use crate::wait::eventually;
+use crate::wait::{DEADLINE, eventually};
 
 /// A running MinIO.
 pub struct Minio {
@@ -39,7 +38,10 @@ impl Minio {
         command.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
         let mut daemon = Daemon::new(command, address, dir.path());
         daemon.start().expect("MinIO starts");
-        eventually("MinIO is ready", || http_get(address, "/minio/health/cluster").0 == 200);
+        // It may reset a connection while it starts.
+        let config = ureq::Agent::config_builder().proxy(None).timeout_global(Some(DEADLINE)).build();
+        let (agent, url) = (config.new_agent(), format!("http://{address}/minio/health/cluster"));
+        eventually("MinIO is ready", || agent.get(&url).call().is_ok());
         Some(Self { daemon, _dir: dir })
     }
 
