@@ -53,9 +53,9 @@ fix:
 build:
 	$(CARGO) build --release
 
-# The binary for packages and images, with link-time optimisation: target/dist/loggos.
+# The binary for packages, with link-time and profile-guided optimisation: target/dist/loggos.
 dist:
-	$(CARGO) build --profile dist --locked --features json-validation --bin loggos
+	CARGO="$(CARGO)" packaging/dist/build
 
 # The Debian package, in target/debian.
 .PHONY: deb packages
