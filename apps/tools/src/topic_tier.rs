@@ -81,8 +81,14 @@ impl Fork {
         match report.snapshot {
             Some(snapshot) => {
                 let (number, time) = (snapshot.number, humanize::time(snapshot.time, "%F %T UTC"));
-                let rest = if is_short { "; what is left out was written after that" } else { "" };
-                writeln!(out, "it has what was committed at snapshot {number}, of {time}{rest}")
+                let rest = match (snapshot.is_exact, is_short) {
+                    (false, _) => {
+                        "; that one is inexact, so records and parts of transactions may be missing"
+                    }
+                    (true, true) => "; what is left out was written after that",
+                    (true, false) => "",
+                };
+                writeln!(out, "it has the topic as at snapshot {number}, of {time}{rest}")
             }
             None if is_short => {
                 writeln!(out, "it ends before the first transaction that is open in {source}")
