@@ -1,8 +1,9 @@
 //! Every change of security is in the audit log, with its values before and after.
 
-use loggos_harness::Server;
+use loggos_harness::{STEADY, Server};
 use serde_json::{Value, json};
 
+use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::scratch::Scratch;
 
 #[test]
@@ -64,4 +65,22 @@ fn each_change_has_its_values_and_the_switch_to_open_comes_last() {
         assert!(!text.contains(hidden), "{hidden}");
     }
     admin("audit verify");
+}
+
+#[test]
+fn an_entry_whose_acknowledgement_is_lost_is_written_once() {
+    let (scratch, disk) = (Scratch::new(), FaultyDisk::new());
+    let mut server = disk.server(&scratch.path("data"), &[], &[&STEADY[..], &["--secure"]].concat());
+    server.restart();
+    let admin = |command: &str| scratch.ok(&format!("{command} {}", server.as_server()));
+    admin("acl allow early read topic orders");
+    server.audits(&["User:early"]);
+    // The entry of the first step waits for its flush when the second closes the writer's connection.
+    disk.inject(Fault::Hung, "/broker/journal/");
+    admin("secret rotate");
+    admin("secret rotate --drop-old");
+    disk.heal();
+    admin("acl allow late read topic orders");
+    let entries = server.audits(&["User:late"]);
+    assert_eq!(entries.matches("rotate the cluster secret").count(), 2, "{entries}");
 }

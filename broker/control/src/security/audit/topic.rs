@@ -1,13 +1,13 @@
-//! Writes queued audit entries to the audit topic, at least once and in order. Creates the topic at the first
-//! entry.
+//! Writes queued audit entries to the audit topic, in order and as an idempotent producer. Creates the topic
+//! at the first entry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_client::{ClientError, Connection};
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
-use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
+use loggos_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Sequence, TopicName};
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::{self, ProduceRequest};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
@@ -69,25 +69,29 @@ impl TopicWriter {
     /// Drains the queue until it is aborted.
     pub async fn run(mut self, security: Arc<Security>) {
         let queue = &security.audit.queue;
-        let (mut changes, mut failures) = (queue.subscribe(), 0);
-        loop {
-            let Ok((count, batch)) =
-                changes.wait_for(|queue| !queue.entries.is_empty()).await.map(|queue| first_batch(&queue))
-            else {
-                return;
-            };
-            if let Err(error) = self.write(batch).await {
-                failures += 1;
-                if failures == FAILURES_TOLERATED {
-                    tracing::warn!(topic = TOPIC, %error, "can't write audit entries; queueing them and retrying");
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
-            } else {
-                failures = 0;
+        let (mut changes, mut producer, mut failures) = (queue.subscribe(), new_producer(), 0);
+        let mut unacknowledged = None;
+        while changes.wait_for(|queue| !queue.entries.is_empty()).await.is_ok() {
+            let (count, batch) =
+                unacknowledged.take().unwrap_or_else(|| first_batch(&queue.borrow(), producer));
+            let Err(error) = self.write(batch.clone()).await else {
+                (failures, producer.base_sequence) = (0, producer.base_sequence.plus(count as i32));
                 queue.send_modify(|queue| {
                     queue.bytes -= queue.entries.drain(..count).map(|entry| entry.len()).sum::<usize>()
                 });
+                continue;
+            };
+            match error {
+                // As after an unclean election, this batch will never be accepted.
+                WriteError::Rejected(code) if !code.retriable() => producer = new_producer(),
+                // The leader may have it, and recognises only the same batch as a retry.
+                _ => unacknowledged = Some((count, batch)),
             }
+            failures += 1;
+            if failures == FAILURES_TOLERATED {
+                tracing::warn!(topic = TOPIC, %error, "can't write audit entries; queueing them and retrying");
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -133,9 +137,15 @@ impl TopicWriter {
     }
 }
 
+/// Its id is far above those that the registry gives out, so it needs no request.
+fn new_producer() -> BatchProducer {
+    let id = ProducerId::new(rand::random_range(1 << 62..i64::MAX));
+    BatchProducer { id, epoch: ProducerEpoch::new(0), base_sequence: Sequence::new(0) }
+}
+
 /// The oldest entries as a record batch, and their number.
-fn first_batch(queue: &Queue) -> (usize, Bytes) {
-    let mut builder = BatchBuilder::new(BatchOptions::default());
+fn first_batch(queue: &Queue, producer: BatchProducer) -> (usize, Bytes) {
+    let mut builder = BatchBuilder::new(BatchOptions { producer: Some(producer), ..BatchOptions::default() });
     let (mut count, mut bytes, timestamp) = (0, 0, clock::now());
     for entry in queue.entries.iter().take(BATCH_ENTRIES) {
         builder.push(&RecordView { timestamp, key: None, value: Some(entry.as_bytes()), headers: &[] });
