@@ -6,7 +6,7 @@
 //! | `replica` | engine, tree and leader: changed by the loop, read by the owners |
 //! | `restored` | the replica's first state, from a snapshot |
 //! | `clients` | owner of connections, watches, and the order of each client's requests |
-//! | `sessions` | owner of keep-alives and expiry |
+//! | `sessions`, `touch_batches` | owner of keep-alives and expiry |
 //! | `membership` | owner of membership changes, and of this server's removal |
 //! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
 //! | `policy_feed` | passes the members and the policy to the secret exchange |
@@ -29,6 +29,7 @@ mod restored;
 mod sessions;
 mod status;
 mod storage;
+mod touch_batches;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -16,6 +16,7 @@ use loggos_protocol::zookeeper::broker_session::declaring_session;
 use loggos_trust::Mode;
 
 use super::replica::{Replica, clocks};
+use super::touch_batches::TouchBatches;
 use crate::metrics;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Event;
@@ -49,12 +50,7 @@ pub(super) struct Sessions {
     moved: BTreeSet<SessionId>,
     /// The last session of the latest batch of expiries.
     last_expiring: Option<SessionId>,
-    /// Sessions heard from here that the leader hasn't registered yet.
-    touched: BTreeSet<SessionId>,
-    /// A touch or a ping has arrived since the last batch.
-    changed: bool,
-    /// The number of the last batch.
-    batch: u64,
+    batches: TouchBatches,
     batch_sent: Option<Instant>,
     pings: VecDeque<Ping>,
     /// The leader before the latest one.
@@ -72,21 +68,19 @@ impl Sessions {
             self.moved.remove(&session);
             self.expiry.touch(session, replica.uptime());
         } else {
-            self.changed |= self.touched.insert(session);
+            self.batches.touch([session]);
         }
     }
 
     /// A ping waits for the next batch, even if its session was in the last one.
     pub fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
-        self.touched.insert(session);
-        self.changed = true;
-        self.pings.push_back(Ping { batch: self.batch + 1, connection, at });
+        self.pings.push_back(Ping { batch: self.batches.touch([session]), connection, at });
     }
 
     /// The time until the next batch is due.
     pub fn touches_due(&self, replica: &Replica) -> Duration {
         match self.batch_sent {
-            _ if !self.changed => Duration::MAX,
+            _ if !self.batches.is_due() => Duration::MAX,
             Some(sent) if !replica.view.leading => BATCH_INTERVAL.saturating_sub(sent.elapsed()),
             _ => Duration::ZERO,
         }
@@ -97,19 +91,15 @@ impl Sessions {
         if !self.touches_due(replica).is_zero() {
             return None;
         }
-        self.changed = false;
         self.batch_sent = Some(Instant::now());
-        self.batch += 1;
-        let mut payload = BytesMut::with_capacity(self.touched.len() * 8);
-        self.touched.iter().for_each(|session| payload.put_i64(session.raw()));
-        Some(Event::Touches { batch: self.batch, payload: payload.freeze() })
+        let ((batch, sessions), mut payload) = (self.batches.take(), BytesMut::new());
+        sessions.for_each(|session| payload.put_i64(session.raw()));
+        Some(Event::Touches { batch, payload: payload.freeze() })
     }
 
     /// The leader has registered the batches up to `batch`. Returns the pings that may get their response.
     pub fn on_registered(&mut self, batch: u64) -> impl Iterator<Item = Ping> {
-        if batch >= self.batch && !self.changed {
-            self.touched.clear();
-        }
+        self.batches.registered(batch);
         std::iter::from_fn(move || self.pings.pop_front_if(|ping| ping.batch <= batch))
     }
 
@@ -137,7 +127,7 @@ impl Sessions {
         }
         for session in &applied.ended {
             self.expiry.untrack(*session);
-            self.touched.remove(session);
+            self.batches.remove(*session);
             self.moved.remove(session);
         }
     }
@@ -184,8 +174,7 @@ impl Sessions {
     pub fn on_step_down(&mut self, connected: impl Iterator<Item = SessionId>) {
         self.expiry = SessionExpiry::default();
         self.moved.clear();
-        self.touched.extend(connected);
-        self.changed = true;
+        self.batches.touch(connected);
     }
 
     /// Whether the latest batch of expiries is applied, so that the next needn't wait for a tick.

@@ -245,6 +245,22 @@ fn the_ensemble_s_leader_steps_aside_while_its_whole_volume_fails_or_hangs() {
 }
 
 #[test]
+#[ignore = "has the default session, which needs a quiet machine: make chaos"]
+fn chaos_of_a_write_that_hangs_on_all_disks_expires_no_broker() {
+    let cluster = Cluster::start_with(None, &[]);
+    cluster.disks.iter().for_each(|disk| disk.inject(Fault::Hung, "/"));
+    let mut client = Client::connect(&cluster.servers[0]);
+    let creating = std::thread::spawn(move || client.create("late", &[1, 2, 3], &[]));
+    std::thread::sleep(Duration::from_millis(1500));
+    cluster.disks.iter().for_each(FaultyDisk::heal);
+    creating.join().expect("created");
+    cluster.is_back(0);
+    for log in cluster.servers.iter().map(Server::log) {
+        assert!(!log.contains("has expired"), "{log}");
+    }
+}
+
+#[test]
 fn one_slow_disk_steps_aside_and_three_do_not() {
     let cluster = Cluster::start(None);
     let load = ProduceLoad::start(cluster.plan());

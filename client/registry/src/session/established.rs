@@ -78,7 +78,7 @@ impl Established {
     pub async fn declare(&self, timeout: Duration) -> Result<(), RegistryError> {
         let client = unrooted(&self.client)?;
         let (path, text) = (declared_path(SessionId::new(self.id())), timeout.as_millis().to_string());
-        if call(|| client.check_stat(&path)).await?.is_some() {
+        if self.touching(call(|| client.check_stat(&path))).await?.is_some() {
             return self.touching(call(|| client.set_data(&path, text.as_bytes(), None))).await.map(drop);
         }
         let ephemeral = zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all());

@@ -1,0 +1,68 @@
+//! The sessions that this server has heard from, in numbered batches for the leader. Pure.
+//!
+//! A batch replaces the one before it, so it repeats all that is not registered. A registration waits for
+//! earlier writes, which may take longer than a session's timeout.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::SessionId;
+
+#[derive(Default)]
+pub(super) struct TouchBatches {
+    /// For each session, the first batch after its last touch.
+    unregistered: BTreeMap<SessionId, u64>,
+    last: u64,
+    is_due: bool,
+}
+
+impl TouchBatches {
+    /// Makes the next batch due, with these sessions, and returns its number.
+    pub fn touch(&mut self, sessions: impl IntoIterator<Item = SessionId>) -> u64 {
+        let next = self.last + 1;
+        self.unregistered.extend(sessions.into_iter().map(|session| (session, next)));
+        self.is_due = true;
+        next
+    }
+
+    pub const fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// The number and the sessions of the next batch.
+    pub fn take(&mut self) -> (u64, impl Iterator<Item = SessionId>) {
+        (self.last, self.is_due) = (self.last + 1, false);
+        (self.last, self.unregistered.keys().copied())
+    }
+
+    /// The leader has registered the batches up to `batch`.
+    pub fn registered(&mut self, batch: u64) {
+        self.unregistered.retain(|_, first| *first > batch);
+    }
+
+    pub fn remove(&mut self, session: SessionId) {
+        self.unregistered.remove(&session);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_registrations_neither_hold_back_a_live_session_nor_keep_a_silent_one() {
+        let (live, silent) = (SessionId::new(1), SessionId::new(2));
+        for delay in 0..5 {
+            let mut batches = TouchBatches::default();
+            batches.touch([silent]);
+            for _ in 0..10 {
+                let next = batches.touch([live]);
+                assert!(batches.is_due());
+                let expected = if next <= delay + 1 { vec![live, silent] } else { vec![live] };
+                let (number, sessions) = batches.take();
+                assert_eq!((number, sessions.collect()), (next, expected));
+                batches.registered(number.saturating_sub(delay));
+                assert!(!batches.is_due());
+            }
+        }
+    }
+}
