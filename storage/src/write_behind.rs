@@ -120,6 +120,9 @@ impl WriteBehind {
 
     /// The bytes leave the queue only when the file has them, so that a reader always finds them.
     fn drain(&self, write: impl FnOnce(&Queue, Range<u64>) -> io::Result<()>) -> io::Result<()> {
+        if !self.has_queued() {
+            return Ok(());
+        }
         let _writing = self.writing.lock();
         let taken = self.queue.lock().clone();
         let Some(range) = taken.range() else { return Ok(()) };

@@ -74,13 +74,27 @@ impl ReadAhead {
             && *position < segment.len()
             && (previous.prefetched.is_some() || is_cold())
             && segment.read_directly_at.fetch_max(*position, Ordering::Relaxed) < *position;
-        is_better.then(|| Reservation::new(*len))?.map(|memory| DirectRead(self.0.clone(), memory))
+        is_better.then(|| DirectRead::of(&self.0))?
     }
 }
 
 impl DirectRead {
-    /// Waits for the disk.
+    /// A direct read of these bytes, if there is memory for it.
+    pub fn of(slice: &LogSlice) -> Option<Self> {
+        Reservation::new(slice.len).map(|memory| Self(slice.clone(), memory))
+    }
+
+    /// Waits for the disk. After a failure, as without support for direct I/O, it fills the page cache.
     pub fn run(self) -> Option<Prefetched> {
+        let fallback = ReadAhead(self.0.clone());
+        let prefetched = self.read();
+        if prefetched.is_none() {
+            fallback.run();
+        }
+        prefetched
+    }
+
+    fn read(self) -> Option<Prefetched> {
         let Self(LogSlice { segment, log, position, len, upto, .. }, reservation) = self;
         let (log, truncations) = (log.upgrade()?, segment.index.lock().truncations);
         // These lookups also cache the pages that those of the fetch need.

@@ -18,6 +18,8 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
 /// Bytes of an entry, and of the seal.
 pub(super) const ENTRY: usize = 16;
+/// A search reads the last so many candidates at once.
+const ENTRIES_PER_READ: usize = 256;
 const SEAL_MAGIC: u32 = 0x4c47_4958;
 
 /// A position in a segment from which a search can start.
@@ -127,11 +129,14 @@ impl Index {
             self.checked = true;
         }
         let (mut low, mut high) = (0, self.stored);
-        while low < high {
+        while high - low > ENTRIES_PER_READ {
             let middle = low.midpoint(high);
-            if before(&stored_entry(file.as_ref(), middle)?) { low = middle + 1 } else { high = middle }
+            if before(&stored_entry(file.as_ref(), middle)?) { low = middle } else { high = middle }
         }
-        if low == 0 { Ok(None) } else { stored_entry(file.as_ref(), low - 1).map(Some) }
+        let entries = &mut [[0; ENTRY]; ENTRIES_PER_READ][..high - low];
+        file.read_exact_at(entries.as_flattened_mut(), (low * ENTRY) as u64)?;
+        let count = entries.partition_point(|entry| before(&IndexEntry::decode(entry)));
+        Ok(entries[..count].last().map(|entry| IndexEntry::decode(entry)))
     }
 
     /// Writes what isn't in the file yet; whether it survives a crash doesn't matter.

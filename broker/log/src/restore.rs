@@ -22,7 +22,7 @@ use crate::integrity::{Integrity, log_holes};
 use crate::open_files::OpenFiles;
 use crate::producer_files::{self, ProducerFiles};
 use crate::producers::{FileId, Producers};
-use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_corruption};
+use crate::segment::{Hole, INDEX_SUFFIX, LOG_SUFFIX, Scanner, Segment, file_name, is_corruption};
 use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
@@ -81,12 +81,11 @@ pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Ve
 pub(super) fn segments_among(files: &Arc<OpenFiles>, dir: &Path, entries: &[DirEntry]) -> Vec<Arc<Segment>> {
     let mut segments = Vec::new();
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
-        let base = entry.name.strip_suffix(LOG_SUFFIX).and_then(|base| base.parse().ok());
-        let Some(base) = base.map(Offset::new).filter(|base| file_name(*base, LOG_SUFFIX) == entry.name)
-        else {
-            continue;
-        };
-        segments.push(Arc::new(Segment::open(files, dir, base, entry)));
+        let Some(base) = swap::base_of(&entry.name, LOG_SUFFIX) else { continue };
+        let mut segment = Segment::open(files, dir, base, entry);
+        let index = file_name(base, INDEX_SUFFIX);
+        segment.lacked_index_file = entries.binary_search_by(|entry| entry.name.cmp(&index)).is_err();
+        segments.push(Arc::new(segment));
     }
     segments.sort_by_key(|segment| segment.base);
     segments

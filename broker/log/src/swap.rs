@@ -50,9 +50,9 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
     disk.sync_dir(dir)
 }
 
-/// Lists a replica's directory, after completing or discarding an interrupted swap.
+/// Lists a replica's directory, after completing or discarding an interrupted swap. Only segments are measured.
 pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> {
-    let entries = disk.list(dir)?;
+    let entries = disk.list_measuring(dir, |name| name.ends_with(LOG_SUFFIX))?;
     let mut has_swapped = false;
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
         let copy_of = entry.name.strip_suffix(COPY_EXTENSION).and_then(|name| base_of(name, "."));

@@ -72,16 +72,26 @@ impl Disk for FsDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.list_measuring(path, |_| true)
+    }
+
+    fn list_measuring(&self, path: &Path, measured: fn(&str) -> bool) -> io::Result<Vec<DirEntry>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !measured(&name)
+                && let Ok(kind) = entry.file_type()
+            {
+                found.push(DirEntry { name, is_dir: kind.is_dir(), len: 0, modified: 0 });
+                continue;
+            }
             let metadata = match entry.metadata() {
                 // It was removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata?,
             };
             let len = if metadata.is_dir() { 0 } else { metadata.len() };
-            let name = entry.file_name().to_string_lossy().into_owned();
             let since_1970 = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
             let modified = since_1970.map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
             found.push(DirEntry { name, is_dir: metadata.is_dir(), len, modified });

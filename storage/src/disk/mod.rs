@@ -95,6 +95,10 @@ pub trait Disk: Debug + Send + Sync {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
+    /// The same, but only the names that are `measured` need a length and a time, which cost an inode each.
+    fn list_measuring(&self, path: &Path, _measured: fn(&str) -> bool) -> io::Result<Vec<DirEntry>> {
+        self.list(path)
+    }
     /// Renames a file or directory, replacing a file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Gives the file at `from` a second name; `AlreadyExists` if that is taken.

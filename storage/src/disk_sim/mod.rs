@@ -345,6 +345,12 @@ impl Disk for SimDisk {
         Ok(found)
     }
 
+    fn list_measuring(&self, path: &Path, measured: fn(&str) -> bool) -> io::Result<Vec<DirEntry>> {
+        let mut entries = self.list(path)?;
+        entries.iter_mut().filter(|entry| !measured(&entry.name)).for_each(|entry| entry.len = 0);
+        Ok(entries)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.step()?;

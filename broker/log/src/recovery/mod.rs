@@ -131,9 +131,8 @@ impl Recovery {
                 recovery.insert(log);
             }
         }
-        for entry in
-            recovery.files.disk().list(path).map_err(failed)?.into_iter().filter(|entry| entry.is_dir)
-        {
+        let entries = recovery.files.disk().list_measuring(path, |_| false).map_err(failed)?;
+        for entry in entries.into_iter().filter(|entry| entry.is_dir) {
             let log_path = path.join(&entry.name);
             if entry.name.ends_with(DELETED_SUFFIX) {
                 if let Err(error) = recovery.files.disk().remove_dir_all(&log_path) {

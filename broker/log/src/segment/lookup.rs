@@ -16,7 +16,7 @@ use loggos_storage::disk::DiskFile;
 use super::Segment;
 use crate::index::{Index, IndexEntry, is_before};
 
-/// How much is read at once while looking for a batch.
+/// How much is read at once among small batches. Of the first batch and after a large one, only a header is.
 const WALK_BYTES: usize = 32 << 10;
 /// A walk this far beyond the index interval has the index rebuilt: an import writes few entries.
 const WALK_BYTES_MAX: u64 = 1 << 20;
@@ -85,6 +85,11 @@ impl Indexed {
         }
         self.since_entry += header.total_len() as u64;
         self.note_time(time);
+    }
+
+    /// Takes the index and the record times that a scan has found.
+    fn replace_by(&mut self, fresh: Self) {
+        *self = Self { begun: self.begun, changed: self.changed, truncations: self.truncations, ..fresh };
     }
 
     /// Updates only the times.
@@ -255,7 +260,7 @@ impl Segment {
         visit: &mut dyn FnMut(BatchPosition) -> bool,
     ) -> io::Result<u64> {
         let file = self.file()?;
-        let mut buffer = vec![0; WALK_BYTES.min((end.saturating_sub(from)) as usize).max(HEADER_LEN)];
+        let (mut buffer, mut step) = (Vec::new(), HEADER_LEN);
         let (mut at, mut start, mut buffered) = (from, from, 0usize);
         let mut holes = self.holes().into_iter().skip_while(|hole| hole.bytes.start < from).peekable();
         let mut expected = (from == 0).then_some(self.base);
@@ -269,7 +274,8 @@ impl Segment {
             let within = (at - start) as usize;
             if at < start || within + HEADER_LEN > buffered {
                 (start, buffered) = (at, 0);
-                let needed = buffer.len().min((end - at) as usize);
+                let needed = step.min((end - at) as usize);
+                buffer.resize(needed, 0);
                 while buffered < needed {
                     match file.read_at(&mut buffer[buffered..needed], start + buffered as u64) {
                         Ok(0) => break,
@@ -295,6 +301,7 @@ impl Segment {
                 break;
             }
             at = located.end();
+            step = if header.total_len() < WALK_BYTES { WALK_BYTES } else { HEADER_LEN };
         }
         Ok(at)
     }
@@ -341,9 +348,8 @@ impl Segment {
         if self.disk().exists(&self.index_path)? {
             self.disk().remove_file(&self.index_path)?;
         }
-        (fresh.begun, fresh.changed, fresh.truncations) = (known.begun, known.changed, known.truncations);
         let seals = stays_sealed && known.index.is_sealed();
-        *known = fresh;
+        known.replace_by(fresh);
         if seals && let Err(error) = known.index.seal(self.disk(), self.len()) {
             tracing::warn!(%error, path = %self.index_path.display(), "can't write an index; keeping it in memory");
         }
@@ -379,6 +385,12 @@ impl Segment {
 
     /// Loads the index file of an active segment, or rebuilds it.
     pub(crate) fn reopen_index(&self, interval: u64) -> io::Result<()> {
+        if self.lacked_index_file {
+            let mut fresh = Indexed::new(self.index_path.clone());
+            self.index_from(0, &mut fresh, interval)?;
+            self.index.lock().replace_by(fresh);
+            return Ok(());
+        }
         let loaded = Index::load(self.disk(), &self.index_path, self.len());
         let Some(index) = loaded.filter(|index| index.count() > 0) else {
             return self.rebuild_index(interval);

@@ -40,6 +40,8 @@ pub(super) struct Segment {
     pub base: Offset,
     file: Arc<SegmentFile>,
     pub(super) index_path: PathBuf,
+    /// Whether the start has listed its directory without an index file, and so needn't look for one.
+    pub lacked_index_file: bool,
     reserved: AtomicU64,
     /// Counts its creation and the removals of later segments; and how many of these are durable.
     name_changes: AtomicU32,
@@ -154,6 +156,7 @@ impl Segment {
             name_changes_synced: AtomicU32::new(0),
             index: Mutex::new(Indexed::new(index_path.clone())),
             index_path,
+            lacked_index_file: false,
             unchecked: Mutex::new(Unchecked::default()),
             empty_pairs: Mutex::default(),
             holes: Mutex::default(),

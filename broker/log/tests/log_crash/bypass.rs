@@ -1,5 +1,6 @@
 //! Appends that bypass the journal, in the situations that random histories reach seldom or never.
 
+use loggos_log::DirectRead;
 use loggos_storage::disk::OpenMode;
 
 use super::*;
@@ -178,6 +179,24 @@ fn a_read_ahead_checks_the_next_slice() {
         assert_eq!(slice.len(), read(batch, 1).len(), "batch {batch} is whole and alone");
     }
     assert!(slice.read_ahead(bytes).is_none());
+}
+
+#[test]
+fn a_direct_read_from_before_a_truncation_is_discarded() {
+    let world = World::new();
+    assert!(world.produce(0, LARGE) && world.produce(LARGE, LARGE));
+    let second = Offset::new(LARGE as i64);
+    let slice = || world.log.read(second, world.log.log_end(), (1, true)).expect("read").expect("a slice");
+    let [early, late] = [(); 2].map(|()| DirectRead::of(&slice()).and_then(DirectRead::run).expect("read"));
+    let adopted = |prefetched| {
+        let mut slice = slice();
+        slice.adopt(prefetched);
+        slice.prefetched()
+    };
+    assert_eq!(adopted(early), Some(slice().read().expect("read")));
+    world.log.truncate_to(second).expect("truncated");
+    world.produce(2 * LARGE, LARGE);
+    assert_eq!(adopted(late), None);
 }
 
 #[test]
