@@ -374,6 +374,9 @@ impl World {
         let (broker, id) = (self.any(&self.brokers()), self.any(&PARTITIONS));
         let process = self.running.get(&broker).filter(|process| process.paused_until <= self.now);
         let Some(partition) = process.and_then(|process| process.partition(id)) else { return };
+        if self.has_direct_reads {
+            self.read_directly(broker, partition.log());
+        }
         let (start, end) = (partition.log().log_start().raw(), partition.high_watermark().raw());
         let from =
             Offset::new(self.rng.random_range(start..=end).max(if self.rng.random() { end - 6 } else { 0 }));

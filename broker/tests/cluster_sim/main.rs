@@ -9,7 +9,7 @@
 //! | `process` | a broker's start, registration and background tasks |
 //! | `disk_health` | its watch over its disk |
 //! | `replication` | fetch sessions between brokers |
-//! | `clients` | producers and consumers |
+//! | `clients`, `direct_reads` | producers and consumers |
 //! | `faults`, `directories`, `corruption` | what goes wrong |
 //! | `oracle` | what must hold |
 //! | `tier` | tiered storage, with faults and an oracle of its own |
@@ -22,6 +22,7 @@
 
 mod clients;
 mod corruption;
+mod direct_reads;
 mod directories;
 mod disk_health;
 mod faults;

@@ -10,10 +10,10 @@ use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
 use loggos_broker::lifecycle::replaced_directory::{Distrusted, running_state};
-use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Scrubbed};
+use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
 use loggos_broker::partition::{Partition, Table, isr};
-use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionId};
 use loggos_registry::lease::Moment;
 use loggos_registry::{Fate, NewState, clock};
 use rand::RngExt;
@@ -39,6 +39,8 @@ pub struct Process {
     pub fetchers: BTreeMap<(BrokerId, BrokerEpoch), Fetcher>,
     /// Its followers' connections.
     pub fetch_sessions: BTreeMap<u64, FetchSession>,
+    /// The direct reads that wait for a fetch at an offset.
+    pub direct_reads: BTreeMap<PartitionId, (Offset, Prefetched)>,
     pub watchdog: Watchdog,
     pub tier: Tasks,
     /// Whether it has a registration in `session`.
@@ -101,6 +103,7 @@ impl World {
             paused_until: 0,
             fetchers: BTreeMap::new(),
             fetch_sessions: BTreeMap::new(),
+            direct_reads: BTreeMap::new(),
             watchdog: Watchdog::new(),
             is_registered: false,
             fenced: None,

@@ -36,6 +36,8 @@ pub const EXPECTED: &[&str] = &[
     "aborted",
     "appended during a flush",
     "compacted",
+    "direct read discarded",
+    "read directly",
     "padded",
     "directory replaced",
     "directory returned",
@@ -119,6 +121,8 @@ pub struct World {
     pub now: i64,
     pub scenario: Scenario,
     pub bug: Option<Bug>,
+    /// Off for the seeds that find bugs, whose course it would change.
+    pub has_direct_reads: bool,
     pub registry: Registry,
     pub directories: BTreeMap<BrokerId, Directory>,
     /// Directories that no broker uses: old ones, and copies.
@@ -180,6 +184,7 @@ impl World {
             now: 0,
             scenario,
             bug,
+            has_direct_reads: bug.is_none() && !crate::FOUND.contains(&seed),
             min_in_sync,
             is_compacted,
             is_healing: false,

@@ -2,7 +2,7 @@
 
 mod api;
 mod clients;
-mod cluster;
+pub mod cluster;
 mod commands;
 mod consume_and_produce;
 mod load;
