@@ -33,6 +33,9 @@ const MANY_REPLICAS: usize = 5000;
 const ELECTIONS_FIRST_MAX: Duration = Duration::from_secs(5);
 /// All partitions are checked this often per `replica.lag.time.max.ms`, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
+/// With very many, those sweeps take one part in this many of the time, but are at least as frequent as Kafka's.
+const SWEEP_REST_FACTOR: u32 = 100;
+const SWEEPS_PER_LAG_MIN: u32 = 2;
 /// The most states in one registry write.
 const STATES_MAX: usize = 250;
 /// The most concurrent writes.
@@ -42,7 +45,7 @@ const CHANGES_MAX: usize = 4;
 pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     let (mut applied, subscription) = (table.applied(), table.subscribe());
     let (mut pending, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
-    let (mut next_check, mut swept) = (Instant::now(), Instant::now());
+    let (mut next_check, mut swept, mut sweep_rest) = (Instant::now(), Instant::now(), Duration::ZERO);
     let mut idle = Idle { partitions: Vec::new(), until: Instant::now() };
     loop {
         tokio::select! {
@@ -61,7 +64,8 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         if view.brokers != brokers {
             idle.until = began + ELECTIONS_FIRST_MAX;
         }
-        let is_sweep = view.brokers != brokers || swept.elapsed() >= lag / SWEEPS_PER_LAG;
+        let sweep_interval = sweep_rest.clamp(lag / SWEEPS_PER_LAG, lag / SWEEPS_PER_LAG_MIN);
+        let is_sweep = view.brokers != brokers || swept.elapsed() >= sweep_interval;
         let mut candidates: Vec<_> = if is_sweep {
             idle.partitions.clear();
             (brokers, swept) = (view.brokers.clone(), Instant::now());
@@ -70,10 +74,14 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             candidates.into_values().collect()
         };
         let is_electing = || table.leaders().iter().any(|leader| !view.brokers.contains_key(leader));
-        if (is_sweep && candidates.len() >= MANY_REPLICAS) || !idle.partitions.is_empty() {
+        let are_many = candidates.len() >= MANY_REPLICAS;
+        if (is_sweep && are_many) || !idle.partitions.is_empty() {
             idle.sort_out(&mut candidates, began < idle.until && is_electing(), is_check_due);
         }
         let mut due = check(&view, candidates, lag, &mut pending).await;
+        if is_sweep {
+            sweep_rest = if are_many { began.elapsed() * SWEEP_REST_FACTOR } else { Duration::ZERO };
+        }
         if is_check_due {
             let rest =
                 if pending.len() < STATES_MAX { Duration::ZERO } else { began.elapsed() * REST_FACTOR };
