@@ -1,10 +1,12 @@
 //! The state that the requests of one connection share.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::LocalEndpoint;
 use super::departed::KnownSilences;
@@ -33,6 +35,7 @@ pub struct Connection {
     pub(super) fetch_sessions: FetchSessions,
     pub(super) fetch_pipeline: FetchPipeline,
     pub(super) backlog: Backlog,
+    timer: Mutex<Option<Pin<Box<Sleep>>>>,
     share_sessions: Mutex<Vec<SessionGuard>>,
 }
 
@@ -57,6 +60,7 @@ impl Connection {
             fetch_sessions: FetchSessions::default(),
             fetch_pipeline: FetchPipeline::default(),
             backlog: Backlog::new(round_trip),
+            timer: Mutex::default(),
             share_sessions: Mutex::default(),
         }
     }
@@ -69,6 +73,19 @@ impl Connection {
     pub fn set_identity(&self, identity: Identity) {
         self.client.set_user(identity.principal.to_string());
         *self.identity.lock() = Arc::new(identity);
+    }
+
+    /// Awaits `work` until `deadline`. Postponing the last timer avoids a lock that all threads share.
+    pub(super) async fn until<T>(&self, deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+        let mut timer = self.timer.lock().take().unwrap_or_else(|| Box::pin(sleep_until(deadline)));
+        timer.as_mut().reset(deadline);
+        let done = tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = &mut timer => None,
+        };
+        *self.timer.lock() = Some(timer);
+        done
     }
 
     /// Makes a share session end with this connection.

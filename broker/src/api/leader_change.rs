@@ -6,27 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{PartitionId, TopicId};
-use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_registry::RegistryError;
 
-use super::{Context, names};
+use super::Context;
+use super::replicas::Lookup;
 use crate::partition::Partition;
 
 /// The longest that a request is held.
 const HOLD_MAX: Duration = Duration::from_millis(100);
 
-/// The request's partitions in which this broker is an in-sync follower, as far as it knows. Normally none.
-pub(super) fn candidates(context: &Context, request: &ProduceRequest) -> Vec<Arc<Partition>> {
-    let mut found = Vec::new();
-    for data in &request.topic_data {
-        let by_id = Some(TopicId::new(data.topic_id)).filter(|id| *id != TopicId::NONE);
-        if let Some(topic) = by_id.or_else(|| context.table.topic_id(&names::topic(&data.name))) {
-            let ids = data.partition_data.iter().map(|data| PartitionId::new(data.index));
-            found.extend(context.table.in_sync_followers(topic, ids));
-        }
-    }
-    found
+/// The request's replicas that are in-sync followers, as far as this broker knows. Normally none.
+pub(super) fn candidates(replicas: &[Lookup]) -> Vec<Arc<Partition>> {
+    replicas.iter().flatten().filter(|found| !found.leads() && found.is_in_sync()).cloned().collect()
 }
 
 /// Waits until this broker leads all `candidates`, or the registry says that it isn't going to.

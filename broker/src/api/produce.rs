@@ -24,7 +24,7 @@ use super::call::Responder;
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_transaction::{Transaction, explain};
 use super::record_errors::{self, Rejection, Rules};
-use super::replicas::Topic;
+use super::replicas::{Lookup, Topic};
 use super::schema_validation::{self, Verdicts};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, leader_hints, names};
 use crate::log;
@@ -106,24 +106,38 @@ pub(super) fn guard(request: &mut ProduceRequest, check: &mut Check<'_>) -> Verd
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let context = call.context;
     let (body, responder) = call.admit::<ProduceRequest>()?;
-    let candidates = leader_change::candidates(context, &body);
+    let replicas = replicas_of(context, &body);
+    let candidates = leader_change::candidates(&replicas);
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
     }
-    let unchecked = schema_validation::unchecked(context, &body);
+    let unchecked = schema_validation::unchecked(&body, &replicas);
     if unchecked.is_empty() {
-        return Ok(append_all(context, body, responder, &Verdicts::default()));
+        return Ok(append_all(context, body, replicas, responder, &Verdicts::default()));
     }
     let context = context.clone();
     Err(EarlyExit::Paused(Box::pin(async move {
         let verdicts = schema_validation::check(&context, unchecked).await;
-        append_all(&context, body, responder, &verdicts)
+        append_all(&context, body, replicas, responder, &verdicts)
     })))
+}
+
+/// The replica for each of the request's batches, in their order.
+fn replicas_of(context: &RequestContext, body: &ProduceRequest) -> Vec<Lookup> {
+    let mut replicas = Vec::new();
+    for data in &body.topic_data {
+        let name = (context.version() < TOPIC_IDS).then(|| names::topic(&data.name));
+        let topic = name.as_ref().map_or(Topic::Id(TopicId::new(data.topic_id)), Topic::Name);
+        let ids = data.partition_data.iter().map(|data| PartitionId::new(data.index));
+        replicas.extend(ids.map(|id| context.replica(topic, id)));
+    }
+    replicas
 }
 
 fn append_all(
     context: &RequestContext,
     body: ProduceRequest,
+    replicas: Vec<Lookup>,
     responder: Responder<ProduceRequest>,
     verdicts: &Verdicts,
 ) -> Progress {
@@ -137,13 +151,13 @@ fn append_all(
     let transaction = transaction.unwrap_or_default();
     let options = AppendOptions { acks, now: clock::now(), transaction: transaction.as_ref(), verdicts };
     let mut topics = Vec::with_capacity(body.topic_data.len());
-    let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+    let mut replicas = replicas.into_iter();
     let mut nameable =
         if context.version() >= record_errors::SINCE_VERSION { record_errors::NAMED_MAX } else { 0 };
-    blocking_if_wide(width, || {
+    blocking_if_wide(replicas.len(), || {
         for mut topic in body.topic_data {
             let mut partitions = Vec::with_capacity(topic.partition_data.len());
-            for data in &topic.partition_data {
+            for (data, found) in topic.partition_data.iter().zip(&mut replicas) {
                 let mut appended = match request_error {
                     Some(code) => Appended {
                         index: data.index,
@@ -153,7 +167,7 @@ fn append_all(
                         record_errors: Vec::new(),
                         partition: None,
                     },
-                    None => append(context, &topic, data, options),
+                    None => append(context, &topic, data, found, options),
                 };
                 if let Err(code) = appended.result {
                     let what = fmt::from_fn(|f| appended.describe(f));
@@ -219,15 +233,10 @@ fn append(
     context: &RequestContext,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
+    found: Lookup,
     AppendOptions { acks, now, transaction, verdicts }: AppendOptions<'_>,
 ) -> Appended {
     let early = &context.connection.early_batches;
-    let id = PartitionId::new(data.index);
-    let found = if context.version() >= TOPIC_IDS {
-        context.replica(Topic::Id(TopicId::new(topic.topic_id)), id)
-    } else {
-        context.replica(Topic::Name(&names::topic(&topic.name)), id)
-    };
     let failed = |result, message| Appended {
         index: data.index,
         result: Err(result),
@@ -388,7 +397,8 @@ async fn complete(
     let code = match ticket {
         Err(code) => code,
         Ok(mut ticket) => {
-            let waited = ticket.acknowledged(deadline).await;
+            let waited = context.connection.until(deadline, ticket.outcome()).await;
+            let waited = waited.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT));
             if waited.is_ok() {
                 response.base_offset = ticket.appended.base_offset.raw();
                 response.log_append_time_ms = ticket.append_time.raw();

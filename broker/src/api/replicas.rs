@@ -24,6 +24,8 @@ pub(super) struct Absent {
     pub leader: Option<(BrokerId, LeaderEpoch)>,
 }
 
+pub(super) type Lookup = Result<Arc<Partition>, Absent>;
+
 impl From<Absent> for ErrorCode {
     fn from(absent: Absent) -> Self {
         absent.code
@@ -31,7 +33,7 @@ impl From<Absent> for ErrorCode {
 }
 
 impl Context {
-    pub(super) fn replica(&self, topic: Topic<'_>, id: PartitionId) -> Result<Arc<Partition>, Absent> {
+    pub(super) fn replica(&self, topic: Topic<'_>, id: PartitionId) -> Lookup {
         let found = match topic {
             Topic::Name(name) => self.table.get(name, id),
             Topic::Id(topic) => self.table.get_by_id(topic, id),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use loggos_protocol::batch::{Batch, BatchError, Compression, Decompressed, RawRecord};
-use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_protocol::kafka::messages::produce_request::PartitionProduceData;
 use loggos_protocol::kafka::messages::produce_response::BatchIndexAndErrorMessage;
@@ -18,8 +18,8 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use tokio::sync::Semaphore;
 
 use super::record_errors::{NAMED_MAX, Rejection};
-use super::replicas::Topic;
-use super::{RequestContext, names, throttling};
+use super::replicas::Lookup;
+use super::{RequestContext, throttling};
 use crate::config::{SchemaValidation, SubjectNameStrategy, TopicConfig};
 
 loggos_metrics::declare! {
@@ -86,30 +86,16 @@ pub(super) struct Unchecked {
     records: Bytes,
 }
 
-/// The request's batches for topics with validation. Other topics cost one lookup.
-pub(super) fn unchecked(context: &RequestContext, request: &ProduceRequest) -> Vec<Unchecked> {
-    let mut found = Vec::new();
-    for topic in &request.topic_data {
-        let replica = |data: &PartitionProduceData| match TopicId::new(topic.topic_id) {
-            TopicId::NONE => {
-                context.replica(Topic::Name(&names::topic(&topic.name)), PartitionId::new(data.index)).ok()
-            }
-            id => context.replica(Topic::Id(id), PartitionId::new(data.index)).ok(),
-        };
-        let Some(partition) = topic.partition_data.iter().find_map(replica) else { continue };
-        let config = partition.config();
-        if is_required(&config) {
-            let batches = topic.partition_data.iter().filter_map(|data| data.records.clone());
-            found.extend(batches.filter(|records| records.len() <= config.max_message_bytes).map(
-                |records| Unchecked {
-                    topic: partition.topic().clone(),
-                    config: Arc::clone(&config),
-                    records,
-                },
-            ));
-        }
-    }
-    found
+/// The request's batches for topics with validation. `replicas` has an entry for each batch.
+pub(super) fn unchecked(request: &ProduceRequest, replicas: &[Lookup]) -> Vec<Unchecked> {
+    let batches = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let unchecked = batches.zip(replicas).filter_map(|(data, replica)| {
+        let partition = replica.as_ref().ok()?;
+        let config = Some(partition.config()).filter(|config| is_required(config))?;
+        let records = data.records.clone().filter(|records| records.len() <= config.max_message_bytes)?;
+        Some(Unchecked { topic: partition.topic().clone(), config, records })
+    });
+    unchecked.collect()
 }
 
 /// The verdicts on a request's batches, by their addresses, since a request may name a partition twice.

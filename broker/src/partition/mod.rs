@@ -115,9 +115,13 @@ impl Ticket {
     ///
     /// Kafka's error code; `REQUEST_TIMED_OUT` at `deadline`.
     pub async fn acknowledged(&mut self, deadline: Instant) -> Acknowledgement {
+        timeout_at(deadline, self.outcome()).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT))
+    }
+
+    /// The same for a caller with a timer of its own.
+    pub(crate) async fn outcome(&mut self) -> Acknowledgement {
         let Some(response) = self.response.take() else { return Ok(()) };
-        let response = timeout_at(deadline, response).await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)?;
-        response.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+        response.await.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
     }
 }
 

@@ -115,7 +115,7 @@ impl Waiters {
         let mut producers = self.producers.lock();
         for (goal, reached) in [(Goal::Flushed, flushed), (Goal::Committed, committed)] {
             let queue = &mut producers[goal as usize];
-            for producer in queue.drain(..queue.partition_point(|producer| producer.end <= reached)) {
+            while let Some(producer) = queue.pop_front_if(|producer| producer.end <= reached) {
                 // The receiver may be gone.
                 let _ = producer.sender.send(verdict(goal));
             }

@@ -68,8 +68,9 @@ impl Port {
             stream.is_tls(),
         )]);
         let end = tokio::select! {
-            served = pipeline::run(stream, &mut gate, context, connection) => served.err(),
+            biased;
             end = supervisor.next() => end,
+            served = pipeline::run(stream, &mut gate, context, connection) => served.err(),
         };
         // A handler that runs on another thread may keep the state alive.
         connection.hang_up();

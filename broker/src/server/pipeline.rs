@@ -285,8 +285,12 @@ impl Output<'_> {
         if let Poll::Ready(ready) = futures::poll!(&mut next) {
             return Ok(ready);
         }
+        let mut flush = std::pin::pin!(self.flush());
+        if futures::poll!(&mut flush)?.is_ready() {
+            return Ok(next.await);
+        }
         // A started request may hold what others wait for, so a client that doesn't read must not stall it.
-        tokio::try_join!(biased; self.flush(), async { Ok(next.await) }).map(|((), ready)| ready)
+        tokio::try_join!(biased; flush, async { Ok(next.await) }).map(|((), ready)| ready)
     }
 
     async fn flush(&mut self) -> io::Result<()> {

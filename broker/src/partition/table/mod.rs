@@ -94,20 +94,6 @@ impl Table {
         self.names.read().get(topic).copied()
     }
 
-    /// Those of these partitions that another broker leads, with this one in the ISR.
-    pub(crate) fn in_sync_followers(
-        &self,
-        topic: TopicId,
-        ids: impl Iterator<Item = PartitionId>,
-    ) -> Vec<Arc<Partition>> {
-        let topics = self.topics.read();
-        let Some(partitions) = topics.get(&topic) else { return Vec::new() };
-        ids.filter_map(|id| partitions.get(&id))
-            .filter(|found| !found.leads() && found.is_in_sync())
-            .cloned()
-            .collect()
-    }
-
     /// All partitions of which this broker has a replica.
     pub fn all(&self) -> Vec<Arc<Partition>> {
         self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
