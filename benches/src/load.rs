@@ -198,18 +198,17 @@ fn send_all(
     if delivered == count { Ok(took) } else { Err(format!("{delivered} of {count} acknowledged")) }
 }
 
-/// Reads `count` records of all partitions from the beginning, and returns the time that took.
+/// Reads `count` records of all partitions from the beginning, and returns the time from the first on. Before
+/// that, librdkafka sleeps for half a second with any broker.
 pub fn consume(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, String> {
     let consumer = consumer(bootstrap, shape, Offset::Beginning)?;
-    let began = Instant::now();
-    let mut read = 0;
+    let (mut began, mut read) = (Instant::now(), 0);
     while read < count {
-        if began.elapsed() > TIMEOUT {
-            return Err(format!("{read} of {count} read in time"));
-        }
         match consumer.poll(Duration::from_millis(500)) {
+            Some(Ok(_)) if read == 0 => (began, read) = (Instant::now(), 1),
             Some(Ok(_)) => read += 1,
             Some(Err(error)) => return Err(error.to_string()),
+            None if began.elapsed() > TIMEOUT => return Err(format!("{read} of {count} read in time")),
             None => {}
         }
     }

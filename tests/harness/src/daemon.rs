@@ -39,13 +39,16 @@ impl Daemon {
 
     /// Waits until it accepts connections. The error has its log.
     pub fn wait_until_listening(&mut self) -> io::Result<()> {
-        let deadline = Instant::now() + Self::START_DEADLINE;
+        let began = Instant::now();
         while TcpStream::connect(self.address).is_err() {
-            if self.process.as_mut().and_then(Process::exit_status).is_some() || Instant::now() > deadline {
+            if self.process.as_mut().and_then(Process::exit_status).is_some()
+                || began.elapsed() > Self::START_DEADLINE
+            {
                 let log = fs::read_to_string(&self.log).unwrap_or_default();
                 return Err(io::Error::other(format!("{} didn't start: {log}", self.address)));
             }
-            std::thread::sleep(Duration::from_millis(1));
+            // Attempts take CPU time from a long start.
+            std::thread::sleep((began.elapsed() / 100).max(Duration::from_millis(1)));
         }
         Ok(())
     }
