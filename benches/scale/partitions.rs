@@ -1,6 +1,8 @@
 //! Many partitions on three servers: created, written, left idle, and taken through a kill, a restart and a
 //! clean stop.
 
+use std::time::Duration;
+
 use loggos_benches::cluster::{Cluster, SERVERS, TopicState};
 use loggos_benches::load::{self, Shape};
 use loggos_client::{Message, PartitionId, Producer, ProducerConfig, TopicName};
@@ -8,6 +10,8 @@ use loggos_client::{Message, PartitionId, Producer, ProducerConfig, TopicName};
 use crate::{Outcome, Run, block_on, shape, start};
 
 const RECORD_BYTES: usize = 100;
+/// The overload of the first writes lengthens the brokers' sessions for about this long.
+const SETTLING: Duration = Duration::from_secs(20);
 
 pub fn measure(run: &mut Run<'_>) -> Outcome {
     let each = i32::try_from(run.options.partitions / run.options.topics)?;
@@ -45,6 +49,8 @@ fn fill(run: &mut Run<'_>, cluster: &Cluster, topics: &[Shape]) -> Outcome {
 }
 
 fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> Outcome {
+    rustix::fs::sync();
+    std::thread::sleep(SETTLING);
     let victim = cluster.controller(0)? - 1;
     let (stopped, survivor) = ((victim + 1) % SERVERS, (victim + 2) % SERVERS);
     run.time("the controller killed, to all led by others", || {
