@@ -66,7 +66,8 @@ fn it_reads_around_the_page_cache_and_gets_no_corrupt_batch() {
 
 /// Writes 60 MB in transactions, of which every third aborts. Returns the numbers of the committed records.
 async fn write_transactions(bootstrap: &str, topic: &str) -> Vec<usize> {
-    let mut producer = TransactionalProducer::init(TransactionalConfig::new(bootstrap, topic)).await.unwrap();
+    let mut producer =
+        TransactionalProducer::init(TransactionalConfig::new(bootstrap, topic)).await.expect("an epoch");
     let mut committed = Vec::new();
     for transaction in 0..30 {
         let numbers = transaction * 200..(transaction + 1) * 200;
@@ -74,13 +75,13 @@ async fn write_transactions(bootstrap: &str, topic: &str) -> Vec<usize> {
         for number in numbers.clone() {
             let value = format!("{number:0LINE_BYTES$}").into_bytes();
             let message = Message { key: Some(number.to_string().into()), ..Message::of(value) };
-            deliveries.push(producer.queue(&topic.into(), None, message).await.unwrap());
+            deliveries.push(producer.queue(&topic.into(), None, message).await.expect("queued"));
         }
-        futures::future::try_join_all(deliveries).await.unwrap();
+        futures::future::try_join_all(deliveries).await.expect("written");
         if transaction % 3 == 0 {
-            producer.abort().await.unwrap();
+            producer.abort().await.expect("aborted");
         } else {
-            producer.commit().await.unwrap();
+            producer.commit().await.expect("committed");
             committed.extend(numbers);
         }
     }

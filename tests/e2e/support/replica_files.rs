@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 /// A topic's partitions with their bytes, whatever segments they are in.
 pub fn joined(segments: Vec<(std::path::PathBuf, Vec<u8>)>) -> BTreeMap<String, Vec<u8>> {
     let mut partitions: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-    // A broker keeps the stray replicas of an older disk for a week.
-    let is_stray = |path: &std::path::Path| path.iter().any(|name| name == "stray");
-    for (path, bytes) in segments.into_iter().filter(|(path, _)| !is_stray(path)) {
+    // A broker keeps stray replicas and corrupt bytes beside its logs.
+    let is_set_aside = |path: &std::path::Path| path.iter().any(|name| name == "stray" || name == "aside");
+    for (path, bytes) in segments.into_iter().filter(|(path, _)| !is_set_aside(path)) {
         let dir = path.parent().and_then(|dir| dir.file_name()).expect("a partition's directory");
         partitions.entry(dir.to_string_lossy().into_owned()).or_default().extend(bytes);
     }
