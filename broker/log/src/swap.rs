@@ -50,7 +50,8 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
     disk.sync_dir(dir)
 }
 
-/// Lists a replica's directory, after completing or discarding an interrupted swap. Only segments are measured.
+/// Lists a replica's directory, after completing or discarding an interrupted swap.
+/// Only segments are measured.
 pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let entries = disk.list_measuring(dir, |name| name.ends_with(LOG_SUFFIX))?;
     let mut has_swapped = false;

@@ -33,7 +33,7 @@ const MANY_REPLICAS: usize = 5000;
 const ELECTIONS_FIRST_MAX: Duration = Duration::from_secs(5);
 /// All partitions are checked this often per `replica.lag.time.max.ms`, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
-/// With very many, those sweeps take one part in this many of the time, but are at least as frequent as Kafka's.
+/// With very many, those sweeps take one part in this many of the time, but are no rarer than Kafka's.
 const SWEEP_REST_FACTOR: u32 = 100;
 const SWEEPS_PER_LAG_MIN: u32 = 2;
 /// The most states in one registry write.
