@@ -16,7 +16,6 @@
 
 pub mod buffer;
 pub mod disk;
-#[cfg(feature = "sim")]
 pub mod disk_sim;
 pub mod journal;
 pub mod probe;

@@ -6,30 +6,20 @@ use loggos_protocol::ids::Timestamp;
 
 use crate::lease::Moment;
 
-#[cfg(feature = "sim")]
 thread_local! {
     /// The milliseconds that both clocks show on this thread, once a simulation has set them.
+    #[doc(hidden)]
     pub static VIRTUAL_MS: std::cell::Cell<Option<i64>> = const { std::cell::Cell::new(None) };
-}
-
-#[cfg(feature = "sim")]
-fn virtual_ms() -> Option<i64> {
-    VIRTUAL_MS.get()
-}
-
-#[cfg(not(feature = "sim"))]
-const fn virtual_ms() -> Option<i64> {
-    None
 }
 
 /// The wall-clock time.
 pub fn now() -> Timestamp {
-    virtual_ms().map_or_else(system_time, Timestamp::new)
+    VIRTUAL_MS.get().map_or_else(system_time, Timestamp::new)
 }
 
 /// The monotonic time, suspension included.
 pub fn moment() -> Moment {
-    virtual_ms().map_or_else(boot_time, Moment::new)
+    VIRTUAL_MS.get().map_or_else(boot_time, Moment::new)
 }
 
 fn system_time() -> Timestamp {

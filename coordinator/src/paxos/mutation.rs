@@ -1,7 +1,8 @@
 //! Deliberate bugs. A simulator or model checker that misses one proves nothing, so `tests/sim/mutants.rs`
 //! and `tests/model_checking.rs` enable each and require that it is caught.
 //!
-//! Without the feature `mutants`, [`Mutations`] has no state and every check is false at compile time.
+//! In a release build without the feature `mutants`, [`Mutations`] has no state and every check is false at
+//! compile time.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
@@ -54,29 +55,29 @@ impl Mutation {
 /// The bug enabled in one engine, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mutations {
-    #[cfg(any(test, feature = "mutants"))]
+    #[cfg(any(debug_assertions, feature = "mutants"))]
     planted: Option<Mutation>,
 }
 
 impl Mutations {
     /// No bug.
     pub const NONE: Self = Self {
-        #[cfg(any(test, feature = "mutants"))]
+        #[cfg(any(debug_assertions, feature = "mutants"))]
         planted: None,
     };
 
     /// Enables one bug.
-    #[cfg(any(test, feature = "mutants"))]
+    #[cfg(any(debug_assertions, feature = "mutants"))]
     pub const fn only(mutation: Mutation) -> Self {
         Self { planted: Some(mutation) }
     }
 
-    #[cfg(any(test, feature = "mutants"))]
+    #[cfg(any(debug_assertions, feature = "mutants"))]
     pub fn has(self, mutation: Mutation) -> bool {
         self.planted == Some(mutation)
     }
 
-    #[cfg(not(any(test, feature = "mutants")))]
+    #[cfg(not(any(debug_assertions, feature = "mutants")))]
     pub const fn has(self, _mutation: Mutation) -> bool {
         false
     }
