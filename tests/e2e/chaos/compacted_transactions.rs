@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use rand::RngExt;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaResult;
@@ -18,6 +19,7 @@ use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 
 use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use crate::support::client_log::ClientLog;
+use crate::support::random::seeded;
 
 pub const TOPIC: &str = "ledger";
 const CONFIGS: [&str; 3] =
@@ -103,7 +105,7 @@ impl Ledger {
                 }
             }
             thread::sleep(PACE);
-            if rand::random_bool(0.25) {
+            if seeded(number).random_bool(0.25) {
                 producer.flush(CALL)?;
                 producer.abort_transaction(CALL)?;
                 continue;

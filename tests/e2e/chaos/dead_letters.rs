@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use loggos_harness::brokers::Brokers;
 use loggos_harness::{Server, combined, eventually};
+use rand::RngExt;
 use tempfile::TempDir;
 
 use super::random_faults::PARTITIONS;
@@ -12,6 +13,7 @@ use super::share_consumers::{ShareConsumers, TARGET_CONFIG};
 use crate::queues::fixture::EAGER;
 use crate::support::chaos_workload::{Producers, Target};
 use crate::support::metadata_check::in_sync_at;
+use crate::support::random::seeded;
 
 const TOPICS: [&str; 2] = ["jobs", "dlq.jobs"];
 
@@ -29,15 +31,16 @@ fn no_letter_is_lost_in_many_kills() {
     let consumers = ShareConsumers::start(&bootstrap, TOPICS[0], TOPICS[1], 2);
     let producers =
         Producers::start(&Target { bootstrap, topic: TOPICS[0].to_owned(), partitions: PARTITIONS }, None);
+    let mut random = seeded("kills");
     for _ in 0..kills {
         let goal = consumers.delivered() + 100;
         eventually("the group consumes", || {
             consumers.assert_unharmed();
             consumers.delivered() >= goal
         });
-        let victim = &mut servers[rand::random_range(0..3)];
+        let victim = &mut servers[random.random_range(0..3)];
         victim.kill();
-        std::thread::sleep(Duration::from_millis(rand::random_range(0..1500)));
+        std::thread::sleep(Duration::from_millis(random.random_range(0..1500)));
         victim.restart();
         eventually("all replicas are in sync", || {
             TOPICS.iter().all(|topic| in_sync_at(victim, topic) == Some(3))

@@ -12,12 +12,15 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::brokers::Brokers;
 use loggos_harness::share::{ACCEPT, Ack, Acks, Consumer, Fetched, GAP, Limits, REJECT, RELEASE, progress};
+use rand::RngExt;
+use rand::rngs::SmallRng;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::KafkaError;
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 
 use super::random_faults::{PARTITIONS, TIMEOUT};
 use crate::queues::fixture::letter_header;
+use crate::support::random::seeded;
 
 /// The config of a topic for dead letters.
 pub const TARGET_CONFIG: &str = "errors.deadletterqueue.group.enable=true";
@@ -56,9 +59,9 @@ impl Group {
         format!("{}-queue", self.topic)
     }
 
-    fn consumer(&self) -> Consumer {
+    fn consumer(&self, random: &mut SmallRng) -> Consumer {
         let limits =
-            Limits { max_records: rand::random_range(1..300), strict: rand::random(), ..Limits::default() };
+            Limits { max_records: random.random_range(1..300), strict: random.random(), ..Limits::default() };
         Consumer::new(&self.brokers, &self.name(), self.topic, limits)
     }
 
@@ -107,8 +110,9 @@ impl Group {
     }
 
     /// One member, which acknowledges in both ways, and now and then crashes or outstays its locks.
-    fn consume(&self) {
-        let (mut consumer, mut pending) = (self.consumer(), Acks::new());
+    fn consume(&self, member: usize) {
+        let mut random = seeded((self.topic, member));
+        let (mut consumer, mut pending) = (self.consumer(&mut random), Acks::new());
         while !self.is_over.load(SeqCst) {
             let (sent, acks) = (Instant::now(), std::mem::take(&mut pending));
             for fetched in consumer.poll(acks.clone()) {
@@ -119,11 +123,11 @@ impl Group {
                     pending.insert(fetched.partition, self.process(&fetched, sent));
                 }
             }
-            match rand::random_range(0..400) {
+            match random.random_range(0..400) {
                 0 => {
                     consumer.membership.epoch = -1;
                     consumer.membership.heartbeat();
-                    (consumer, pending) = (self.consumer(), Acks::new());
+                    (consumer, pending) = (self.consumer(&mut random), Acks::new());
                 }
                 1 => thread::sleep(Duration::from_secs(3)),
                 2..200 => {
@@ -197,9 +201,11 @@ impl ShareConsumers {
             ("errors.deadletterqueue.copy.record.enable", "true"),
         ];
         group.brokers.configure_group(&group.name(), &configs);
-        let members =
-            [(); MEMBERS].map(|()| Arc::clone(&group)).map(|group| thread::spawn(move || group.consume()));
-        Self { group, members: members.into() }
+        let start = |member| {
+            let group = Arc::clone(&group);
+            thread::spawn(move || group.consume(member))
+        };
+        Self { members: (0..MEMBERS).map(start).collect(), group }
     }
 
     /// Panics if a member has got a record that it must not get.

@@ -16,6 +16,7 @@ use loggos_client::{
     TransactionalConsumer, TransactionalProducer,
 };
 use loggos_harness::{eventually, fetched, loggos_ok, peer_path, root};
+use rand::RngExt;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
 use rdkafka::error::KafkaResult;
 use rdkafka::message::OwnedMessage;
@@ -25,6 +26,7 @@ use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 use super::assignment::Assignment;
 use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use super::schedule::{Event, RECOPYING, planned_faults, planned_faults_of};
+use crate::support::random::seeded;
 use crate::transactions::java;
 
 const INPUT: &str = "input";
@@ -135,12 +137,13 @@ impl Workload {
         producer.init_transactions(CALL)?;
         let consumer = self.consumer(GROUP);
         consumer.subscribe(&[INPUT])?;
+        let mut random = seeded(id);
         while !self.stop_copying.load(SeqCst) {
             let batch = poll_batch(&consumer);
             if batch.is_empty() {
                 continue;
             }
-            if rand::random_bool(0.2) {
+            if random.random_bool(0.2) {
                 write(&producer, &consumer, &batch)?;
                 producer.abort_transaction(CALL)?;
             }

@@ -255,7 +255,8 @@ fn work_on(it: &Move, cluster: &str, first: usize, meanwhile: impl FnOnce()) -> 
     meanwhile();
     application.signal(Signal::TERM);
     application.finish();
-    std::thread::sleep(Duration::from_millis(200));
+    let written = records(cluster, "events").len();
+    eventually_slow("events are left for the next cluster", || records(cluster, "events").len() > written);
     drop(stop);
     traffic.join().expect("the producer ends")
 }
@@ -274,18 +275,20 @@ fn apache_kafka_streams_moves_there_and_back_and_handles_each_record_once() {
     for topic in ["events", "counts"] {
         it.change(&it.old, &format!("topic create {topic} --partitions 3"));
     }
-    let kill_and_restart = |running: &mut Running, step: &str| {
+    let kill_and_restart = |running: &mut Running, step: &str, from: &str, to: &str| {
         running.signal(Signal::KILL);
         *running = it.start(step);
-        std::thread::sleep(Duration::from_secs(8));
+        let written = records(from, "events").len();
+        eventually_slow("copying goes on", || records(to, "events").len() > written);
     };
     let mut start = it.start("start");
-    let sent = work_on(&it, &it.old, 0, || kill_and_restart(&mut start, "start"));
+    let sent = work_on(&it, &it.old, 0, || kill_and_restart(&mut start, "start", &it.old, &it.new));
     it.run("promote", 0, &["opened 4 topics"]);
     start.ends(0, &[]);
 
     let mut follower = it.start("reverse --follow");
-    let sent = work_on(&it, &it.new, sent, || kill_and_restart(&mut follower, "reverse --follow"));
+    let sent =
+        work_on(&it, &it.new, sent, || kill_and_restart(&mut follower, "reverse --follow", &it.new, &it.old));
     follower.signal(Signal::TERM);
     follower.ends(0, &[]);
     it.run("reverse", 0, &["closed 4 topics"]);

@@ -7,8 +7,11 @@ use loggos_harness::eventually;
 use loggos_harness::share::{ACCEPT, Ack, Membership, REJECT, RELEASE, RENEW, ack, reset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::ShareFetchRequest;
+use rand::RngExt;
 
 use super::fixture::{Queue, attempt, values};
+
+use crate::support::random::seeded;
 
 const SHORT_LOCK: (&str, &str) = ("share.record.lock.duration.ms", "1000");
 const FEW_LOCKS: (&str, &str) = ("share.partition.max.record.locks", "100");
@@ -261,7 +264,8 @@ fn one_record_of_a_large_batch_is_sent_alone() {
     let mut member = queue.join();
     for (first, compression) in [(0, Compression::None), (300, Compression::Zstd)] {
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
-        let written: Vec<Vec<u8>> = (0..300).map(|_| (0..1000).map(|_| rand::random()).collect()).collect();
+        let mut random = seeded(first);
+        let written: Vec<Vec<u8>> = (0..300).map(|_| (0..1000).map(|_| random.random()).collect()).collect();
         for value in &written {
             let timestamp = loggos_harness::brokers::now();
             builder.push(&RecordView { timestamp, value: Some(value), ..RecordView::default() });

@@ -156,13 +156,18 @@ fn an_interrupted_deletion_is_completed() {
             // created.
             made.status.success() || String::from_utf8_lossy(&made.stderr).contains("already exists")
         });
+        eventually("its logs exist", || dirs(server.data_dir(), &topic) == 40);
         let mut deleting = std::process::Command::new(binary())
             .args(["topic", "delete", &topic, "--bootstrap", &bootstrap])
             .stdout(std::process::Stdio::null())
             .stderr(std::process::Stdio::null())
             .spawn()
             .expect("the binary starts");
-        std::thread::sleep(std::time::Duration::from_millis(3 + 12 * round));
+        // Each round kills the server later in the deletion.
+        eventually("the deletion is under way", || {
+            let has_failed = deleting.try_wait().expect("our own child").is_some_and(|exit| !exit.success());
+            has_failed || dirs(server.data_dir(), &topic) <= 40 - round * round
+        });
         server.kill();
         let _ = deleting.kill();
         let _ = deleting.wait();

@@ -8,9 +8,11 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::{UnixDatagram, UnixListener};
 
 use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, is_root};
+use rand::RngExt;
 use serde_json::{Value, json};
 
 use crate::support::disk_image::Image;
+use crate::support::random::seeded;
 use crate::support::scratch::{Running, Scratch, records, values};
 
 const AGENT: &str = "agent --config agent.toml";
@@ -134,8 +136,9 @@ fn a_rejected_record_fails_once() {
 fn a_full_spool_blocks_no_sender_of_datagrams() {
     let dir = configured(&nowhere(), &format!("spool.max-bytes = 1048576\n{UNIXGRAM}"));
     let _agent = start(&dir);
+    let mut random = seeded("datagrams");
     for _ in 0..1_000 {
-        send(&dir, &(0..250).map(|_| format!("{:x}", rand::random::<u64>())).collect::<String>());
+        send(&dir, &(0..250).map(|_| format!("{:x}", random.random::<u64>())).collect::<String>());
     }
     await_fault(&dir, "spool", "dropped");
     assert_ne!(status(&dir)["records_dropped"], 0);

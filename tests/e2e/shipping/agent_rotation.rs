@@ -17,6 +17,7 @@ use rand::RngExt;
 use tempfile::TempDir;
 
 use crate::support::agent::{Agent, shipped};
+use crate::support::random::seeded;
 
 /// Writes numbered lines to a file until stopped, and reopens the file when its inode changes.
 struct Writer {
@@ -231,8 +232,8 @@ fn an_agent_that_is_killed_at_random_loses_no_line_in_any_mode_of_logrotate() {
         return;
     }
     in_each_mode(|directives, reopens| {
+        let mut random = seeded(directives);
         let twice = rotation(directives, reopens, |_, agent, _| {
-            let mut random = rand::rng();
             agent.kill();
             std::thread::sleep(Duration::from_millis(random.random_range(0..150)));
             agent.launch();
@@ -292,8 +293,7 @@ fn unreachable_brokers_fill_the_spool_and_get_everything_later() {
     eventually("all of it is read", || agent.status()["records_read"] == 22_000);
     eventually("brokers are away", || agent.status()["brokers_away"] == 1);
     // Records taken from the socket survive a kill of the agent, and so do those that rotation removes.
-    eventually("the spool has it", || agent.status()["records_spooled"] >= 21_000);
-    std::thread::sleep(Duration::from_millis(500));
+    eventually("the spool has it", || agent.status()["records_spooled"] >= 22_000);
     agent.kill();
     server.restart();
     agent.launch();

@@ -16,9 +16,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use loggos_harness::{STEADY, Server, binary, have, loggos_ok};
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use tempfile::TempDir;
 
 use crate::support::agent::Agent;
+use crate::support::random::seeded;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Rotated files that are kept of each log: far more than can be made while the agent is down.
@@ -52,14 +54,15 @@ struct Log {
     rotations: u64,
     rotator: Option<Child>,
     next_rotation: Instant,
+    random: SmallRng,
 }
 
 fn line(mode: &str, number: u64) -> String {
     format!("{mode} {number} {}", "x".repeat((number % 97) as usize))
 }
 
-fn some_seconds(range: std::ops::Range<f64>) -> Instant {
-    Instant::now() + Duration::from_secs_f64(rand::rng().random_range(range))
+fn some_seconds(random: &mut SmallRng, range: std::ops::Range<f64>) -> Instant {
+    Instant::now() + Duration::from_secs_f64(random.random_range(range))
 }
 
 fn open(path: &Path, appends: bool) -> File {
@@ -93,13 +96,14 @@ impl Log {
             rotations: 0,
             rotator: None,
             next_rotation: Instant::now(),
+            random: seeded(mode),
         }
     }
 
     fn tick(&mut self, behind: Duration) {
         if let Some(status) = self.rotator.as_mut().and_then(|child| child.try_wait().expect("our child")) {
             assert!(status.success(), "the rotation of {} failed", self.mode);
-            (self.rotator, self.next_rotation) = (None, some_seconds(1.5..15.0));
+            (self.rotator, self.next_rotation) = (None, some_seconds(&mut self.random, 1.5..15.0));
         }
         // In these modes logrotate itself loses what is written while it runs.
         let is_lossy = self.directives.contains("copy") || self.mode == "compress";
@@ -121,7 +125,7 @@ impl Log {
     }
 
     fn write(&mut self, behind: Duration) {
-        for _ in 0..rand::rng().random_range(0..4) {
+        for _ in 0..self.random.random_range(0..4) {
             let line = line(self.mode, self.written) + "\n";
             let (front, back) = line.split_at(line.len() / 2);
             let time = "2025-06-01T10:00:00Z stdout";
@@ -243,28 +247,30 @@ fn every_line_survives_rotations_kills_and_clock_jumps() {
     once(0);
     let (mut agent, mut was_killed, mut jumps, mut lost) = (None::<Agent>, vec![false], 0, 0);
     let (end, mut next_change) = (Instant::now() + Duration::from_secs(seconds), Instant::now());
+    let mut random = seeded("faults");
     while Instant::now() < end || agent.is_some() {
         std::thread::sleep(TICK);
         logs.iter_mut().for_each(|log| log.tick(behind));
-        if rand::random_ratio(1, 150) {
-            (behind, jumps) = (set_clock(Duration::from_secs(rand::random_range(0..2 * 86_400))), jumps + 1);
+        if random.random_ratio(1, 150) {
+            (behind, jumps) = (set_clock(Duration::from_secs(random.random_range(0..2 * 86_400))), jumps + 1);
         }
         if Instant::now() < next_change {
             continue;
         }
         if let Some(mut agent) = agent.take() {
             lost += agent.status()["files_lost"];
-            let kills = rand::random();
+            let kills = random.random();
             if kills {
                 agent.kill()
             } else {
                 agent.stop()
             }
             was_killed.push(kills);
-            next_change = some_seconds(0.0..if rand::random_ratio(1, 3) { 20.0 } else { 1.0 });
+            let longest = if random.random_ratio(1, 3) { 20.0 } else { 1.0 };
+            next_change = some_seconds(&mut random, 0.0..longest);
         } else {
             agent.insert(configure(was_killed.len())).launch();
-            next_change = some_seconds(0.5..25.0);
+            next_change = some_seconds(&mut random, 0.5..25.0);
         }
     }
     logs.iter_mut()

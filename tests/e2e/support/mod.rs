@@ -11,6 +11,7 @@ pub mod load;
 pub mod metadata_check;
 pub mod network;
 pub mod produce_load;
+pub mod random;
 pub mod replica_files;
 pub mod requests;
 pub mod scratch;

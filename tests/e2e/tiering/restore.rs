@@ -7,12 +7,14 @@ use loggos_harness::brokers::Brokers;
 use loggos_harness::share::{ACCEPT, RELEASE, ack};
 use loggos_harness::{DEADLINE, Minio, Server, eventually, loggos, loggos_ok};
 use loggos_registry::Registry;
+use rand::RngExt;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::fixture::{EAGER, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, Tiered, files, value};
 use super::transfers;
 use crate::queues::fixture::{Queue, attempt};
+use crate::support::random::seeded;
 use crate::support::requests::create_on;
 use crate::support::scratch::Scratch;
 
@@ -55,11 +57,12 @@ fn take_exact_snapshot(server: &Server) {
 fn transfers_balance(url: &str, sizes: impl IntoIterator<Item = usize>) {
     let (mut cluster, mut balanced) = (Tiered::start(3, Some(url), &FREQUENT), 0);
     transfers::create_topics(&cluster);
+    let mut random = seeded("losses");
     for size in sizes {
         let traffic = transfers::start(&cluster);
         let committed = transfers::wait_for(&cluster, balanced + 10);
         take_exact_snapshot(&cluster.servers[0]);
-        transfers::wait_for(&cluster, committed + rand::random_range(0..30));
+        transfers::wait_for(&cluster, committed + random.random_range(0..30));
         drop(cluster);
         drop(traffic);
         cluster = restored(size, url, &FREQUENT, &["groups: 1, transactional ids: 3"]);

@@ -9,9 +9,11 @@ use loggos_client::{
     TransactionalConfig, TransactionalConsumer, TransactionalProducer,
 };
 use loggos_harness::eventually;
+use rand::RngExt;
 use tokio::runtime::{Builder, Runtime};
 
 use super::fixture::{EVICTING, Tiered};
+use crate::support::random::seeded;
 use crate::support::scratch::Scratch;
 
 const GROUP: &str = "bank";
@@ -47,8 +49,9 @@ pub fn start(cluster: &Tiered) -> Runtime {
 async fn work(config: TransactionalConfig, group: Option<GroupConfig>) -> Result<(), AnyError> {
     let mut producer = TransactionalProducer::init(config).await?;
     let Some(group) = group else {
+        let mut random = seeded("keys");
         loop {
-            let aborted = Message::of("aborted").with_key(rand::random::<u8>().to_string());
+            let aborted = Message::of("aborted").with_key(random.random::<u8>().to_string());
             producer.send("accounts", aborted).await?;
             tokio::time::sleep(Duration::from_millis(50)).await;
             producer.abort().await?;

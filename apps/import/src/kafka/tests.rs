@@ -7,7 +7,6 @@ use loggos_protocol::ids::{
 use loggos_protocol::registry::transaction::Producer;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use proptest::test_runner::RngSeed;
 
 use super::metadata::{Metadata, Partition};
 use super::reader::Decoded;
@@ -164,7 +163,7 @@ fn a_producer_whose_epochs_are_exhausted_goes_on_with_its_next_id() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
     fn mutated_records_never_panic(changes in prop::collection::vec(any::<(Index, u8)>(), 1..6)) {
