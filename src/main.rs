@@ -17,6 +17,7 @@ mod generate;
 mod host_address;
 mod http_login;
 mod monitor;
+mod panics;
 mod reload;
 mod roles;
 mod schema_validation;

@@ -9,6 +9,8 @@ use toml::{Table, Value};
 use crate::cli::{self, Command, Exit};
 use crate::settings;
 
+/// The name of the thread that reloads. After a panic there the old options stay.
+pub const THREAD: &str = "reload";
 /// As much as the main thread has, on which the command line is parsed first.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -40,7 +42,7 @@ impl Options {
             while hangups.recv().await.is_some() {
                 let (running, (end, ended)) = (self.clone(), tokio::sync::oneshot::channel());
                 // It reads files and resolves names.
-                let thread = std::thread::Builder::new().name("reload".to_owned()).stack_size(STACK_BYTES);
+                let thread = std::thread::Builder::new().name(THREAD.to_owned()).stack_size(STACK_BYTES);
                 if let Err(error) = thread.spawn(move || end.send(running.reload())) {
                     tracing::error!(%error, "can't reload the configuration");
                 }

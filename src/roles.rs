@@ -24,7 +24,7 @@ use crate::error::StartError;
 use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
-use crate::{address_space, endpoints, foreign_data, host_address, reload};
+use crate::{address_space, endpoints, foreign_data, host_address, panics, reload};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -55,6 +55,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
 
 fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
     telemetry::start_for_server(&common.lines())?;
+    panics::install_hook();
     for warning in &common.origins.warnings {
         tracing::warn!("{}", loggos_protocol::printable::escape(warning));
     }
@@ -132,7 +133,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
-    let broker = Broker::start(broker_options, trust.clone()).await?;
+    let broker = Broker::start(broker_options, trust.clone(), panics::on_task_failure).await?;
     let ensemble = coordinator_options(&options.common.data_dir, &options.ensemble)?;
     if ensemble.spans_machines() || host_address::towards(&options.coordinator).is_some() {
         broker

@@ -27,6 +27,7 @@ use crate::config::EnsembleOptions;
 use crate::embedded_console::Embedded;
 use crate::error::StartError;
 use crate::http_login::Guard;
+use crate::panics;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -302,7 +303,7 @@ impl Parts {
         tracing::info!("the disk works again; the broker restarts to recover its logs");
         self.guard.stopping();
         part.stop().await;
-        let started = Broker::start(part.options.clone(), self.trust.clone()).await;
+        let started = Broker::start(part.options.clone(), self.trust.clone(), panics::on_task_failure).await;
         part.handle = part.restart.started("broker", started.map_err(StartError::from));
         part.handle.is_some()
     }

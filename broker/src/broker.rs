@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::kafka::disk_health::DiskHealth;
@@ -13,8 +14,8 @@ use loggos_registry::clock;
 use loggos_storage::disk::{FsDisk, direct_write_fallbacks};
 use loggos_trust::Trust;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::sync::{oneshot, watch};
+use tokio::task::AbortHandle;
 
 use crate::api::{Context, SchemaValidator, Validation};
 use crate::authentication::Reloadable;
@@ -44,6 +45,7 @@ use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
 use crate::share::Shares;
+use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
 
@@ -73,6 +75,8 @@ const STOP_DEADLINE: Duration = Duration::from_secs(10);
 pub struct Broker;
 
 pub struct BrokerHandle {
+    /// Dropped first, so that a task which sees another field go is no failure.
+    tasks: Tasks,
     id: BrokerId,
     identity: Identity,
     address: SocketAddr,
@@ -90,24 +94,26 @@ pub struct BrokerHandle {
     facts: Arc<Collector>,
     replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
-    serving: JoinHandle<()>,
-    controlling: JoinHandle<()>,
-    tasks: Vec<JoinHandle<()>>,
+    /// Resolves when the last connection is closed.
+    served: oneshot::Receiver<()>,
+    controlling: AbortHandle,
 }
 
 impl Broker {
     /// Starts a broker: recovers its logs, registers, applies its partitions' roles and serves.
+    /// `on_failure` must end the process: the broker would keep its lease without doing its work.
     ///
     /// The future is boxed so that it is compiled once, with this crate.
     pub fn start(
         options: BrokerOptions,
         trust: Trust,
+        on_failure: fn(TaskFailure),
     ) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
-        Box::pin(start(options, trust))
+        Box::pin(start(options, trust, Tasks::new(Box::new(on_failure))))
     }
 }
 
-async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, BrokerError> {
+async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result<BrokerHandle, BrokerError> {
     let configs = BrokerConfig::from_startup(options.startup_configs())?;
     let store = options.store()?;
     for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
@@ -152,59 +158,33 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let admin = Admin::new(id, registry.clone(), metadata.clone(), start.clone());
     let lease_renewer =
         LeaseRenewer::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
-    let controlling = tokio::spawn(Controller::new(id, registry.clone(), metadata.clone(), start).run());
+    let controlling =
+        tasks.spawn("controller", Controller::new(id, registry.clone(), metadata.clone(), start).run());
     let dialer = Dialer::new(id, metadata.clone(), trust.clone(), credentials);
     let authentication =
         Arc::new(Authentication::new(settings, trust.clone(), Arc::clone(&security), registry.clone()));
-    let peers = Arc::new(Peers::new(dialer.clone(), metadata.clone()));
-    let stepping_aside = SteppingAside {
-        table: Arc::clone(&table),
-        metadata: metadata.clone(),
-        admin: admin.clone(),
-        peers: Arc::clone(&peers),
-        shared: Arc::clone(&watchdog.shared),
-    };
-    let repairer = repair::Repairer {
-        me: id,
-        registry: registry.clone(),
-        metadata: metadata.clone(),
-        table: Arc::clone(&table),
-        dialer: dialer.clone(),
-    };
-    let mut tasks = vec![
-        tokio::spawn(stepping_aside.run()),
-        tokio::spawn(disk_health::follow_log_starts(Arc::clone(&table), peers)),
-        tokio::spawn(Arc::clone(&authentication).run(registry.clone())),
-        tokio::spawn(cluster_policy::follow(
-            id,
-            registry.clone(),
-            trust.clone(),
-            options.local_coordinator.is_none(),
-        )),
-        tokio::spawn(lease_renewer.run(session)),
-        tokio::spawn(securing),
-        tokio::spawn(admin.clone().grow_topics()),
-        tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
-        tokio::spawn(expire(Arc::clone(&table))),
-        tokio::spawn(cleaner::run(metadata.clone(), Arc::clone(&table))),
-        tokio::spawn(repair::scrub(Arc::clone(&table))),
-        tokio::spawn(repairer.run()),
-        tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
-        tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
-    ];
+    let is_standalone = options.local_coordinator.is_none();
+    tasks.spawn("lease", lease_renewer.run(session));
+    tasks.spawn("security", securing);
+    tasks.spawn_finite("authentication", Arc::clone(&authentication).run(registry.clone()));
+    tasks.spawn_finite(
+        "security-policy",
+        cluster_policy::follow(id, registry.clone(), trust.clone(), is_standalone),
+    );
+    tasks.spawn("topic-growth", admin.clone().grow_topics());
+    spawn_disk_health(&mut tasks, &table, &metadata, &admin, &dialer, &watchdog);
+    spawn_replicas(&mut tasks, id, &table, &metadata, &registry, &dialer);
     let tier = Tier::new(store, registry.clone(), Arc::clone(&table));
-    tasks.extend(tier.spawn());
+    tier.spawn(&mut tasks);
     let backup = Backup::new(Arc::clone(&tier), id, metadata.clone(), trust.clone());
-    tasks.push(tokio::spawn(backup.run(options.tier.is_some())));
+    tasks.spawn("backup", backup.run(options.tier.is_some()));
     await_ready(&metadata, &table, id, epoch).await;
-    let configs = {
-        let table = Arc::clone(&table);
-        Box::new(move || table.configs())
-    };
+    let configured = Arc::clone(&table);
+    let configs = Box::new(move || configured.configs());
     let lease = Arc::clone(table.lease());
     let holds = Box::new(move || lease.holds(clock::moment()));
     let groups = Arc::new(Groups::new(id, registry.groups(), metadata.clone(), configs, holds));
-    tasks.push(tokio::spawn(Arc::clone(&groups).run()));
+    tasks.spawn("groups", Arc::clone(&groups).run());
     let (transactions, queue) = Transactions::new(
         id,
         registry.clone(),
@@ -218,7 +198,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         (Arc::clone(&table), Arc::clone(tier.cold())),
         (admin.clone(), Peers::new(dialer.clone(), metadata.clone())),
     );
-    tasks.push(tokio::spawn(delivering));
+    tasks.spawn("share-groups", delivering);
     let facts = Arc::new(Collector::new(
         registry.clone(),
         metadata.clone(),
@@ -230,7 +210,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     transactions.try_enable().await;
     let offsets_topic =
         Arc::new(OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), Arc::clone(&table)));
-    tasks.push(tokio::spawn(Arc::clone(&offsets_topic).run()));
+    tasks.spawn("offsets-topic", Arc::clone(&offsets_topic).run());
     let validation = Arc::new(Validation::default());
     let context = Arc::new(Context {
         me: id,
@@ -254,16 +234,18 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         listeners: listeners.clone(),
         dialer: dialer.clone(),
     });
-    tasks.push(tokio::spawn(Arc::clone(&context.departed).follow(metadata.clone(), dialer.clone())));
-    tasks.push(tokio::spawn(crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions))));
-    tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
+    tasks.spawn("departed-brokers", Arc::clone(&context.departed).follow(metadata.clone(), dialer.clone()));
+    tasks.spawn("orphaned-transactions", crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions)));
+    tasks.spawn("transactions", transactions.run(queue, crate::api::local_markers(Arc::clone(&context))));
     let (stop, stopping) = watch::channel(false);
     let serving = sockets.serve(context, &authentication, descriptors, &connections, &stopping)?;
+    let (has_served, served) = oneshot::channel();
+    tasks.spawn("listeners", serving.map(|()| has_served.send(()).unwrap_or_default()));
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
-    tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
-    tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
+    tasks.spawn("audit-log", auditing.run(Arc::clone(&security)));
+    tasks.spawn("gauges", gauges(Arc::clone(&table)));
     let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
-    tasks.push(tokio::spawn(health::run(id, metadata.clone(), Arc::clone(&table), Arc::clone(&facts), sync)));
+    tasks.spawn("health", health::run(id, metadata.clone(), Arc::clone(&table), Arc::clone(&facts), sync));
     tracing::info!(broker = %id, %address, "broker started");
     Ok(BrokerHandle {
         id,
@@ -283,10 +265,55 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         facts,
         replica_sync,
         stop,
-        serving,
+        served,
         controlling,
         tasks,
     })
+}
+
+fn spawn_disk_health(
+    tasks: &mut Tasks,
+    table: &Arc<Table>,
+    metadata: &Metadata,
+    admin: &Admin,
+    dialer: &Dialer,
+    watchdog: &Watchdog,
+) {
+    let peers = Arc::new(Peers::new(dialer.clone(), metadata.clone()));
+    let stepping_aside = SteppingAside {
+        table: Arc::clone(table),
+        metadata: metadata.clone(),
+        admin: admin.clone(),
+        peers: Arc::clone(&peers),
+        shared: Arc::clone(&watchdog.shared),
+    };
+    tasks.spawn("disk-health", stepping_aside.run());
+    tasks.spawn("log-starts", disk_health::follow_log_starts(Arc::clone(table), peers));
+}
+
+/// Starts the tasks that keep this broker's replicas current, intact and within their retention.
+fn spawn_replicas(
+    tasks: &mut Tasks,
+    id: BrokerId,
+    table: &Arc<Table>,
+    metadata: &Metadata,
+    registry: &Registry,
+    dialer: &Dialer,
+) {
+    let repairer = repair::Repairer {
+        me: id,
+        registry: registry.clone(),
+        metadata: metadata.clone(),
+        table: Arc::clone(table),
+        dialer: dialer.clone(),
+    };
+    tasks.spawn("leader-changes", follow(metadata.clone(), Arc::clone(table)));
+    tasks.spawn("retention", expire(Arc::clone(table)));
+    tasks.spawn("log-cleaner", cleaner::run(metadata.clone(), Arc::clone(table)));
+    tasks.spawn("scrubber", repair::scrub(Arc::clone(table)));
+    tasks.spawn("repair", repairer.run());
+    tasks.spawn("replica-fetchers", follower::run(id, metadata.clone(), Arc::clone(table), dialer.clone()));
+    tasks.spawn("isr", isr::run(registry.clone(), metadata.clone(), Arc::clone(table)));
 }
 
 impl BrokerHandle {
@@ -357,13 +384,11 @@ impl BrokerHandle {
         // The next controller can take over at once.
         self.controlling.abort();
         controlled_shutdown::run(self.id, &self.admin, &self.metadata, &self.table).await;
+        self.tasks.begin_shutdown();
         self.stop.send_replace(true);
-        let _ = tokio::time::timeout(STOP_DEADLINE, self.serving).await;
-        for task in self.tasks.into_iter().chain([self.controlling]) {
-            task.abort();
-            // Ending the task drops its handle on the session.
-            let _ = task.await;
-        }
+        let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
+        // Ending the tasks drops their handles on the session.
+        self.tasks.shutdown().await;
         if let Err(error) = self.registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");
         }
@@ -374,7 +399,7 @@ impl BrokerHandle {
         drop((self.facts, self.metadata, self.admin, self.security, self.table));
         self.registry.end(CLOSE_SESSION_DEADLINE).await;
         let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);
-        let closed = tokio::task::spawn_blocking(move || {
+        let closed = tasks::spawn_blocking(move || {
             watchdog.stop();
             close(&dir, &identity);
         });
@@ -427,7 +452,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
         }
         LogDir::open(Arc::new(FsDisk), &path, options, clock::now).map_err(BrokerError::from)
     };
-    let dir = tokio::task::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
+    let dir = tasks::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
     tracing::info!(
         logs = dir.logs().len(),
         elapsed_ms = began.elapsed().as_millis() as u64,
@@ -441,7 +466,7 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let (table_for_task, applied) = (Arc::clone(&table), Arc::clone(&view));
-        let done = tokio::task::spawn_blocking(move || table_for_task.apply(&applied)).await;
+        let done = tasks::spawn_blocking(move || table_for_task.apply(&applied)).await;
         match done {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -495,9 +520,7 @@ async fn expire(table: Arc<Table>) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
         let table_for_task = Arc::clone(&table);
-        if tokio::task::spawn_blocking(move || table_for_task.expire()).await.is_err() {
-            tracing::error!("the retention check was interrupted; retrying at the next interval");
-        }
+        let _ = tasks::spawn_blocking(move || table_for_task.expire()).await;
     }
 }
 
@@ -507,7 +530,7 @@ async fn gauges(table: Arc<Table>) {
     loop {
         let table = Arc::clone(&table);
         // It visits every partition and segment.
-        let _ = tokio::task::spawn_blocking(move || set_gauges(&table)).await;
+        let _ = tasks::spawn_blocking(move || set_gauges(&table)).await;
         tokio::time::sleep(GAUGES_INTERVAL).await;
     }
 }

@@ -15,6 +15,10 @@ use crate::features;
 use crate::log::{CleanerResources, LogError};
 use crate::metadata::{Metadata, View};
 use crate::partition::{Partition, Table};
+use crate::tasks;
+
+/// The name of the thread that compacts. A panic in a pass only pauses that partition's compaction.
+pub const CLEANER_THREAD: &str = "log-cleaner";
 
 loggos_metrics::declare! {
     COMPACTION_READ_BYTES_TOTAL: Counter(Bytes) = "loggos_compaction_read_bytes_total",
@@ -73,13 +77,14 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
         let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
         // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the
         // logs.
-        let spawned = thread::Builder::new().name("log-cleaner".to_owned()).spawn(move || {
-            if cfg!(target_os = "linux") {
-                let _ = rustix::process::nice(NICENESS);
-            }
-            erase(&table, erased);
-            let _ = done.send(round(&table, &partitions, paused));
-        });
+        let spawned =
+            thread::Builder::new().name(CLEANER_THREAD.to_owned()).spawn(tasks::blocking_child(move || {
+                if cfg!(target_os = "linux") {
+                    let _ = rustix::process::nice(NICENESS);
+                }
+                erase(&table, erased);
+                let _ = done.send(round(&table, &partitions, paused));
+            }));
         match spawned {
             Ok(_) => has_backlog = outcome.await.unwrap_or(false),
             Err(error) => tracing::error!(%error, "can't start the log cleaner's thread; retrying"),

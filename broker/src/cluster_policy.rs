@@ -12,6 +12,7 @@ use loggos_trust::{Mode, Policy, Trust};
 
 use crate::error::BrokerError;
 use crate::options::BrokerOptions;
+use crate::tasks;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure that a reconnect doesn't fix.
@@ -78,9 +79,8 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     if policy == own {
         return Ok(());
     }
-    let stored = tokio::task::spawn_blocking(move || trust.apply(&policy))
-        .await
-        .map_err(|_| BrokerError::Interrupted)?;
+    let stored =
+        tasks::spawn_blocking(move || trust.apply(&policy)).await.map_err(|_| BrokerError::Interrupted)?;
     stored.map_err(BrokerError::StorePolicy)
 }
 

@@ -18,6 +18,7 @@
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | `health` | partition health: metrics and messages |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
+//! | `tasks` | supervises the background tasks |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
 
@@ -38,9 +39,11 @@ pub mod partition;
 mod repair;
 mod server;
 pub mod share;
+mod tasks;
 pub mod tier;
 
 pub use broker::{Broker, BrokerHandle};
+pub use cleaner::CLEANER_THREAD;
 pub use error::BrokerError;
 pub use health::{ReplicaSync, problems};
 pub use loggos_config as config;
@@ -51,3 +54,4 @@ pub use loggos_control::{
 use loggos_control::{client_text, dialer, rejection_log};
 pub use loggos_log as log;
 pub use options::{BrokerOptions, LocalCoordinator};
+pub use tasks::TaskFailure;

@@ -16,13 +16,13 @@ use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use loggos_registry::Registry;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_blocking;
 
 use crate::dialer::Dialer;
 use crate::lifecycle::replaced_directory::{self, Distrusted};
 use crate::log::{LogError, ScrubPosition, Scrubbed};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, RepairResponse, Table};
+use crate::tasks::spawn_blocking;
 
 loggos_metrics::declare! {
     SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",

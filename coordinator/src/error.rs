@@ -53,7 +53,7 @@ pub enum DriverError {
     /// The engine installs a snapshot that the driver has not received.
     #[error("the snapshot of slot {0} isn't there")]
     NoSnapshot(crate::paxos::ballot::Slot),
-    /// The driver has panicked. The location is on standard error.
+    /// The driver or a listener has panicked. The location is in the log.
     #[error("the coordinator broke off: {0}")]
     Panicked(String),
 }

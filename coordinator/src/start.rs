@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
@@ -250,7 +251,17 @@ impl CoordinatorHandle {
 
     /// Waits until the server fails: a disk error, a safety violation or a panic.
     pub async fn failed(&mut self) -> DriverError {
-        match (&mut self.driver).await {
+        // While this handle lives, only a panic ends a listener.
+        let listeners = std::future::poll_fn(|context| {
+            let tasks = self.peers.tasks.iter_mut().chain(&mut self.accepting);
+            tasks.map(|task| Pin::new(task).poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut self.driver => outcome,
+            Err(panic) = listeners => Err(panic),
+        };
+        match outcome {
             Ok(Err(error)) => error,
             Err(panic) => DriverError::Panicked(panic.to_string()),
             Ok(Ok(())) => std::future::pending().await,
@@ -409,8 +420,7 @@ fn with_current_addresses(
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_driver_that_panics_is_a_failure() {
+    async fn failure_after(plant: fn(&mut CoordinatorHandle)) -> String {
         let dir = tempfile::tempdir().expect("a directory");
         let free = "127.0.0.1:0".parse().expect("an address");
         let options = CoordinatorOptions {
@@ -420,8 +430,21 @@ mod tests {
             ..CoordinatorOptions::default()
         };
         let mut handle = Coordinator::start(options).await.expect("it starts");
-        handle.driver = tokio::spawn(async { panic!("planted") });
+        plant(&mut handle);
         let failed = tokio::time::timeout(std::time::Duration::from_secs(20), handle.failed()).await;
-        assert!(failed.expect("it is reported").to_string().contains("planted"));
+        failed.expect("it is reported").to_string()
+    }
+
+    #[tokio::test]
+    async fn a_driver_that_panics_is_a_failure() {
+        let failure = failure_after(|handle| handle.driver = tokio::spawn(async { panic!("planted") }));
+        assert!(failure.await.contains("planted"));
+    }
+
+    #[tokio::test]
+    async fn a_listener_that_panics_is_a_failure() {
+        let failure =
+            failure_after(|handle| handle.accepting = Some(tokio::spawn(async { panic!("planted") })));
+        assert!(failure.await.contains("planted"));
     }
 }

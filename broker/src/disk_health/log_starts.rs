@@ -12,6 +12,7 @@ use loggos_protocol::kafka::messages::{self, ListOffsetsRequest};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use crate::partition::{Partition, Table};
+use crate::tasks;
 use crate::transaction::Peers;
 
 const PAUSE: Duration = Duration::from_secs(1);
@@ -33,7 +34,7 @@ pub(crate) async fn follow_log_starts(table: Arc<Table>, peers: Arc<Peers>) {
         }
         for (leader, followed) in by_leader {
             let starts = log_starts(&peers, leader, &followed).await;
-            let _ = tokio::task::spawn_blocking(move || starts.into_iter().for_each(delete_before)).await;
+            let _ = tasks::spawn_blocking(move || starts.into_iter().for_each(delete_before)).await;
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -15,6 +15,7 @@ use super::watchdog::Shared;
 use crate::controller::Admin;
 use crate::metadata::Metadata;
 use crate::partition::Table;
+use crate::tasks;
 use crate::transaction::Peers;
 
 /// A broker that takes longer to respond is not one to hand over to.
@@ -72,7 +73,7 @@ impl SteppingAside {
                 let (table, partitions) = (Arc::clone(&self.table), written.len());
                 // This fails waiting producers even if the disk delays the next view, and may itself wait for
                 // the disk.
-                tokio::task::spawn_blocking(move || table.learn(&written));
+                tasks::spawn_blocking(move || table.learn(&written));
                 tracing::warn!(
                     partitions,
                     disk = fault.name(),

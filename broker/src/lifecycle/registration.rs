@@ -20,6 +20,7 @@ use super::replaced_directory::{self, Distrusted};
 use crate::error::BrokerError;
 use crate::metadata::Metadata;
 use crate::partition::Table;
+use crate::tasks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest pause between two probes of the session.
@@ -169,7 +170,7 @@ impl LeaseRenewer {
             match self.registration.try_to_register(&self.registry, &Distrusted::default()).await {
                 Ok(Some((epoch, session))) => {
                     let (table, view) = (Arc::clone(&self.table), self.metadata.clone());
-                    let registered = tokio::task::spawn_blocking(move || {
+                    let registered = tasks::spawn_blocking(move || {
                         table.set_epoch(epoch);
                         table.apply(&view.view())
                     });

@@ -15,6 +15,7 @@ use super::{DEADLINE, OffsetsTopic, TOPIC};
 use crate::group::offsets_topic::{Changes, Written};
 use crate::log::{Log, LogError};
 use crate::partition::{Acks, Partition};
+use crate::tasks;
 
 /// How long it goes on after the last read: more than a fetch can wait.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -75,8 +76,7 @@ impl OffsetsTopic {
     async fn write(&self, partition: &Partition, is_failing: &mut bool) -> Result<(), WriteError> {
         let epoch = partition.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
         let (log, log_start) = (Arc::clone(partition.log()), partition.log().log_start());
-        let written =
-            tokio::task::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
+        let written = tasks::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
         let mut changes = Changes::start(self.registry.clone(), self.metadata.view(), written).await?;
         let mut read_at = Instant::now();
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {

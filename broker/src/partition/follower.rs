@@ -26,6 +26,7 @@ use crate::dialer::Dialer;
 use crate::features;
 use crate::log::LogError;
 use crate::metadata::Metadata;
+use crate::tasks;
 
 /// How long a response may take, with the waits of all requests before it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -82,7 +83,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                     table: Arc::clone(&table),
                     dialer: dialer.clone(),
                 };
-                FetcherTask(tokio::spawn(fetcher.run()))
+                FetcherTask(tokio::spawn(tasks::child(fetcher.run())))
             });
         }
         if applied.changed().await.is_err() {
@@ -183,7 +184,7 @@ impl ReplicaFetcher {
             // The session doesn't count records that are exposed before their flush.
             self.table.dir().backpressure().wait().await;
             // Blocking or slow work stays off the network threads.
-            tokio::task::spawn_blocking(move || take(parts)).await?
+            tasks::spawn_blocking(move || take(parts)).await?
         };
         session.applied(outcomes, now());
         Ok(())

@@ -5,13 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use loggos_trust::Mode;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use super::connection::Port;
 use super::descriptors::Descriptors;
@@ -48,7 +48,7 @@ impl Listeners {
         sockets.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Starts listening, and serves clients until `stop` is set.
+    /// Starts listening. The future serves clients until `stop` is set.
     pub fn serve(
         self,
         context: Arc<Context>,
@@ -56,7 +56,7 @@ impl Listeners {
         descriptors: Descriptors,
         open: &Arc<OpenConnections>,
         stop: &watch::Receiver<bool>,
-    ) -> Result<JoinHandle<()>, BrokerError> {
+    ) -> Result<BoxFuture<'static, ()>, BrokerError> {
         warn_of_gaps(&context, authentication);
         let (limits, broker_rate, mut accepting) = (Limits::new(), Arc::default(), Vec::new());
         for (index, socket) in self.0.into_iter().enumerate() {
@@ -83,7 +83,7 @@ impl Listeners {
             };
             accepting.push(acceptor.run(socket.map_err(|source| failed(spec, source))?));
         }
-        Ok(tokio::spawn(async {
+        Ok(Box::pin(async {
             tokio::select! {
                 _ = join_all(accepting) => {}
                 () = rejection_log::report_suppressed() => {}
@@ -151,6 +151,7 @@ impl Acceptor {
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
+                // A connection that has panicked ends alone, so that no client can end the server.
                 Some(_) = self.connections.join_next() => open.decrement(1),
                 () = port.stopped() => break,
             }

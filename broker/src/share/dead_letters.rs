@@ -23,6 +23,7 @@ use crate::controller::{Admin, AdminError, Placement, TopicSpec};
 use crate::metadata::TopicView;
 use crate::partition::Partition;
 use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::tasks;
 use crate::transaction::Peers;
 
 /// The partitions whose letters are written at the same time.
@@ -88,7 +89,7 @@ impl DeadLetters {
         } else if self.tasks.len() < WRITERS_MAX {
             attempts.is_running = true;
             let (writer, claim) = (Arc::clone(&self.writer), Arc::clone(claim));
-            self.tasks.spawn(async move {
+            self.tasks.spawn(tasks::child(async move {
                 let error = writer.write_next(&claim).await.err().map(|error| error.to_string());
                 let mut attempts = claim.letters.lock();
                 if let Some(error) = error.as_ref().filter(|_| error != attempts.error) {
@@ -96,7 +97,7 @@ impl DeadLetters {
                     tracing::warn!(%group, %topic, %partition, error, "can't write dead letters; keeping their records and retrying");
                 }
                 *attempts = Attempts { failed_at: error.as_ref().map(|_| Instant::now()), error, is_running: false };
-            });
+            }));
         }
     }
 }
@@ -116,6 +117,7 @@ impl Writer {
             let (topic, max_bytes) = self.topic(name).await?;
             let (cold, source, all) = (Arc::clone(&self.shares.cold), Arc::clone(claim), letters.clone());
             let copies = config.errors_deadletterqueue_copy_record_enable;
+            // Not a child of the task: a panic over a client's record would end each of its leaders in turn.
             let built = tokio::task::spawn_blocking(move || build(&cold, &source, &all, copies, max_bytes));
             let batch = built.await.or(Err(LetterError::Read(ErrorCode::UNKNOWN_SERVER_ERROR)))??;
             letters.records.truncate(batch.header.record_count as usize);

@@ -17,6 +17,7 @@ use super::claim::{Claim, LOST};
 use super::{Shares, now};
 use crate::config::OffsetReset;
 use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::tasks;
 
 /// The claims that one request reads, each with a base of up to a few hundred KiB.
 const ROUND_CLAIMS: usize = 64;
@@ -51,7 +52,7 @@ pub(super) async fn run(shares: &Arc<Shares>, mut queue: mpsc::UnboundedReceiver
             match Stored::decode(&nodes.node.data, nodes.base.as_ref().map(|base| &base.data[..])) {
                 Ok(stored) => {
                     let shares = Arc::clone(shares);
-                    let task = tokio::task::spawn_blocking(move || activate(&shares, &claim, stored, nodes));
+                    let task = tasks::spawn_blocking(move || activate(&shares, &claim, stored, nodes));
                     let _ = tokio::time::timeout(DISK_WAIT, task).await;
                 }
                 Err(error) => {

@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 
 use super::Tier;
 use crate::partition::tier::cold::{CacheLimits, REQUESTS_MAX};
+use crate::tasks;
 
 /// A download that has timed out keeps its thread for as long as a directory store hangs.
 const THREADS_MAX: usize = 2 * REQUESTS_MAX;
@@ -28,7 +29,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
                 bytes_per_second: configs.remote_log_manager_fetch_max_bytes_per_second as f64,
             };
             for job in cold.plan(limits) {
-                running.spawn_blocking(move || job.run());
+                running.spawn_blocking(tasks::blocking_child(move || job.run()));
             }
         }
     }

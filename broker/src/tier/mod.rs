@@ -31,13 +31,13 @@ use loggos_tier::store::Store;
 use loggos_tier::{Head, History, heads};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
 use crate::partition::tier::TieringError;
 use crate::partition::tier::cold::ColdReads;
 use crate::partition::{Partition, Table};
+use crate::tasks::{self, Tasks};
 
 pub use backup::Backup;
 pub use facts::{Reporter, SnapshotRequestError};
@@ -111,13 +111,11 @@ impl Tier {
     }
 
     /// Starts the tasks, which run until they are aborted.
-    pub fn spawn(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
-        vec![
-            tokio::spawn(settling::run(Arc::clone(self))),
-            tokio::spawn(uploader::run(Arc::clone(self))),
-            tokio::spawn(downloader::run(Arc::clone(self))),
-            tokio::spawn(retention::run(Arc::clone(self))),
-        ]
+    pub(crate) fn spawn(self: &Arc<Self>, tasks: &mut Tasks) {
+        tasks.spawn("tier-settling", settling::run(Arc::clone(self)));
+        tasks.spawn("tier-uploader", uploader::run(Arc::clone(self)));
+        tasks.spawn("tier-downloader", downloader::run(Arc::clone(self)));
+        tasks.spawn("tier-retention", retention::run(Arc::clone(self)));
     }
 
     pub const fn cold(&self) -> &Arc<ColdReads> {
@@ -180,7 +178,7 @@ impl Tier {
 async fn blocking<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, TaskError> {
-    match tokio::time::timeout(WORK_DEADLINE, tokio::task::spawn_blocking(work)).await {
+    match tokio::time::timeout(WORK_DEADLINE, tasks::spawn_blocking(work)).await {
         Ok(Ok(done)) => done.map_err(|error| TaskError::Tiering(error.into())),
         _ => Err(TaskError::Timeout),
     }

@@ -14,6 +14,7 @@ use loggos_tier::{Head, History};
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::tier::TieringError;
+use crate::tasks;
 
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// From this share of the disk on, nothing is kept locally that the tier has.
@@ -41,7 +42,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
                     }
                 }
             };
-            let _ = tokio::task::spawn_blocking(evict).await;
+            let _ = tasks::spawn_blocking(evict).await;
         }
     };
     let expire_all = async |rule: Rule| {

@@ -17,6 +17,7 @@ use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::changes::PartitionSet;
 use crate::partition::tier::Settling;
+use crate::tasks;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -113,7 +114,7 @@ async fn read(
         unsettled.collect()
     };
     // A log's epochs are locked while its writer waits for the disk.
-    Ok(tokio::task::spawn_blocking(unsettled).await.unwrap_or_default())
+    Ok(tasks::spawn_blocking(unsettled).await.unwrap_or_default())
 }
 
 async fn settle(

@@ -16,6 +16,7 @@ use super::memory::{Memory, Reservation};
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::tier::{Backlog, TieringError, Upload, UploadKind};
+use crate::tasks;
 
 loggos_metrics::declare! {
     TIER_UPLOADED_BYTES_TOTAL: Counter(Bytes) = "loggos_tier_uploaded_bytes_total",
@@ -50,11 +51,11 @@ pub(super) async fn run(tier: Arc<Tier>) {
         while turns.len() < limit
             && let Some(partition) = queue.pop_front()
         {
-            turns.spawn(Arc::clone(&uploader).turn(partition, backoff));
+            turns.spawn(tasks::child(Arc::clone(&uploader).turn(partition, backoff)));
         }
         tokio::select! {
             partitions = &mut check => {
-                let due = tokio::task::spawn_blocking(move || due(partitions)).await.unwrap_or_default();
+                let due = tasks::spawn_blocking(move || due(partitions)).await.unwrap_or_default();
                 let is_owner = tier.generation().is_some();
                 queue.extend(due.into_iter().filter(|partition| is_owner && queued.insert(key(partition))));
                 check = Box::pin(tier.next_round(CHECK_INTERVAL));
@@ -136,7 +137,7 @@ impl Uploader {
             (upload, built, memory) = next.await?;
             let Some(built) = built.filter(|_| self.tier.generation() == Some(generation)) else { break };
             let pause = self.pause_for(built.content.len());
-            in_flight.push_back(tokio::spawn(self.put(built, memory)));
+            in_flight.push_back(tokio::spawn(tasks::child(self.put(built, memory))));
             tokio::time::sleep(pause).await;
             while let Some(finished) = in_flight.pop_front_if(|put| put.is_finished()) {
                 has_uploaded |= self.commit(partition, &mut upload, finished.await).await?;

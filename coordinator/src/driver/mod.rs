@@ -347,6 +347,7 @@ impl Driver {
     }
 
     fn tick(&mut self) {
+        self.links.resume_panic();
         self.clients.tick(&self.replica);
         self.route_client_outputs();
         self.membership.tick(&self.replica);

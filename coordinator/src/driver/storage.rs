@@ -2,6 +2,8 @@
 //!
 //! Votes go to the journal. All other slow work runs on blocking threads and comes back as a [`Completion`].
 
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,6 +48,8 @@ pub(super) enum Completion {
     /// A part of the votes was scrubbed.
     VotesScrubbed(Result<VotesScrubbed, LedgerError>),
     Digest(Digest),
+    /// The driver continues the panic, because it would wait for the result for ever.
+    Panicked(Box<dyn Any + Send>),
 }
 
 /// The progress of a scrub over the votes.
@@ -234,6 +238,7 @@ Completion::Chunk(envelope)
     ) -> Option<Event> {
         match completion {
             Completion::Event(event) => Some(event),
+            Completion::Panicked(panic) => resume_unwind(panic),
             Completion::Chunk(envelope) => {
                 links.send(&envelope);
                 None
@@ -311,18 +316,25 @@ Completion::Chunk(envelope)
     fn start_digest(&mut self) {
         let Some((slot, tree)) = self.to_digest.take_if(|_| !self.digesting) else { return };
         self.digesting = true;
-        let completions = self.completions.clone();
         // Not through `spawn`: a long digest must not keep the ledger alive after a stop.
-        spawn_blocking(move || {
+        self.complete(Box::new(move || {
             let value = tree.digest() ^ tree.epoch().rotate_left(32) ^ tree.zxid().raw().cast_unsigned();
-            drop(completions.blocking_send(Completion::Digest(Digest { slot, value })));
-        });
+            Completion::Digest(Digest { slot, value })
+        }));
     }
 
     fn spawn(&self, work: impl FnOnce(Arc<Ledger>) -> Completion + Send + 'static) {
-        let (ledger, completions) = (Arc::clone(&self.ledger), self.completions.clone());
-        // Sending fails only after the driver has ended.
-        spawn_blocking(move || drop(completions.blocking_send(work(ledger))));
+        let ledger = Arc::clone(&self.ledger);
+        self.complete(Box::new(move || work(ledger)));
+    }
+
+    fn complete(&self, work: Box<dyn FnOnce() -> Completion + Send>) {
+        let completions = self.completions.clone();
+        spawn_blocking(move || {
+            let completion = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(Completion::Panicked);
+            // Sending fails only after the driver has ended.
+            drop(completions.blocking_send(completion));
+        });
     }
 }
 

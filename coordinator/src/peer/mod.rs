@@ -21,8 +21,10 @@ mod send_queue;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use loggos_trust::stream::Stream;
@@ -131,6 +133,18 @@ impl Links {
         let (agreement, first) = start(Channel::Agreement);
         let (bulk, second) = start(Channel::Bulk);
         Link { peer: peer.to_owned(), bulk_port, agreement, bulk, tasks: [first, second] }
+    }
+
+    /// Continues the panic of a link's task, without which the peer would never hear from this server again.
+    pub fn resume_panic(&mut self) {
+        for task in self.links.values_mut().flat_map(|link| &mut link.tasks).filter(|task| task.is_finished())
+        {
+            if let Poll::Ready(Err(error)) = Pin::new(task).poll(&mut Context::from_waker(Waker::noop()))
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+        }
     }
 
     /// Queues a message for the next [`Links::flush`], or drops it.

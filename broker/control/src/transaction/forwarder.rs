@@ -55,7 +55,12 @@ impl Forwarder {
             tokio::spawn(forward(Arc::clone(&self.peers), broker, queue));
             sender
         };
-        let queue = self.queues.lock().entry(broker).or_insert_with(start).clone();
+        let queue = {
+            let mut queues = self.queues.lock();
+            // A task that has panicked over one client's request must not fail those of all others.
+            queues.retain(|_, queue| !queue.is_closed());
+            queues.entry(broker).or_insert_with(start).clone()
+        };
         let (reply, response) = oneshot::channel();
         queue.send((enlistment, reply)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         response.await.unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()

@@ -13,6 +13,7 @@ use loggos_tier::{Head, heads, walk};
 use tokio::task::JoinHandle;
 
 use super::Backup;
+use crate::tasks;
 
 loggos_metrics::declare! {
     TIER_COLLECTED_OBJECTS_TOTAL: Counter(Count) = "loggos_tier_collected_objects_total",
@@ -93,7 +94,7 @@ impl Backup {
         let (history, is_owner) = (Arc::clone(&self.tier.history), self.is_owner());
         let mut collector = std::mem::take(&mut collecting.collector);
         collecting.is_clean = true;
-        collecting.running = Some(tokio::task::spawn_blocking(move || {
+        collecting.running = Some(tasks::spawn_blocking(move || {
             let outcome = collector.collect(&history, &roots, scans, &is_owner);
             (collector, outcome)
         }));

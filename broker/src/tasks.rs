@@ -1,0 +1,225 @@
+//! Supervises the broker's background tasks by name. A broker without one of them would keep its lease and
+//! look healthy, so the end of any is reported as a failure.
+//!
+//! A panic in work that a task starts through this module is the task's failure. The same work on behalf of a
+//! client's request fails only that request, so that no client can end the server.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+
+/// Why a broker must not go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TaskFailure {
+    #[error("the broker's task '{0}' has panicked")]
+    Panicked(&'static str),
+    #[error("the broker's task '{0}' has ended")]
+    Ended(&'static str),
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Running,
+    /// Tasks may return.
+    Stopping,
+    /// Nothing depends on the work that is left on other threads.
+    Stopped,
+}
+
+struct Supervisor {
+    on_failure: Box<dyn Fn(TaskFailure) + Send + Sync>,
+    phase: Mutex<Phase>,
+}
+
+impl Supervisor {
+    fn report(&self, failure: TaskFailure) {
+        let phase = *self.phase.lock();
+        if matches!((phase, failure), (Phase::Running, _) | (Phase::Stopping, TaskFailure::Panicked(_))) {
+            (self.on_failure)(failure);
+        }
+    }
+}
+
+/// The background task for which some work runs.
+#[derive(Clone)]
+struct Owner {
+    name: &'static str,
+    supervisor: Arc<Supervisor>,
+}
+
+tokio::task_local! {
+    static OWNER: Option<Owner>;
+}
+
+fn current_owner() -> Option<Owner> {
+    OWNER.try_with(Clone::clone).ok().flatten()
+}
+
+/// Reports a panic as the owner's failure, and lets it continue.
+fn report_panic<T>(owner: Option<&Owner>, outcome: std::thread::Result<T>) -> T {
+    outcome.unwrap_or_else(|panic| {
+        if let Some(Owner { name, supervisor }) = owner {
+            supervisor.report(TaskFailure::Panicked(name));
+        }
+        resume_unwind(panic)
+    })
+}
+
+async fn run_for<T>(owner: Option<Owner>, work: BoxFuture<'static, T>) -> T {
+    let outcome = OWNER.scope(owner.clone(), AssertUnwindSafe(work).catch_unwind()).await;
+    report_panic(owner.as_ref(), outcome)
+}
+
+/// Prepares a part of the current task's work for a task of its own.
+pub(crate) fn child<T: 'static>(work: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
+    Box::pin(run_for(current_owner(), Box::pin(work)))
+}
+
+/// Prepares a part of the current task's work for another thread.
+pub(crate) fn blocking_child<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let owner = current_owner();
+    move || report_panic(owner.as_ref(), catch_unwind(AssertUnwindSafe(work)))
+}
+
+/// Runs a part of the current task's work on a thread that may block.
+pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    // Boxed, so that tokio's task is compiled for each result type and not for each closure.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+    tokio::task::spawn_blocking(blocking_child(work))
+}
+
+/// The background tasks of one broker. Dropping this aborts them.
+pub(crate) struct Tasks {
+    running: JoinSet<()>,
+    supervisor: Arc<Supervisor>,
+}
+
+impl Tasks {
+    /// `on_failure` runs on the failing thread, so it depends on no other task's progress.
+    pub fn new(on_failure: Box<dyn Fn(TaskFailure) + Send + Sync>) -> Self {
+        let supervisor = Arc::new(Supervisor { on_failure, phase: Mutex::new(Phase::Running) });
+        Self { running: JoinSet::new(), supervisor }
+    }
+
+    /// Starts a task that must run until the shutdown.
+    pub fn spawn(
+        &mut self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
+        self.spawn_boxed(name, true, Box::pin(work))
+    }
+
+    /// Starts a task that returns when it has nothing left to do.
+    pub fn spawn_finite(&mut self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, false, Box::pin(work));
+    }
+
+    /// Not generic, so that tokio's task is compiled once.
+    fn spawn_boxed(
+        &mut self,
+        name: &'static str,
+        is_endless: bool,
+        work: BoxFuture<'static, ()>,
+    ) -> AbortHandle {
+        #[cfg(debug_assertions)]
+        let work = plant_panic(name, work);
+        let supervisor = Arc::clone(&self.supervisor);
+        self.running.spawn(async move {
+            run_for(Some(Owner { name, supervisor: Arc::clone(&supervisor) }), work).await;
+            if is_endless {
+                supervisor.report(TaskFailure::Ended(name));
+            }
+        })
+    }
+
+    /// From now on tasks may return. A panic is still a failure.
+    pub fn begin_shutdown(&self) {
+        *self.supervisor.phase.lock() = Phase::Stopping;
+    }
+
+    /// Aborts the tasks, and waits until they have dropped what they hold.
+    pub async fn shutdown(mut self) {
+        self.begin_shutdown();
+        self.running.shutdown().await;
+    }
+}
+
+impl Drop for Tasks {
+    fn drop(&mut self) {
+        *self.supervisor.phase.lock() = Phase::Stopped;
+    }
+}
+
+/// Makes the task that `LOGGOS_PLANTED_PANIC` names panic at SIGUSR1.
+#[cfg(debug_assertions)]
+fn plant_panic(name: &str, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    use tokio::signal::unix::{SignalKind, signal};
+    if std::env::var_os("LOGGOS_PLANTED_PANIC").is_none_or(|planted| planted != name) {
+        return work;
+    }
+    let mut trigger = signal(SignalKind::user_defined1()).expect("a handler for SIGUSR1");
+    Box::pin(async move {
+        tokio::select! {
+            () = work => {}
+            _ = trigger.recv() => panic!("planted"),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    fn tasks() -> (Tasks, mpsc::UnboundedReceiver<TaskFailure>) {
+        let (report, failures) = mpsc::unbounded_channel();
+        (Tasks::new(Box::new(move |failure| report.send(failure).expect("the test listens"))), failures)
+    }
+
+    #[tokio::test]
+    async fn a_task_that_ends_or_panics_is_reported_by_name() {
+        let (mut tasks, mut failures) = tasks();
+        tasks.spawn("returns", async {});
+        assert_eq!(failures.recv().await, Some(TaskFailure::Ended("returns")));
+        tasks.spawn_finite("panics", async { panic!("planted") });
+        assert_eq!(failures.recv().await, Some(TaskFailure::Panicked("panics")));
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_a_child_is_reported_although_nobody_joins_it() {
+        let (mut tasks, mut failures) = tasks();
+        tasks.spawn("parent", async {
+            tokio::spawn(child(async { drop(spawn_blocking(|| -> u8 { panic!("planted") })) }));
+            pending().await
+        });
+        assert_eq!(failures.recv().await, Some(TaskFailure::Panicked("parent")));
+    }
+
+    #[tokio::test]
+    async fn finite_tasks_aborts_requests_and_a_shutdown_are_no_failures() {
+        let (mut tasks, mut failures) = tasks();
+        tasks.spawn_finite("finite", async {});
+        tasks.spawn("aborted", pending()).abort();
+        tasks.spawn("endless", pending());
+        let (stop, stopped) = oneshot::channel::<()>();
+        tasks.spawn("stopped", stopped.map(drop));
+        let request = spawn_blocking(|| -> u8 { panic!("planted") }).await;
+        assert!(request.is_err_and(|error| error.is_panic()));
+        for _ in ["finite", "aborted"] {
+            tasks.running.join_next().await;
+        }
+        tasks.begin_shutdown();
+        drop(stop);
+        tasks.running.join_next().await;
+        tasks.shutdown().await;
+        assert_eq!(failures.recv().await, None);
+    }
+}
