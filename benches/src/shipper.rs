@@ -22,7 +22,8 @@ impl Shipper {
     /// Starts `command`, with its output in the file `log` in `dir`.
     pub fn start(mut command: Command, dir: &Path) -> io::Result<Self> {
         let log = File::create(dir.join("log"))?;
-        Ok(Self(Process::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?))
+        let process = Process::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
+        Ok(Self(process.watching(File::open(dir.join("log"))?)))
     }
 
     /// The process whose CPU time and memory count.

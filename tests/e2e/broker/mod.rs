@@ -14,6 +14,7 @@ mod fetch_fairness;
 mod flush_visibility;
 mod on_zookeeper;
 mod open_files;
+mod panics;
 mod partition_requests;
 mod reconnect;
 mod restart;

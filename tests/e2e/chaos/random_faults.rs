@@ -6,11 +6,11 @@ use std::fs::File;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use loggos_harness::{
-    Addresses, Server, binary, child_log, eventually, http_get, is_root, loggos, loggos_ok, wrapped,
+    Addresses, Process, Server, binary, eventually, http_get, is_root, loggos, loggos_ok, wrapped,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -52,7 +52,7 @@ pub(super) struct World {
     logs: TempDir,
     /// Copies of directories, directories of twins, and the store.
     shelf: TempDir,
-    twins: BTreeMap<usize, Child>,
+    twins: BTreeMap<usize, Process>,
 }
 
 impl World {
@@ -398,7 +398,7 @@ impl World {
     }
 
     /// Starts a second broker with a server's id.
-    fn twin(&self, at: usize) -> Child {
+    fn twin(&self, at: usize) -> Process {
         let (host, id) = (&self.network.hosts[at], (at + 1).to_string());
         let ensemble: Vec<String> = self.network.hosts.iter().map(|host| format!("{host}:2181")).collect();
         let mut command = wrapped(&self.network.wrapper(at));
@@ -407,12 +407,7 @@ impl World {
         command
             .args(["--session-timeout-ms", "1500", "--data-dir"])
             .arg(self.shelf.path().join(format!("twin{at}")));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(child_log())
-            .spawn()
-            .expect("the binary starts")
+        Process::start_watched(command.stdin(Stdio::null()).stdout(Stdio::null()))
     }
 
     fn end(&mut self, event: &Event) {
@@ -449,10 +444,7 @@ impl World {
                 match twin.try_wait().expect("our own child") {
                     // Other faults may have expired the real broker's session first: then the twin has its id
                     // for a moment, or waits.
-                    None => {
-                        twin.kill().expect("a killable child");
-                        twin.wait().expect("a killed child ends");
-                    }
+                    None => twin.kill(),
                     Some(status) => assert_eq!(status.code(), Some(2), "a twin is refused"),
                 }
                 self.look_after(event.victim);
@@ -525,7 +517,7 @@ impl Drop for World {
         self.images.iter().for_each(Image::thaw);
         self.servers.iter_mut().filter(|server| server.is_started()).for_each(Server::kill);
         for twin in self.twins.values_mut() {
-            let _ = twin.kill().and_then(|()| twin.wait());
+            twin.kill();
         }
         if std::thread::panicking() {
             for (id, server) in (1..).zip(&self.servers) {

@@ -5,7 +5,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use loggos_harness::cluster::segments;
-use loggos_harness::{binary, eventually, released_binary};
+use loggos_harness::{Release, binary, eventually, released_binary};
 
 use super::compacted_transactions::{self, CompactedTransactions};
 use super::random_faults::{PARTITIONS, World};
@@ -120,9 +120,19 @@ fn chaos_of_tiered_topics_loses_nothing() {
 #[test]
 #[ignore = "needs a released binary: make interop"]
 fn interop_a_released_cluster_upgrades_one_server_at_a_time() {
-    let Some(released) = released_binary() else { return };
+    upgrade_under_load(Release::Last, Workload::Queues);
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_a_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
+    upgrade_under_load(Release::E2f3fbe, Workload::Transactions);
+}
+
+fn upgrade_under_load(release: Release, workload: Workload) {
+    let Some(released) = released_binary(release) else { return };
     let Some(world) = World::running(&released, 9, 3) else { return };
-    survive(world, 0, Workload::Transactions, |world, progress| {
+    survive(world, 0, workload, |world, progress| {
         let work = || {
             let goal = progress() + 3_000;
             eventually("the producers write", || progress() >= goal);

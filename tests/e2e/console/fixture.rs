@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use loggos_harness::{DEADLINE, Process, STEADY, Server, binary, child_log};
+use loggos_harness::{DEADLINE, Process, STEADY, Server, binary};
 use loggos_trust::keystore::TrustStore;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -27,8 +27,7 @@ pub fn start(extra: &[&str]) -> (Server, Api) {
 /// `loggos console` for a cluster.
 pub fn standalone(bootstrap: String) -> (Process, Api) {
     let arguments = ["console", "--http-listen", "127.0.0.1:0", "--bootstrap", &bootstrap];
-    let mut console =
-        Process::start(Command::new(binary()).args(arguments).stdout(Stdio::piped()).stderr(child_log()));
+    let mut console = Process::start_watched(Command::new(binary()).args(arguments).stdout(Stdio::piped()));
     let mut lines = BufReader::new(console.stdout.take().expect("a pipe")).lines();
     let greeting = lines.next().and_then(Result::ok).expect("the console prints its address");
     let api = Api {

@@ -20,7 +20,9 @@ impl Coordinator {
         let address = format!("127.0.0.1:{}", free_port());
         let log = std::fs::File::create(dir.path().join("log")).expect("a file");
         let mut command = coordinator_command(&[], &dir.path().join("data"), &address, ANY_PORT, ANY_PORT);
-        let coordinator = Self { _process: Process::start(command.args(extra).stderr(log)), address, dir };
+        let watched = std::fs::File::open(dir.path().join("log")).expect("a file");
+        let _process = Process::start(command.args(extra).stderr(log)).watching(watched);
+        let coordinator = Self { _process, address, dir };
         eventually("it serves", || coordinator.log_lines("the coordinator serves") == 1);
         coordinator
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use loggos_harness::{Addresses, STEADY, Server, binary, eventually, free_port, released_binary};
+use loggos_harness::{Addresses, Release, STEADY, Server, binary, eventually, free_port, released_binary};
 use loggos_trust::ClusterSecret;
 
 use crate::support::scratch::Scratch;
@@ -34,7 +34,17 @@ fn server(binary: &Path, data_dir: &Path, flags: &str) -> Server {
 #[test]
 #[ignore = "needs the released binary: make interop"]
 fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
-    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
+    upgrade_under_traffic(Release::Last);
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_a_secured_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
+    upgrade_under_traffic(Release::E2f3fbe);
+}
+
+fn upgrade_under_traffic(release: Release) {
+    let (Some(released), scratch) = (released_binary(release), Scratch::new()) else { return };
     let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let mut servers = [0, 1, 2].map(|at| {
         let flags = format!("--secure --servers {} --peer-listen {}", peers.join(","), peers[at]);
@@ -75,7 +85,14 @@ fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
         wait_until_ready(&scratch.path("0"), 6);
         assert_eq!(std::fs::read(servers[upgraded].ca_file()).unwrap(), authority);
         if upgraded == 0 {
-            scratch.run("secret replace --yes --data-dir 0", 1, &["nothing is changed", "older version"]);
+            match release {
+                Release::Last => scratch.ok("secret replace --yes --data-dir 0"),
+                Release::E2f3fbe => scratch.run(
+                    "secret replace --yes --data-dir 0",
+                    1,
+                    &["nothing is changed", "older version"],
+                ),
+            }
             scratch.ok("secret rotate --data-dir 0");
         }
         servers.iter().for_each(files_work);
@@ -93,7 +110,17 @@ fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
 #[test]
 #[ignore = "needs the released binary: make interop"]
 fn interop_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
-    let Some(released) = released_binary() else { return };
+    hand_each_other_the_secret(Release::Last);
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_e2f3fbe_and_this_version_hand_each_other_the_secret() {
+    hand_each_other_the_secret(Release::E2f3fbe);
+}
+
+fn hand_each_other_the_secret(release: Release) {
+    let Some(released) = released_binary(release) else { return };
     for [first, second] in [[released.clone(), binary()], [binary(), released]] {
         let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
         let joins = format!("--join {peer} --peer-listen 127.0.0.1:{}", free_port());
@@ -103,8 +130,13 @@ fn interop_a_released_secured_cluster_and_this_version_hand_each_other_the_secre
         ];
         servers.iter_mut().for_each(Server::restart);
         wait_until_ready(&scratch.path("a"), 4);
-        scratch.run("security required --yes --data-dir a", 1, &["older version"]);
-        scratch.run("security required --yes --force --data-dir a", 0, &["loggos secret replace"]);
+        match release {
+            Release::Last => scratch.ok("security required --yes --data-dir a"),
+            Release::E2f3fbe => {
+                scratch.run("security required --yes --data-dir a", 1, &["older version"]);
+                scratch.run("security required --yes --force --data-dir a", 0, &["loggos secret replace"]);
+            }
+        }
         assert!(succeeds(&second, &scratch, "secret rotate --data-dir b"));
         assert!(succeeds(&first, &scratch, "secret rotate --drop-old --data-dir a"));
         let secret = |name: &str| ClusterSecret::read(&scratch.path(name)).unwrap();

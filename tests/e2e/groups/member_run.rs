@@ -14,7 +14,7 @@ use loggos_client::{
 };
 use loggos_harness::wire::{Client, batch};
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{DEADLINE, Process, Server, binary, child_log, eventually, loggos, loggos_ok};
+use loggos_harness::{DEADLINE, Process, Server, binary, eventually, loggos, loggos_ok};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_registry::Registry;
 use rdkafka::config::ClientConfig;
@@ -38,13 +38,12 @@ struct Member {
 
 impl Member {
     fn start(cluster: &Cluster, group: &str) -> Self {
-        let mut child = Process::start(
+        let mut child = Process::start_watched(
             Command::new(binary())
                 .args(["consume", TOPIC, "--group", group, "--registry", &cluster.coordinator])
                 .args(["--bootstrap", &cluster.bootstrap, "--from", "beginning", "--format", "json"])
                 .stdin(Stdio::null())
-                .stdout(Stdio::piped())
-                .stderr(child_log()),
+                .stdout(Stdio::piped()),
         );
         let seen = Seen::default();
         let (lines, kept) =

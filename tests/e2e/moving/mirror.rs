@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_client::admin::{ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::{Admin, Cluster, ClusterConfig, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_harness::kafka::Kafka;
-use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, released_binary};
+use loggos_harness::{DEADLINE, Release, STEADY, Server, eventually, free_port, http_get, released_binary};
 use loggos_protocol::batch::{Compression, Record};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition};
 use loggos_registry::clock;
@@ -371,7 +371,17 @@ fn apache_kafka_is_left_and_returned_to() {
 #[test]
 #[ignore = "needs the released binary: make interop"]
 fn interop_mirrors_and_brokers_of_the_last_release_work_with_ours() {
-    let Some(released) = released_binary() else { return };
+    mirror_beside(Release::Last);
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_mirrors_and_brokers_of_e2f3fbe_work_with_ours() {
+    mirror_beside(Release::E2f3fbe);
+}
+
+fn mirror_beside(release: Release) {
+    let Some(released) = released_binary(release) else { return };
     between(&[], &[], |old, new| {
         let theirs = |topics: &str| {
             let line = format!("{} --once", old.command(new, topics));
@@ -397,7 +407,7 @@ fn interop_mirrors_and_brokers_of_the_last_release_work_with_ours() {
         );
         let mut serve = std::process::Command::new(&released);
         serve.args(["serve", "--data-dir"]).arg(dir.path("data")).args(listeners.split(' '));
-        let _broker = loggos_harness::Process::start(serve.stderr(loggos_harness::child_log()));
+        let _broker = loggos_harness::Process::start_watched(&mut serve);
         eventually("it is up", || std::net::TcpStream::connect(&kafka).is_ok());
         let earlier = Side::at(kafka);
         old.once(&earlier, "t", 0, &[]);

@@ -7,7 +7,7 @@ use bytes::Buf;
 use loggos_harness::cluster::{Cluster, brokers};
 use loggos_harness::wire::{Client, batch, name, text};
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{Java, STEADY, Server, binary, eventually, loggos, loggos_ok, released_binary};
+use loggos_harness::{Java, Release, STEADY, Server, binary, eventually, loggos, loggos_ok, released_binary};
 use loggos_protocol::batch::{records, split};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -225,9 +225,9 @@ fn interop_a_reader_misses_nothing_on_zookeeper() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_a_topic_of_that_name_from_a_release_keeps_its_records() {
-    let Some(released) = released_binary() else { return };
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_a_topic_of_that_name_from_e2f3fbe_keeps_its_records() {
+    let Some(released) = released_binary(Release::E2f3fbe) else { return };
     let mut servers = [Server::start(&[])];
     servers[0].stop();
     let empty = tempfile::tempdir().expect("a directory");

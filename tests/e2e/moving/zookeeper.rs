@@ -136,7 +136,7 @@ fn move_in(compression: &str, stop: impl FnOnce(&mut Process)) {
     assert!(originals == [files(&source), files(&logs)], "the originals have changed");
 
     let mut command = coordinator_command(&[], &target, &address.to_string(), ANY_PORT, ANY_PORT);
-    let _coordinator = Process::start(command.args(["--unused-check-ms", "100"]).stderr(child_log()));
+    let _coordinator = Process::start_watched(command.args(["--unused-check-ms", "100"]));
     wait_until_it_serves(address);
     runtime.block_on(async {
         let deadline = Instant::now() + DEADLINE;

@@ -1,9 +1,13 @@
-//! Share groups and group configs in a rolling upgrade from the last release.
+//! Share groups and group configs in a rolling upgrade.
+
+use std::path::Path;
 
 use loggos_harness::brokers::{Brokers, group_configs_request};
 use loggos_harness::share::{ACCEPT, ack};
 use loggos_harness::wire::{Client, text};
-use loggos_harness::{Addresses, STEADY, Server, binary, eventually, loggos_ok, released_binary};
+use loggos_harness::{
+    Addresses, Release, STEADY, Server, binary, eventually, loggos, loggos_ok, released_binary,
+};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
@@ -43,20 +47,54 @@ fn assert_waits_for_broker_2(server: &Server) {
     }
 }
 
-#[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_share_groups_and_group_configs_wait_for_the_last_released_broker() {
-    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
+/// A combined server and a second broker, both of this binary.
+fn pair(binary: &Path, scratch: &Scratch) -> [Server; 2] {
     let start = |id: &str, flags: &[&str]| {
         let flags = [&STEADY[..], &["--broker-id", id], flags].concat();
         let mut server = Server::at(&scratch.path(id), Addresses::free(), Vec::new(), &flags);
-        server.binary.clone_from(&released);
+        binary.clone_into(&mut server.binary);
         server.restart();
         server
     };
-    let mut first = start("1", &[]);
+    let first = start("1", &[]);
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
-    let mut second = start("2", &["--coordinator", &coordinator]);
+    [first, start("2", &["--coordinator", &coordinator])]
+}
+
+#[test]
+#[ignore = "needs the released binary: make interop"]
+fn interop_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
+    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let mut servers = pair(&released, &scratch);
+    let bootstrap = servers.each_ref().map(Server::bootstrap).join(",");
+    let queue = Queue::on(&bootstrap, "jobs", 1, &[], &[]);
+    let work = |start: i64| {
+        queue.produce(start..start + 3);
+        let mut member = queue.join();
+        assert_eq!(member.acquire(3), attempt(start..start + 3, 1));
+        member.acknowledge(&[ack(start..=start + 2, ACCEPT)]);
+        queue.wait_until_finished(start + 3);
+    };
+    work(0);
+    let features = finalized(&servers[0]);
+    for (server, start) in servers.iter_mut().zip([3, 6]) {
+        assert_eq!(server.stop(), Some(0));
+        server.binary = binary();
+        server.restart();
+        eventually("it is in sync", || {
+            loggos(&["health", "--in-sync", "--http", &server.addresses().http.to_string()]).status.success()
+        });
+        work(start);
+        assert_eq!(finalized(server), features);
+    }
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_share_groups_and_group_configs_wait_for_the_last_broker_of_e2f3fbe() {
+    let (Some(released), scratch) = (released_binary(Release::E2f3fbe), Scratch::new()) else { return };
+    let [mut first, mut second] = pair(&released, &scratch);
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
     let bootstrap = format!("{},{}", first.bootstrap(), second.bootstrap());
     Brokers::new(&bootstrap).create("old", 1, 2, &[]);
     assert_eq!(first.stop(), Some(0));

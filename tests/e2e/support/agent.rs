@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use loggos_harness::{Process, child_log, eventually, http_get, loggos_ok, wrapped};
+use loggos_harness::{Process, eventually, http_get, loggos_ok, wrapped};
 
 /// A running agent.
 pub struct Agent {
@@ -49,9 +49,7 @@ impl Agent {
 
     pub fn launch(&mut self) {
         let _ = fs::remove_file(self.state.join("addresses.json"));
-        let mut command = self.command();
-        command.stderr(child_log());
-        self.process = Some(Process::start(&mut command));
+        self.process = Some(Process::start_watched(&mut self.command()));
         eventually("the agent is up", || self.state.join("addresses.json").exists());
     }
 

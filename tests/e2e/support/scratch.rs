@@ -61,7 +61,7 @@ impl Scratch {
             .stdin(Stdio::null())
             .stdout(output())
             .stderr(stderr.unwrap_or_else(output));
-        Running { process: Process::start(command), log }
+        Running { process: Process::start(command).watching(log.reopen().expect("a descriptor")), log }
     }
 
     /// Runs a command that must end with `code` and say each of `words`.

@@ -1,7 +1,7 @@
 //! Which topics may be tiered, and which are by default.
 
 use loggos_harness::wire::{Client, text};
-use loggos_harness::{Addresses, Server, binary, eventually, loggos, loggos_ok, released_binary};
+use loggos_harness::{Addresses, Release, Server, binary, eventually, loggos, loggos_ok, released_binary};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{AlterConfigsRequest, alter_configs_request};
 use tempfile::TempDir;
@@ -108,9 +108,42 @@ fn a_mirrors_copy_is_tiered_from_the_sources_log_start() {
 }
 
 #[test]
-#[ignore = "needs the last release: make interop"]
-fn interop_tiering_waits_for_the_last_broker_of_a_rolling_upgrade() {
-    let Some(released) = released_binary() else { return };
+#[ignore = "needs the released binary: make interop"]
+fn interop_a_tiered_topic_of_the_last_release_goes_on_through_a_rolling_upgrade() {
+    let Some(released) = released_binary(Release::Last) else { return };
+    let (mut tiered, first) = (without_store(Vec::new()), Addresses::free());
+    let coordinator = first.coordinator.expect("a combined server").to_string();
+    let own = [&["--broker-id", "1"][..], &["--broker-id", "2", "--coordinator", &coordinator]];
+    for (options, addresses) in own.iter().zip([first, Addresses::free()]) {
+        let dir = tiered.dir.path().join(options[1]);
+        let flags = [options, &EAGER[..], &["--tier", &tiered.url]].concat();
+        let mut server = Server::at(&dir, addresses, Vec::new(), &flags);
+        server.binary.clone_from(&released);
+        server.restart();
+        tiered.servers.push(server);
+    }
+    Client::connect(&tiered.servers[0]).create("events", &[1, 2], &[("min.insync.replicas", "1")]);
+    tiered.cli(ENABLE);
+    let add_history = |tiered: &Tiered| {
+        tiered.wait_until_in_sync("events", 2);
+        let end = tiered.produce("events", 200);
+        tiered.wait_until_evicted("events");
+        tiered.assert_history("events", 0..end);
+    };
+    add_history(&tiered);
+    for upgraded in [1, 0] {
+        let server = &mut tiered.servers[upgraded];
+        assert_eq!(server.stop(), Some(0));
+        server.binary = binary();
+        server.restart();
+        add_history(&tiered);
+    }
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make interop"]
+fn interop_tiering_waits_for_the_last_broker_of_e2f3fbe() {
+    let Some(released) = released_binary(Release::E2f3fbe) else { return };
     let mut tiered = without_store(Vec::new());
     let first = Addresses::free();
     let coordinator = first.coordinator.expect("a combined server").to_string();

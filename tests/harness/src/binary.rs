@@ -17,11 +17,24 @@ pub fn binary() -> PathBuf {
     })
 }
 
-/// The binary of the last release. Without one, the test is skipped.
-pub fn released_binary() -> Option<PathBuf> {
-    let released = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from);
+/// A released version whose binary a test runs; `tests/released/build` builds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// The baseline of the rolling upgrade.
+    Last,
+    /// The last one without tiered storage, share groups and schemas.
+    E2f3fbe,
+}
+
+/// The binary of a release. Without it, the test is skipped.
+pub fn released_binary(release: Release) -> Option<PathBuf> {
+    let variable = match release {
+        Release::Last => "LOGGOS_RELEASED_BINARY",
+        Release::E2f3fbe => "LOGGOS_RELEASED_BINARY_E2F3FBE",
+    };
+    let released = std::env::var_os(variable).map(PathBuf::from);
     if released.is_none() {
-        skip!("LOGGOS_RELEASED_BINARY names no released binary");
+        skip!("{variable} names no released binary");
     }
     released
 }

@@ -1,7 +1,6 @@
 //! A standalone `loggos coordinator`.
 
 use std::net::{SocketAddr, TcpStream};
-use std::process::Stdio;
 
 use tempfile::TempDir;
 
@@ -29,7 +28,7 @@ impl Coordinator {
     /// Starts it again on the same port and directory, and waits until it accepts connections.
     pub fn restart(&mut self) {
         let mut command = coordinator_command(&[], self.dir.path(), &self.address(), ANY_PORT, ANY_PORT);
-        self.process = Some(Process::start(command.stderr(Stdio::null())));
+        self.process = Some(Process::start_watched(&mut command));
         eventually("the coordinator is up", || TcpStream::connect(self.address).is_ok());
     }
 

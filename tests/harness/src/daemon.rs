@@ -1,8 +1,8 @@
 //! A server of any kind for benchmarks: restartable, with its output in a file, and with errors instead of
-//! panics.
+//! panics. Only a panic in that file ends the benchmark.
 
 use std::fs;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -32,8 +32,10 @@ impl Daemon {
     /// Starts it without waiting.
     pub fn spawn(&mut self) -> io::Result<()> {
         let log = fs::File::options().create(true).append(true).open(&self.log)?;
+        let mut this_run = fs::File::open(&self.log)?;
+        this_run.seek(SeekFrom::End(0))?;
         let command = self.command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.process = Some(Process::spawn(command)?);
+        self.process = Some(Process::spawn(command)?.watching(this_run));
         Ok(())
     }
 
@@ -70,7 +72,9 @@ impl Daemon {
     pub fn stop(&mut self) -> io::Result<Duration> {
         let began = Instant::now();
         self.signal(Signal::TERM);
-        if let Some(mut process) = self.process.take() {
+        // Its log is searched after the measurement.
+        let mut process = self.process.take();
+        if let Some(process) = &mut process {
             process.wait()?;
         }
         Ok(began.elapsed())

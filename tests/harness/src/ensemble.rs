@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::binary::coordinator_command;
 use crate::ports::free_address;
 use crate::probes::{four_letter, http_get};
-use crate::process::{Process, child_log};
+use crate::process::Process;
 use crate::wait::eventually;
 
 /// One server of an ensemble.
@@ -49,7 +49,7 @@ impl Node {
     /// Starts the process without waiting.
     pub fn start(&mut self) {
         let mut command = coordinator_command(&self.wrapper, &self.dir, &self.client, &self.peer, &self.http);
-        self.process = Some(Process::start(command.args(&self.flags).stderr(child_log())));
+        self.process = Some(Process::start_watched(command.args(&self.flags)));
     }
 
     /// Sends a signal.

@@ -4,6 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `process`, `daemon` | child processes that end with their owner |
+//! | `log` | a panic in a process's log fails the test |
 //! | `binary` | the `loggos` binary and its command lines |
 //! | `server`, `secured` | one `loggos serve` |
 //! | `cluster`, `combined` | several of them |
@@ -28,6 +29,7 @@ mod daemon;
 mod ensemble;
 mod java;
 pub mod kafka;
+mod log;
 mod minio;
 mod paths;
 mod ports;
@@ -45,7 +47,9 @@ mod wait;
 pub mod wire;
 pub mod zookeeper;
 
-pub use binary::{ANY_PORT, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped};
+pub use binary::{
+    ANY_PORT, Release, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped,
+};
 pub use coordinator::Coordinator;
 pub use daemon::Daemon;
 pub use ensemble::{Ensemble, Node};

@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStderr, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::binary::{ANY_PORT, binary, wrap};
+use crate::log::WatchedLog;
 use crate::ports::free_address;
 use crate::process::Process;
 use crate::wait::{DEADLINE, eventually};
@@ -220,8 +220,12 @@ impl Server {
             command.args(["--peer-listen", ANY_PORT]);
         }
         command.args(&self.extra).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let pipe = self.process.insert(Process::start(&mut command)).stderr.take().expect("stderr is piped");
-        forward_log(pipe, &kafka.to_string(), self.log_file.clone(), Arc::clone(&self.log_tail))
+        let (process, tail) = (self.process.insert(Process::start(&mut command)), Arc::clone(&self.log_tail));
+        let (pipe, file) = (process.stderr.take().expect("stderr is piped"), self.log_file.clone());
+        let (log, reader) =
+            WatchedLog::drain(pipe, &kafka.to_string(), file, move |lines| keep_tail(lines, &tail));
+        process.log = Some(log);
+        reader
     }
 
     /// Whether it has begun to serve since its last start.
@@ -240,7 +244,7 @@ impl Server {
     /// Its exit status, if it has exited by itself.
     pub fn has_ended(&mut self) -> Option<ExitStatus> {
         let status = self.process.as_mut()?.exit_status()?;
-        self.process = None;
+        drop(self.process.take());
         Some(status)
     }
 
@@ -259,26 +263,14 @@ fn joined(tail: &LogTail) -> String {
     Vec::from(tail.lock().expect("no panic under the lock").clone()).join("\n")
 }
 
-/// Drains the child's stderr into `tail`, and into the file `path`. Without one, `LOGGOS_E2E_LOG` names a
-/// directory for a file per server, or with any other value sends the log to our stderr.
-fn forward_log(pipe: ChildStderr, name: &str, path: Option<PathBuf>, tail: LogTail) -> JoinHandle<String> {
-    let requested = std::env::var_os("LOGGOS_E2E_LOG").map(PathBuf::from);
-    let path = path.or_else(|| requested.as_ref().filter(|path| path.is_dir()).map(|dir| dir.join(name)));
-    let mut file = path
-        .map(|path| fs::File::options().create(true).append(true).open(path).expect("a file for the log"));
-    std::thread::spawn(move || {
-        for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-            match &mut file {
-                Some(file) => writeln!(file, "{line}").expect("the log is written"),
-                None if requested.is_some() => eprintln!("{line}"),
-                None => {}
-            }
-            let mut tail = tail.lock().expect("no panic under the lock");
-            if tail.len() == LOG_TAIL_LINES {
-                tail.pop_front();
-            }
-            tail.push_back(line);
+/// Keeps the last lines in `tail`, and returns them at the end.
+fn keep_tail(lines: &mut dyn Iterator<Item = String>, tail: &LogTail) -> String {
+    for line in lines {
+        let mut tail = tail.lock().expect("no panic under the lock");
+        if tail.len() == LOG_TAIL_LINES {
+            tail.pop_front();
         }
-        joined(&tail)
-    })
+        tail.push_back(line);
+    }
+    joined(tail)
 }
