@@ -29,6 +29,7 @@ def same(what, want, got):
 
 def write_on(s, data, archive, before):
     """Appends to every partition and to the tree, kills the server, and finds it all; gives the new server."""
+    before = {name: rows for name, rows in before.items() if name != "__consumer_offsets"}  # It is read-only.
     producer = Producer({"bootstrap.servers": s.kafka, "enable.idempotence": True})
     for name, rows in before.items():
         for partition in range(len(rows)):

@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from collections.abc import Sequence
 
 import server
 
@@ -21,14 +22,17 @@ def run(exe, *line):
     return subprocess.run([exe, *line], capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=20)
 
 
+def is_accepted(exe: str, path: Sequence[str], flag: str) -> bool:
+    """A flag that is known, but lacks its value, is complained of in other words."""
+    return not re.search(r"unexpected argument|wasn't expected", run(exe, *path, flag, "--help").stderr)
+
+
 def offered(exe, path=()):
     """{command: [flags]} of the whole tree, from --help."""
     text = run(exe, *path, "--help").stdout
-    out = {
-        " ".join(path): sorted(
-            set(re.findall(r"^\s+(?:-\w, )?(--[a-z][a-z0-9-]*)", text, re.M)) - {"--help", "--version"}
-        )
-    }
+    named = set(re.findall(r"^\s+(?:-\w, )?(--[a-z][a-z0-9-]*)", text, re.M)) - {"--help", "--version"}
+    # A wrapped line may begin with another command's flag.
+    out = {" ".join(path): sorted(flag for flag in named if is_accepted(exe, path, flag))}
     commands = re.search(r"^Commands:\n((?:  .*\n?)+)", text, re.M)
     for name in re.findall(r"^  ([a-z][a-z-]*)\s", commands[1], re.M) if commands else []:
         if name != "help":
@@ -87,9 +91,7 @@ for command, flags in kept["flags"].items():
     path = command.split()
     if run(exe, *path, "--help").returncode != 0:
         gone.append(f"command {command}")
-    for flag in flags:  # a flag that is known, but lacks its value, is complained of in other words
-        if re.search(r"unexpected argument|wasn't expected", run(exe, *path, flag, "--help").stderr):
-            gone.append(f"{command} {flag}")
+    gone += [f"{command} {flag}" for flag in flags if not is_accepted(exe, path, flag)]
 for role in ("serve", "coordinator"):
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as f:
         f.write(kept[role + ".toml"])

@@ -6,12 +6,12 @@ use std::process::Command;
 
 use loggos_harness::{python, root};
 
-/// Runs a script of this directory for each release.
-fn for_each_release(script: &str) {
+/// Runs a script of this directory for each release that has the file `expected`.
+fn for_each_release(script: &str, expected: &str) {
     let Some(python) = python() else { return };
     let here = root().join("tests/released");
     let dirs = std::fs::read_dir(&here).expect("this directory").flatten().map(|entry| entry.path());
-    let releases: Vec<PathBuf> = dirs.filter(|dir| dir.join("expected.json").exists()).collect();
+    let releases: Vec<PathBuf> = dirs.filter(|dir| dir.join(expected).exists()).collect();
     assert!(!releases.is_empty());
     for release in releases {
         let mut command = Command::new(&python);
@@ -24,10 +24,15 @@ fn for_each_release(script: &str) {
 
 #[test]
 fn released_data_opens_whole_and_is_written_on() {
-    for_each_release("check.py");
+    for_each_release("check.py", "expected.json");
 }
 
 #[test]
 fn released_commands_flags_keys_routes_and_metrics_are_served() {
-    for_each_release("commands.py");
+    for_each_release("commands.py", "commands.json");
+}
+
+#[test]
+fn released_tiers_schemas_and_queues_open_whole_and_are_restored() {
+    for_each_release("services.py", "services.json");
 }

@@ -1,4 +1,4 @@
-"""A Loggos server on free loopback ports, and what can be read from it. Used by write.py and check.py."""
+"""A Loggos server on free loopback ports, and what can be read from it. Used by the other scripts here."""
 
 import atexit
 import hashlib
@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Sequence
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import (
@@ -22,15 +23,20 @@ from confluent_kafka.admin import (
 
 
 class Server:
-    def __init__(self, proc, kafka, zk):
+    def __init__(self, proc, kafka, zk, http, log):
         self.proc, self.pid, self.kafka, self.zk = proc, proc.pid, kafka, zk
+        self.http, self.log = http, log
 
     def stop(self):
         self.proc.send_signal(signal.SIGTERM)
-        assert self.proc.wait(30) == 0, "the stop was not clean"
+        code = self.proc.wait(30)
+        with open(self.log, errors="replace") as log:
+            panics = [line for line in log if " panicked at " in line]
+        assert not panics, panics
+        assert code == 0, "the stop was not clean"
 
 
-def start(exe: str, data: str, compacts: bool = False) -> Server:
+def start(exe: str, data: str, compacts: bool = False, flags: Sequence[str] = ()) -> Server:
     """The cleaner is off by default, so that a compacted topic is compared as it was stored."""
     free = []
     for _ in range(5):
@@ -63,6 +69,7 @@ def start(exe: str, data: str, compacts: bool = False) -> Server:
             "loggos.journal.bytes=33554432",
             "--set",
             "log.cleaner.backoff.ms=200" if compacts else "log.cleaner.enable=false",
+            *flags,
         ],
         stdout=log,
         stderr=log,
@@ -74,20 +81,15 @@ def start(exe: str, data: str, compacts: bool = False) -> Server:
         try:
             host, port = k.split(":")
             socket.create_connection((host, int(port)), 0.5).close()
-            return Server(proc, k, z)
+            return Server(proc, k, z, h, log.name)
         except OSError:
             time.sleep(0.02)
     raise SystemExit(f"the server didn't start: {open(log.name).read()[-800:]}")
 
 
-def stored_topics(admin):
-    """Without the view of committed offsets, which is not a release's data."""
-    return {name: topic for name, topic in admin.list_topics(timeout=20).topics.items() if name != "__consumer_offsets"}
-
-
 def read_topics(kafka):
     """{topic: [[first offset, end offset, sha256 of all its records] per partition]}"""
-    topics = stored_topics(AdminClient({"bootstrap.servers": kafka}))
+    topics = AdminClient({"bootstrap.servers": kafka}).list_topics(timeout=20).topics
     out = {}
     for name, topic in sorted(topics.items()):
         rows = []
@@ -127,7 +129,7 @@ def read_topics(kafka):
 
 def read_configs(kafka):
     admin = AdminClient({"bootstrap.servers": kafka})
-    names = sorted(stored_topics(admin))
+    names = sorted(admin.list_topics(timeout=20).topics)
     got = admin.describe_configs([ConfigResource(ResourceType.TOPIC, n) for n in names])
     return {
         r.name: {e.name: e.value for e in f.result(20).values() if not e.is_default}

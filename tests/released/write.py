@@ -90,7 +90,7 @@ for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
 topic(
     "kept.for_ever-1",
     1,
-    {"cleanup.policy": "compact", "max.compaction.lag.ms": "1000", "max.message.bytes": "2000000"},
+    {"retention.ms": "-1", "cleanup.policy": "compact", "max.compaction.lag.ms": "1000", "max.message.bytes": "2000000"},
     500,
     "lz4",
 )
