@@ -127,6 +127,7 @@ fn a_server_that_waits_for_others_serves_health_accepts_no_clients_and_handles_s
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     drop(log.read_to_string(&mut line));
+    assert!(!line.contains(" panicked at "), "{line}");
 }
 
 #[test]

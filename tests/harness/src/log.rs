@@ -20,8 +20,8 @@ pub(crate) enum WatchedLog {
 }
 
 impl WatchedLog {
-    /// Drains `pipe` into the file `path`. Without one, `LOGGOS_E2E_LOG` names a directory for the file `name`,
-    /// or with any other value sends the log to our stderr. The thread passes its lines to `consume`.
+    /// Drains `pipe` into the file `path`. Without one, `LOGGOS_E2E_LOG` names a directory for the file
+    /// `name`, or with any other value sends the log to our stderr. The thread passes its lines to `consume`.
     pub fn drain<T: Send + 'static>(
         pipe: ChildStderr,
         name: &str,

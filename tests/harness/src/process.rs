@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::log::WatchedLog;
 use crate::wait::DEADLINE;
 
-/// A [`Child`] that is killed and reaped when dropped. If its log is watched, a panic there then fails the test.
+/// A [`Child`] that is killed and reaped when dropped. A panic in a watched log then fails the test.
 ///
 /// Declare it before the temporary directory that it uses: fields are dropped in order.
 pub struct Process {
