@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_seeds::Seeds;
 use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_storage::journal::{Done, Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
@@ -174,20 +175,13 @@ fn history(seed: u64, crash_at: Option<u64>) -> Result<u64, Violation> {
 
 #[test]
 fn a_crash_at_any_step_loses_nothing_acknowledged() {
-    let seeds: Vec<u64> = match std::env::var("LOGGOS_JOURNAL_SEED") {
-        Ok(seed) => vec![seed.parse().expect("LOGGOS_JOURNAL_SEED is a number")],
-        Err(_) => {
-            let seeds = std::env::var("LOGGOS_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-            (0..seeds.unwrap_or(SEEDS)).collect()
-        }
-    };
-    for seed in seeds {
+    let seeds = Seeds::from_env("LOGGOS_JOURNAL_SEED", "LOGGOS_SIM_SEEDS", SEEDS);
+    seeds.run(seeds.all(), |seed| {
         for crash_at in 1..=90 {
-            if let Err(problem) = history(seed, Some(crash_at)) {
-                panic!("LOGGOS_JOURNAL_SEED={seed} crash at step {crash_at}: {problem}");
-            }
+            history(seed, Some(crash_at))
+                .unwrap_or_else(|problem| panic!("crash at step {crash_at}: {problem}"));
         }
-    }
+    });
 }
 
 #[test]

@@ -371,8 +371,8 @@ fn play(seed: u64) -> Option<String> {
 
 #[test]
 fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
-    let seeds = std::env::var("LOGGOS_TAIL_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
-    let mut failures: Vec<String> = (0..seeds).filter_map(play).collect();
+    let seeds = loggos_seeds::Seeds::from_env("LOGGOS_TAIL_SEED", "LOGGOS_TAIL_SEEDS", SEEDS);
+    let mut failures: Vec<String> = seeds.all().filter_map(play).collect();
     failures.sort_by_key(String::len);
     assert!(
         failures.is_empty(),

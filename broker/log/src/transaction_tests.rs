@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView, split};
 use loggos_protocol::ids::*;
+use loggos_seeds::Seeds;
 use loggos_storage::disk::Disk;
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::prelude::*;
@@ -136,8 +137,8 @@ fn abort(log: &Log, count: usize) {
 
 #[test]
 fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
-    for seed in 0..std::env::var("LOGGOS_SIM_SEEDS").map_or(6, |seeds| seeds.parse().unwrap()) {
-        println!("seed {seed}");
+    let seeds = Seeds::from_env("LOGGOS_LOG_SEED", "LOGGOS_SIM_SEEDS", 6);
+    seeds.run(seeds.all(), |seed| {
         let (mut random, mut disk) = (StdRng::seed_from_u64(seed), SimDisk::new(seed, Faults::default()));
         let mut high_watermark = Offset::ZERO;
         for _ in 0..5 {
@@ -157,7 +158,7 @@ fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
             }
             disk = disk.after_crash(random.random(), Faults::default());
         }
-    }
+    });
 }
 
 #[test]

@@ -11,7 +11,8 @@
 //! | `replication` | fetch sessions between brokers |
 //! | `clients`, `direct_reads` | producers and consumers |
 //! | `faults`, `directories`, `corruption` | what goes wrong |
-//! | `oracle` | what must hold |
+//! | `oracle`, `invariant` | what must hold, and its names |
+//! | `planted` | deliberate bugs, and the invariant that each must break |
 //! | `tier` | tiered storage, with faults and an oracle of its own |
 //!
 //! `LOGGOS_REPLICA_SEED` replays one seed with a trace. `LOGGOS_REPLICA_SEEDS` is a number of seeds, or a
@@ -26,7 +27,9 @@ mod direct_reads;
 mod directories;
 mod disk_health;
 mod faults;
+mod invariant;
 mod oracle;
+mod planted;
 mod process;
 mod registry;
 mod replication;
@@ -34,159 +37,77 @@ mod tier;
 mod world;
 
 use std::ops::Range;
-use std::panic::catch_unwind;
 
 use faults::Scenario;
+use loggos_seeds::Seeds;
+use planted::Bug;
 use world::{Counts, World};
 
-/// The seeds of `make test`.
-const SEEDS: u64 = 80;
-/// Seeds that have found bugs. `make test` runs them too.
+/// The seeds of plain topics, copies and tiered topics in `make test`: each scenario at least once.
+const SLICE: (u64, usize, usize) = (8, 4, 6);
+/// Seeds that have found bugs.
 const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316, 32499, 39139, 4_294_967_325];
-/// From this seed on, the topic is a mirror's copy. `make test` runs a few of them.
+/// From this seed on, the topic is a mirror's copy. A few of them run.
 const COPY_SEEDS: Range<u64> = 1 << 32..(1 << 32) + 12;
 /// From this seed on, the topic is tiered. A run from seed 0 has three of these for every eight others.
 const FIRST_TIERED: u64 = 10_000_000_000;
-/// A deliberate bug that so many seeds of its scenario don't find counts as missed.
-const BUG_SEEDS: usize = 400;
 
-/// A deliberate bug around the production code, which the oracle must find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Bug {
-    ExposesUnflushedRecords,
-    IgnoresDivergence,
-    KeepsEpochAfterRestart,
-    ElectsUncleanly,
-    TrustsAnyDirectory,
-    TrustsCopies,
-    ElectsOnAnyDirectory,
-    LeaseNeverEnds,
-    IgnoresMinInSync,
-    ForgetsEligibleReplicas,
-    IgnoresFollowersWithoutLease,
-    StaysWithSickDisk,
-    TrustsCorruptLogs,
-    ContinuesAcrossRemovals,
-    CountsSentRecords,
-    ReportsUnflushedRecords,
-    EvictsBeforeCommit,
-    TrustsShortLog,
-    CommitsUnfenced,
-    CommitsFailedUploads,
-    ForgetsEvictedProducers,
-    ExpiresEarly,
-    ServesColdAborted,
-    DeletesOnlyLocally,
-    UploadsWithoutTimeout,
-    CollectsRunningUploads,
-    CollectsKeptSnapshots,
-    LeavesOrphans,
-    ReadsTransactionsAfterTails,
-    RestoresWholeTails,
-    CollectsForks,
-    RestoresWithoutClaim,
+fn seeds() -> Seeds {
+    Seeds::from_env("LOGGOS_REPLICA_SEED", "LOGGOS_REPLICA_SEEDS", 80)
 }
 
-const BUGS: &[(Bug, Scenario)] = &[
-    (Bug::ExposesUnflushedRecords, Scenario::Storm),
-    (Bug::IgnoresDivergence, Scenario::Storm),
-    (Bug::KeepsEpochAfterRestart, Scenario::Storm),
-    (Bug::ElectsUncleanly, Scenario::Storm),
-    (Bug::TrustsAnyDirectory, Scenario::Storm),
-    (Bug::TrustsCopies, Scenario::Storm),
-    (Bug::ElectsOnAnyDirectory, Scenario::Storm),
-    (Bug::LeaseNeverEnds, Scenario::Storm),
-    (Bug::IgnoresMinInSync, Scenario::Storm),
-    (Bug::ForgetsEligibleReplicas, Scenario::Network),
-    (Bug::IgnoresFollowersWithoutLease, Scenario::Network),
-    (Bug::StaysWithSickDisk, Scenario::SickDisk),
-    (Bug::TrustsCorruptLogs, Scenario::Corruption),
-    (Bug::ContinuesAcrossRemovals, Scenario::Storm),
-    (Bug::CountsSentRecords, Scenario::Storm),
-    (Bug::ReportsUnflushedRecords, Scenario::Storm),
-];
-
-const TIER_BUGS: &[(Bug, Scenario)] = &[
-    (Bug::EvictsBeforeCommit, Scenario::Storm),
-    (Bug::TrustsShortLog, Scenario::Unclean),
-    (Bug::CommitsUnfenced, Scenario::Storm),
-    (Bug::CommitsFailedUploads, Scenario::Network),
-    (Bug::ForgetsEvictedProducers, Scenario::Unclean),
-    (Bug::ServesColdAborted, Scenario::Network),
-    (Bug::ExpiresEarly, Scenario::Network),
-    (Bug::DeletesOnlyLocally, Scenario::Reconfiguration),
-    (Bug::UploadsWithoutTimeout, Scenario::Network),
-    (Bug::CollectsRunningUploads, Scenario::Network),
-    (Bug::CollectsKeptSnapshots, Scenario::Network),
-    (Bug::LeavesOrphans, Scenario::Storm),
-    (Bug::ReadsTransactionsAfterTails, Scenario::Network),
-    (Bug::RestoresWholeTails, Scenario::Network),
-    (Bug::CollectsForks, Scenario::Reconfiguration),
-    (Bug::RestoresWithoutClaim, Scenario::Storm),
-];
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok()
+/// Seeds that only a run from seed 0 has.
+fn from_zero(more: impl IntoIterator<Item = u64>) -> impl Iterator<Item = u64> {
+    let is_from_zero = !seeds().is_replay() && seeds().all().start == 0;
+    more.into_iter().filter(move |_| is_from_zero)
 }
 
-fn seeds() -> Range<u64> {
-    let number = |text: &str| text.parse().expect("a number");
-    variable("LOGGOS_REPLICA_SEEDS").map_or(0..SEEDS, |text| match text.split_once("..") {
-        Some((first, end)) => number(first)..number(end),
-        None => 0..number(&text),
-    })
+fn tiered_seeds() -> impl Iterator<Item = u64> {
+    from_zero((FIRST_TIERED..).take((seeds().all().end * 3 / 8) as usize))
 }
 
-#[test]
-fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
-    if let Some(seed) = variable("LOGGOS_REPLICA_SEED") {
-        World::new(seed.parse().expect("a number"), None).tracing().run();
-        return;
-    }
-    let only = variable("LOGGOS_REPLICA_SCENARIO");
+/// Runs the seeds. Each of `expected` must happen: a simulation in which nothing happens finds nothing.
+fn simulate(chosen: impl Iterator<Item = u64>, expected: &[&str]) {
+    let (seeds, only) = (seeds(), std::env::var("LOGGOS_REPLICA_SCENARIO").ok());
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
-    let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    let tiered = FIRST_TIERED..FIRST_TIERED + seeds().end * 3 / 8;
-    let fixed = FOUND.iter().copied().chain(COPY_SEEDS).chain(tiered).take_while(|_| seeds().start == 0);
-    for seed in seeds().chain(fixed).filter(is_chosen) {
-        match catch_unwind(|| World::new(seed, None).run()) {
-            Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
-            Err(_) => {
-                eprintln!("{:?} fails: LOGGOS_REPLICA_SEED={seed}", Scenario::of(seed));
-                failed.push(seed);
-            }
-        }
-    }
+    let runs = seeds.run(chosen.filter(is_chosen), |seed| {
+        let world = World::new(seed, None);
+        if seeds.is_replay() { world.tracing().run() } else { world.run() }
+    });
+    let mut counts = Counts::new();
+    runs.into_iter().flatten().for_each(|(name, count)| *counts.entry(name).or_default() += count);
     eprintln!("{counts:?}");
-    assert!(failed.is_empty(), "failed seeds: {failed:?}");
-    if only.is_none() && seeds().start == 0 && seeds().end >= SEEDS {
-        // A simulation in which nothing happens finds nothing.
-        let missing: Vec<_> = world::EXPECTED.iter().filter(|name| !counts.contains_key(*name)).collect();
+    if only.is_none() && seeds.has_defaults() {
+        let missing: Vec<_> = expected.iter().filter(|name| !counts.contains_key(**name)).collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }
 
-fn assert_found(bugs: &[(Bug, Scenario)], first_seed: u64) {
-    if variable("LOGGOS_REPLICA_SEED").is_some() {
-        return;
+#[test]
+fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
+    let (plain, copies, tiered) = SLICE;
+    let others = from_zero(COPY_SEEDS).take(copies).chain(tiered_seeds().take(tiered));
+    simulate(seeds().slice(plain).chain(others), &[]);
+}
+
+/// It repeats the slice, which alone has some of the rare events.
+#[test]
+fn acknowledged_records_stay_and_every_fault_occurs_with_many_seeds() {
+    if !seeds().is_replay() {
+        simulate(seeds().all().chain(from_zero(COPY_SEEDS)).chain(tiered_seeds()), world::EXPECTED);
     }
-    let is_found = |(bug, scenario): &&(Bug, Scenario)| {
-        let mut seeds = (first_seed..).filter(|seed| Scenario::of(*seed) == *scenario).take(BUG_SEEDS);
-        let found = seeds.find(|seed| catch_unwind(|| World::new(*seed, Some(*bug)).run()).is_err());
-        eprintln!("{bug:?}: {found:?}");
-        found.is_some()
-    };
-    let missed: Vec<_> = bugs.iter().filter(|bug| !is_found(bug)).collect();
-    assert!(missed.is_empty(), "bugs that no seed finds: {missed:?}");
 }
 
 #[test]
-fn every_deliberate_bug_is_found() {
-    assert_found(BUGS, 0);
+fn seeds_that_have_found_bugs() {
+    simulate(from_zero(FOUND.iter().copied()), &[]);
 }
 
+/// A pinned or printed seed is worthless if the order of a hash map or a real clock changes its run.
 #[test]
-fn every_deliberate_bug_of_tiering_is_found() {
-    assert_found(TIER_BUGS, FIRST_TIERED);
+fn a_seed_always_gives_the_same_run() {
+    for seed in [0, FIRST_TIERED + 2] {
+        assert_eq!(World::new(seed, None).run(), World::new(seed, None).run(), "seed {seed}");
+    }
 }

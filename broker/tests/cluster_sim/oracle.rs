@@ -12,6 +12,7 @@ use loggos_registry::clock;
 use loggos_tier::Head;
 
 use crate::clients::{Attempt, Consumed, Producer, Request, consume};
+use crate::invariant::ensure;
 use crate::tier;
 use crate::world::{PARTITIONS, World};
 
@@ -67,12 +68,17 @@ impl History {
 
     /// A restored partition has all that is `due`, and no record of an aborted or later transaction.
     pub fn check_restored(&self, (head, records): (&Head, &[Record]), due: &Commitment, is_compacted: bool) {
-        assert!(due.group_offset <= head.end, "a group at {} is beyond {head:?}", due.group_offset);
+        ensure!(
+            RestoreIsExact,
+            due.group_offset <= head.end,
+            "a group at {} is beyond {head:?}",
+            due.group_offset
+        );
         for record in records {
             let Some(known) = self.committed.get(&record.offset) else { continue };
             let is_committed = self.is_visible(known) && known.transaction < Some(due.transactions);
             let is_same = (&known.key, &known.value) == (&record.key, &record.value);
-            assert!(is_committed && is_same, "{head:?} restores {record:?} for {known:?}");
+            ensure!(RestoreIsExact, is_committed && is_same, "{head:?} restores {record:?} for {known:?}");
         }
         for offset in due.offsets.iter().filter(|offset| **offset >= self.deleted_end) {
             let key = &self.committed[offset].key;
@@ -84,7 +90,7 @@ impl History {
                     .range(*offset..head.end)
                     .any(|(_, later)| later.key == *key && later.value.is_none()),
             };
-            assert!(is_restored, "{head:?} is restored without offset {offset}");
+            ensure!(RestoreIsExact, is_restored, "{head:?} is restored without offset {offset}");
         }
     }
 
@@ -102,11 +108,8 @@ impl History {
             transaction: None,
             is_acknowledged: false,
         });
-        assert_eq!(
-            (&known.key, &known.value),
-            (&record.key, &record.value),
-            "two records at offset {offset}"
-        );
+        let is_same = (&known.key, &known.value) == (&record.key, &record.value);
+        ensure!(RecordsNeverChange, is_same, "two records at offset {offset}: {known:?} and {record:?}");
         known
     }
 
@@ -161,15 +164,27 @@ impl World {
         let (process, history) = (&self.running[&leader.broker], self.histories.get_mut(&id).unwrap());
         let partition = process.partition(id).unwrap();
         let acknowledger = history.acknowledgers.entry(*epoch).or_insert(leader.incarnation);
-        assert_eq!(*acknowledger, leader.incarnation, "two processes acknowledge in epoch {epoch}");
+        ensure!(
+            OneLeaderPerEpoch,
+            *acknowledger == leader.incarnation,
+            "two processes acknowledge in epoch {epoch}"
+        );
         if request.acks == Acks::Leader {
             let is_safe =
                 self.registry.is_live(process.session) || partition.high_watermark() >= appended.end;
-            return assert!(is_safe, "a leader acknowledges alone after its session has expired");
+            return ensure!(
+                NoAcknowledgementAfterExpiry,
+                is_safe,
+                "a leader acknowledges alone after its session has expired"
+            );
         }
         let copies = history.flushed.values().filter(|flushed| **flushed >= appended.end).count();
         let needed = self.min_in_sync.min(partition.role().replicas.len());
-        assert!(copies >= needed, "{appended:?} is acknowledged with {copies} of {needed} copies");
+        ensure!(
+            AcknowledgedByMinInSync,
+            copies >= needed,
+            "{appended:?} is acknowledged with {copies} of {needed} copies"
+        );
         if !request.batch.header.is_control() {
             history.tier.acknowledged(&request.batch, attempt);
             let mut batch = request.batch.clone();
@@ -206,7 +221,8 @@ impl World {
                     .filter(|process| self.registry.owner(*broker) == Some(process.session));
                 let Some(partition) = process.and_then(|process| process.partition(*id)) else { continue };
                 let (flushed, acknowledged) = (partition.log().flushed_end(), history.acknowledged_end);
-                assert!(
+                ensure!(
+                    CandidatesHaveAllAcknowledged,
                     flushed.max(self.tier.head(*id).end) >= acknowledged,
                     "broker {broker} has {flushed} of {acknowledged} offsets of {id}: {state:?}"
                 );
@@ -231,7 +247,8 @@ impl World {
         for record in &consumed.records {
             let known = history.note(record).clone();
             let is_hidden = read_committed && !history.is_visible(&known);
-            assert!(
+            ensure!(
+                OnlyCommittedIsVisible,
                 !is_hidden,
                 "broker {broker} serves offset {} of {id}, which is aborted or open",
                 record.offset
@@ -243,7 +260,7 @@ impl World {
         for (offset, known) in history.committed.range(from..consumed.next.max(from)) {
             let is_due = !read_committed || (known.is_acknowledged && history.is_visible(known));
             let is_served = consumed.records.iter().any(|record| record.offset == *offset);
-            assert!(is_served || !is_due, "broker {broker} skips offset {offset} of {id}");
+            ensure!(NoRecordIsSkipped, is_served || !is_due, "broker {broker} skips offset {offset} of {id}");
         }
     }
 
@@ -252,7 +269,8 @@ impl World {
         let gap = self.now - self.histories[&id].acknowledged_at.max(self.faults.changed_at);
         let is_promised = self.scenario.has_one_victim() && !self.is_healing;
         let state = &self.registry.states[&id];
-        assert!(
+        ensure!(
+            WritesContinue,
             !is_promised || gap <= self.faults.gap_max_ms(),
             "{id} has taken no write for {gap} ms: {:?}, {state:?}",
             self.faults
@@ -289,7 +307,7 @@ impl World {
                 return Err(format!("the replicas of {id} end apart"));
             }
             let is_same = self.is_compacted || views.iter().all(|view| *view == views[0]);
-            assert!(is_same, "the replicas of {id} differ");
+            ensure!(ReplicasAgree, is_same, "the replicas of {id} differ");
         }
         Ok(())
     }
@@ -338,7 +356,11 @@ impl World {
                 .filter(|record| history.is_visible(record));
             let expected = table(visible.map(|record| (&record.key, &record.value)));
             let found = table(read.iter().map(|record| (&record.key, &record.value)));
-            assert_eq!(found, expected, "broker {broker} has lost or revived a key of {id}");
+            ensure!(
+                LatestValuesStay,
+                found == expected,
+                "broker {broker} has {found:?} of {id}, not {expected:?}"
+            );
         }
         Ok(read)
     }

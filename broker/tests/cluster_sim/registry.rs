@@ -13,6 +13,7 @@ use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{Assignment, Fate, NewState, StoredState};
 
 use crate::Bug;
+use crate::invariant::ensure;
 
 pub const SESSION_MS: i64 = 300;
 pub const TOPIC: &str = "t";
@@ -231,7 +232,12 @@ impl Registry {
     fn set_state(&mut self, id: PartitionId, mut state: PartitionState) {
         if state.leader != BrokerId::NONE {
             let leader = self.leaders.entry((id, state.leader_epoch)).or_insert(state.leader);
-            assert_eq!(*leader, state.leader, "two leaders in epoch {}", state.leader_epoch);
+            ensure!(
+                OneLeaderPerEpoch,
+                *leader == state.leader,
+                "{leader} led epoch {}: {state:?}",
+                state.leader_epoch
+            );
             assert!(state.isr.contains(leader), "the leader is not in sync: {state:?}");
         }
         assert!(

@@ -17,6 +17,7 @@ use crate::Bug;
 use crate::clients::Producer;
 use crate::directories::Directory;
 use crate::faults::{Faults, Scenario};
+use crate::invariant::ensure;
 use crate::oracle::History;
 use crate::process::Process;
 use crate::registry::{Registry, Write, topic};
@@ -283,9 +284,12 @@ impl World {
         loop {
             self.run_until(self.now + 100);
             self.is_draining = self.histories.values().all(|history| history.acknowledged_at > since);
-            match self.check_healed().and_then(|()| self.check_collected()) {
-                Ok(()) => return self.counts,
-                Err(reason) => assert!(self.now < deadline, "the cluster does not heal: {reason}"),
+            if let Err(reason) = self.check_healed() {
+                ensure!(ClusterHeals, self.now < deadline, "{reason}");
+            } else if let Err(reason) = self.check_collected() {
+                ensure!(OrphansAreCollected, self.now < deadline, "{reason}");
+            } else {
+                return self.counts;
             }
         }
     }

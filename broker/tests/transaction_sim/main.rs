@@ -22,9 +22,14 @@ mod partition;
 mod world;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use history::{History, Invariant};
+use loggos_seeds::{Seeds, assert_bugs_are_caught};
 use world::World;
+
+/// The seeds of `make test`.
+const SLICE: u64 = 8;
 
 /// A deliberate bug, planted in the shell around the production code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,19 +55,28 @@ fn run(seed: u64, bug: Option<Bug>) -> History {
     World::simulate(seed, bug, faults::scenario)
 }
 
-fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
+fn seeds() -> Seeds {
+    Seeds::from_env("LOGGOS_TRANSACTION_SEED", "LOGGOS_TRANSACTION_SEEDS", 30)
+}
+
+/// Returns the rare events that occurred.
+fn simulate(chosen: Range<u64>) -> BTreeSet<&'static str> {
+    let runs = seeds().run(chosen, |seed| {
+        let history = run(seed, None);
+        assert!(history.violations.is_empty(), "{:?}", history.violations);
+        history.seen
+    });
+    runs.into_iter().flatten().collect()
 }
 
 #[test]
 fn every_record_is_copied_exactly_once() {
-    let only = variable("LOGGOS_TRANSACTION_SEED");
-    let mut seen = BTreeSet::new();
-    for seed in only.map_or(0..variable("LOGGOS_TRANSACTION_SEEDS").unwrap_or(30), |seed| seed..seed + 1) {
-        let history = run(seed, None);
-        assert!(history.violations.is_empty(), "LOGGOS_TRANSACTION_SEED={seed}: {:?}", history.violations);
-        seen.extend(history.seen);
-    }
+    simulate(seeds().slice(SLICE));
+}
+
+#[test]
+fn every_record_is_copied_exactly_once_with_many_seeds() {
+    let seen = simulate(seeds().after_slice(SLICE));
     for rare in [
         "conflict",
         "lost write response",
@@ -74,34 +88,29 @@ fn every_record_is_copied_exactly_once() {
         "unstable",
         "late offset",
     ] {
-        assert!(only.is_some() || seen.contains(rare), "no run had this: {rare}");
+        assert!(!seeds().has_defaults() || seen.contains(rare), "no run had this: {rare}");
     }
 }
 
 #[test]
 fn every_planted_bug_breaks_its_invariant() {
     let expected = [
-        (Bug::RespondBeforeDurable, Invariant::MarkerHasDurableDecision),
-        (Bug::WriteWithoutVersion, Invariant::FencedEpochStaysFenced),
-        (Bug::RespondFromCache, Invariant::NoWriteAfterItsMarker),
-        (Bug::OneBumpAtInit, Invariant::OneProducerPerEpoch),
-        (Bug::LateEndTxnAccepted, Invariant::VisibleOnlyAfterCommit),
-        (Bug::CloseOfConnectionIgnored, Invariant::VisibleOnlyAfterCommit),
-        (Bug::OnlyLowerOffsetsHeld, Invariant::NoOffsetOfAnotherTransaction),
-        (Bug::MarkerWithoutNumber, Invariant::VisibleOnlyAfterCommit),
-        (Bug::MarkerAcknowledgedBeforeReplicated, Invariant::ExactlyOnce),
-        (Bug::NextTransactionBeforeAllMarkers, Invariant::ExactlyOnce),
-        (Bug::NoScanAfterTakeover, Invariant::EverythingBecomesStable),
-        (Bug::NoVerification, Invariant::NoWriteAfterItsMarker),
-        (Bug::NoPartitionGuard, Invariant::NoWriteAfterItsMarker),
-        (Bug::GroupGuardNotCancelled, Invariant::NoWriteAfterItsMarker),
-        (Bug::OffsetsCommittedBeforeDecision, Invariant::ExactlyOnce),
+        (Bug::RespondBeforeDurable, Invariant::MarkerHasDurableDecision, 0),
+        (Bug::WriteWithoutVersion, Invariant::FencedEpochStaysFenced, 0),
+        (Bug::RespondFromCache, Invariant::NoWriteAfterItsMarker, 7),
+        (Bug::OneBumpAtInit, Invariant::OneProducerPerEpoch, 0),
+        (Bug::LateEndTxnAccepted, Invariant::VisibleOnlyAfterCommit, 0),
+        (Bug::CloseOfConnectionIgnored, Invariant::VisibleOnlyAfterCommit, 9),
+        (Bug::OnlyLowerOffsetsHeld, Invariant::NoOffsetOfAnotherTransaction, 71),
+        (Bug::MarkerWithoutNumber, Invariant::VisibleOnlyAfterCommit, 1),
+        (Bug::MarkerAcknowledgedBeforeReplicated, Invariant::ExactlyOnce, 0),
+        (Bug::NextTransactionBeforeAllMarkers, Invariant::ExactlyOnce, 0),
+        (Bug::NoScanAfterTakeover, Invariant::EverythingBecomesStable, 0),
+        (Bug::NoVerification, Invariant::NoWriteAfterItsMarker, 5),
+        (Bug::NoPartitionGuard, Invariant::NoWriteAfterItsMarker, 15),
+        (Bug::GroupGuardNotCancelled, Invariant::NoWriteAfterItsMarker, 2),
+        (Bug::OffsetsCommittedBeforeDecision, Invariant::ExactlyOnce, 0),
     ];
-    let is_caught = |(bug, invariant): &(Bug, Invariant)| {
-        let seed = (0..300).find(|seed| run(*seed, Some(*bug)).violations.contains_key(invariant));
-        println!("{bug:?} breaks {invariant:?} with seed {seed:?}");
-        seed.is_some()
-    };
-    let missed: Vec<_> = expected.into_iter().filter(|pair| !is_caught(pair)).collect();
-    assert!(missed.is_empty(), "{missed:?}");
+    let breaks = |bug, invariant, seed| run(seed, Some(bug)).violations.contains_key(&invariant);
+    assert_bugs_are_caught(&expected, |_| 0..300, breaks);
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_protocol::ids::Timestamp;
+use loggos_seeds::Seeds;
 use loggos_storage::disk::{DirEntry, Disk};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use parking_lot::Mutex;
@@ -120,11 +121,7 @@ fn run_history(ledger: &Arc<Ledger>, rng: &mut SmallRng, model: &mut Model, at: 
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    if let Some(seed) = std::env::var("LOGGOS_LEDGER_SEED").ok().and_then(|text| text.parse().ok()) {
-        return seed..seed + 1;
-    }
-    let count = std::env::var("LOGGOS_SIM_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(4);
-    0..count
+    Seeds::from_env("LOGGOS_LEDGER_SEED", "LOGGOS_SIM_SEEDS", 4).all()
 }
 
 #[test]

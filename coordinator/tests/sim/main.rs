@@ -32,6 +32,7 @@ mod invariants;
 mod judge;
 mod linearizability;
 mod liveness;
+#[cfg(any(debug_assertions, feature = "mutants"))]
 mod mutants;
 mod network;
 mod plan;
@@ -42,11 +43,11 @@ mod violation;
 mod workload;
 mod world;
 
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_seeds::Seeds;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -55,12 +56,10 @@ use invariants::Broken;
 use plan::Plan;
 use world::World;
 
-/// Seeds of the slice that every change runs.
-const SLICE: u64 = 128;
+/// The seeds of `make test`.
+const SLICE: u64 = 8;
 /// From this seed on, round trips are 80, 150 or 300 ms. The last outlasts a lease.
 const DISTANT: u64 = 1 << 32;
-/// Threads that share the seeds.
-const THREADS: usize = 2;
 /// Seeds that once found a bug. They always run.
 const KEPT: &[u64] = &[
     67, 81, 169, 324, 463, 513, 800, 1028, 1133, 2226, 2418, 2648, 4377, 4703, 7182, 9457, 10725, 12230,
@@ -97,54 +96,63 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
     (world.judge.coverage, outcome)
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
+fn seeds() -> Seeds {
+    Seeds::from_env("LOGGOS_PAXOS_SEED", "LOGGOS_PAXOS_SEEDS", 128)
 }
 
-/// Runs many seeds on a few threads; the sum of what happened, and the failures.
-fn run_all(seeds: &[u64], trace: bool) -> (Coverage, Vec<(u64, Broken)>) {
-    let next = AtomicU64::new(0);
-    let sum = Mutex::new((Coverage::default(), Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..THREADS.min(seeds.len()) {
-            scope.spawn(|| {
-                while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
-                    let (coverage, outcome) = run(*seed, trace);
-                    let mut sum = sum.lock().expect("no thread panics with it");
-                    sum.0.add(&coverage);
-                    if let Err(broken) = outcome {
-                        eprintln!("seed {seed}: {}: {}", broken.rule, broken.detail);
-                        eprintln!(
-                            "replay: LOGGOS_PAXOS_SEED={seed} cargo test -p loggos-coordinator --test sim"
-                        );
-                        sum.1.push((*seed, broken));
-                    }
-                }
-            });
-        }
+/// One for every eight other seeds.
+fn distant_seeds(near: Range<u64>) -> impl Iterator<Item = u64> {
+    (near.start / 8..near.end / 8).map(|seed| DISTANT + seed).filter(|_| !seeds().is_replay())
+}
+
+/// Runs the seeds, and returns the sum of what happened.
+fn simulate(chosen: impl Iterator<Item = u64>) -> Coverage {
+    let (trace, mut sum) = (std::env::var_os("LOGGOS_PAXOS_TRACE").is_some(), Coverage::default());
+    seeds().run(chosen, |seed| {
+        let (coverage, outcome) = run(seed, trace);
+        outcome.unwrap_or_else(|broken| panic!("{}: {}", broken.rule, broken.detail));
+        sum.add(&coverage);
     });
-    sum.into_inner().expect("no thread panics with it")
+    eprintln!("{sum}");
+    sum
 }
 
 #[test]
 fn every_invariant_holds_and_the_ensemble_is_live() {
-    let one = number("LOGGOS_PAXOS_SEED");
-    let seeds: Vec<u64> = match one {
-        Some(seed) => vec![seed],
-        None => {
-            let count = number("LOGGOS_PAXOS_SEEDS").unwrap_or(SLICE);
-            KEPT.iter().copied().chain(0..count).chain(DISTANT..DISTANT + count / 8).collect()
-        }
-    };
-    let trace = std::env::var_os("LOGGOS_PAXOS_TRACE").is_some();
-    let (coverage, failures) = run_all(&seeds, trace);
-    eprintln!("{} seeds\n{coverage}", seeds.len());
-    assert!(
-        failures.is_empty(),
-        "failing seeds: {:?}",
-        failures.iter().map(|(s, b)| (s, b.rule)).collect::<Vec<_>>()
-    );
-    if one.is_none() {
-        assert!(coverage.missing().is_empty(), "never happened: {:?}", coverage.missing());
-    }
+    simulate(seeds().slice(SLICE).chain(distant_seeds(seeds().slice(SLICE))));
+}
+
+/// The seeds after the slice, for two tests that run side by side.
+fn halves() -> [Range<u64>; 2] {
+    let Range { start, end } = seeds().after_slice(SLICE);
+    [start..start.midpoint(end), start.midpoint(end)..end]
+}
+
+#[test]
+fn every_invariant_holds_with_many_seeds() {
+    let [first, _] = halves();
+    simulate(first);
+}
+
+#[test]
+fn every_invariant_holds_and_every_fault_occurs_with_many_seeds() {
+    let [_, second] = halves();
+    let missing = simulate(second).missing();
+    assert!(missing.is_empty() || !seeds().has_defaults(), "never happened: {missing:?}");
+}
+
+#[test]
+fn every_invariant_holds_between_distant_servers_with_many_seeds() {
+    simulate(distant_seeds(seeds().after_slice(SLICE)));
+}
+
+#[test]
+fn seeds_that_have_found_bugs() {
+    simulate(KEPT.iter().copied().filter(|_| !seeds().is_replay()));
+}
+
+/// A pinned or printed seed is worthless if the order of a hash map or a real clock changes its run.
+#[test]
+fn a_seed_always_gives_the_same_run() {
+    assert_eq!(run(0, false).0.to_string(), run(0, false).0.to_string());
 }

@@ -1,38 +1,33 @@
-//! Deliberate bugs (`paxos::mutation`). Each must violate a rule within a bounded number of seeds, or the
-//! simulation proves nothing.
-
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+//! Deliberate bugs (`paxos::mutation`). Each must violate its rule with its seed, or the simulation proves
+//! nothing.
 
 use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
+use loggos_seeds::assert_bugs_are_caught;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use crate::catching;
 use crate::plan::{Fault, Plan};
 use crate::world::World;
-use crate::{THREADS, catching, number};
 
-/// The number of seeds within which a bug must be found.
-const SEEDS: u64 = 200;
+/// So many seeds are searched when a bug's seed no longer catches it.
+const SEARCHED_SEEDS: u64 = 200;
 
-/// The rules that each bug may violate. A violation of another says nothing about this bug.
-fn rules(mutation: Mutation) -> &'static [&'static str] {
-    match mutation {
-        Mutation::PromiseNotDurable => &["I9 ", "I1 "],
-        Mutation::VoteNotDurable => &["I9 ", "I8 "],
-        Mutation::PromiseInRecordOnly => &["I2 ", "I9 "],
-        Mutation::CommitIndexIgnoresBallot => &["I8 ", "I10 "],
-        Mutation::RecoveryPicksLowest => &["I4 ", "I5 ", "I6 "],
-        Mutation::CorruptionCountsAsEmpty => &["I13 ", "I4 "],
-        Mutation::RejoinAfterOneInstance => &["I12 ", "I9 ", "I1 "],
-        Mutation::NoPhaseOneAtNewVoters => &["I4 "],
-        Mutation::LeaseFromReceipt => &["I14 ", "I16 "],
-        Mutation::NoWaitAfterRestart => &["I15 ", "I14 "],
-        Mutation::LeaseKeptDuringTransfer => &["I14 ", "I16 "],
-        Mutation::AcceptBelowPromise => &["I2 "],
-        Mutation::ServerIdReused => &["I12 "],
-    }
-}
+const BUGS: &[(Mutation, &str, u64)] = &[
+    (Mutation::PromiseNotDurable, "I9", 0),
+    (Mutation::VoteNotDurable, "I9", 0),
+    (Mutation::PromiseInRecordOnly, "I2", 2),
+    (Mutation::CommitIndexIgnoresBallot, "I10", 0),
+    (Mutation::RecoveryPicksLowest, "I4", 5),
+    (Mutation::CorruptionCountsAsEmpty, "I13", 1),
+    (Mutation::RejoinAfterOneInstance, "I1", 0),
+    (Mutation::NoPhaseOneAtNewVoters, "I4", 0),
+    (Mutation::LeaseFromReceipt, "I14", 17),
+    (Mutation::NoWaitAfterRestart, "I15", 2),
+    (Mutation::LeaseKeptDuringTransfer, "I14", 18),
+    (Mutation::AcceptBelowPromise, "I2", 5),
+    (Mutation::ServerIdReused, "I12", 2),
+];
 
 /// Makes the faults that a bug needs more frequent.
 fn provoke(plan: &mut Plan, mutation: Mutation) {
@@ -57,33 +52,18 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
     }
 }
 
-/// The first seed in which the bug violates one of its rules.
-fn catch(mutation: Mutation, seeds: u64) -> Option<(u64, &'static str)> {
-    (0..seeds).find_map(|seed| {
-        let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::only(mutation));
-        provoke(&mut plan, mutation);
-        let mut world = World::new(plan, seed, false);
-        let broken = catching(&mut world, |world| world.run_until(world.plan.duration)).err()?;
-        rules(mutation).iter().any(|rule| broken.rule.starts_with(rule)).then_some((seed, broken.rule))
-    })
+fn breaks(mutation: Mutation, rule: &str, seed: u64) -> bool {
+    let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::only(mutation));
+    provoke(&mut plan, mutation);
+    let mut world = World::new(plan, seed, false);
+    let outcome = catching(&mut world, |world| world.run_until(world.plan.duration));
+    outcome.is_err_and(|broken| broken.rule.split(' ').next() == Some(rule))
 }
 
 #[test]
 fn every_deliberate_bug_is_caught() {
-    let seeds = number("LOGGOS_PAXOS_SEEDS").unwrap_or(SEEDS);
-    let (next, missed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..THREADS {
-            scope.spawn(|| {
-                while let Some(mutation) = Mutation::ALL.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    match catch(*mutation, seeds) {
-                        Some((seed, rule)) => eprintln!("{mutation:?}: seed {seed}, {rule}"),
-                        None => missed.lock().expect("no thread panics with it").push(*mutation),
-                    }
-                }
-            });
-        }
-    });
-    let missed = missed.into_inner().expect("no thread panics with it");
-    assert!(missed.is_empty(), "never caught: {missed:?}");
+    for mutation in Mutation::ALL {
+        assert!(BUGS.iter().any(|(bug, ..)| *bug == mutation), "{mutation:?} has no rule and no seed");
+    }
+    assert_bugs_are_caught(BUGS, |_| 0..SEARCHED_SEEDS, breaks);
 }

@@ -342,7 +342,7 @@ fn contains_evaluates_items_only_from_2020_on() {
 #[cfg(feature = "json-validation")]
 #[test]
 fn no_compatible_pair_has_a_counterexample() {
-    let seeds = std::env::var("LOGGOS_SCHEMA_SEEDS").map_or(2_000, |count| count.parse().unwrap());
+    let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(2_000);
     let (mut compatible, mut tried) = (0, 0);
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);

@@ -365,7 +365,7 @@ fn mutated_texts_descriptors_and_records_never_panic() {
     let (schemas, mut accepted) = ([parse(ORDER), parse(LEGACY)], 0);
     let record =
         schemas[0].encode(&[0], r#"{"lines":{"a":{}},"price":1.5,"extra":{"a":[1]},"wait":"1s"}"#).unwrap();
-    let seeds = std::env::var("LOGGOS_SCHEMA_SEEDS").map_or(300, |count| count.parse().unwrap());
+    let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(300);
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut mutated = |bytes: &[u8]| {

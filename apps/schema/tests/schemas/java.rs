@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use loggos_schema::{Format, JsonEncoding, Policy, Schema, Strictness};
 
-use crate::{generated, payload, variable};
+use crate::{generated, payload};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -19,7 +19,7 @@ fn parse(text: &str) -> Option<Schema> {
 #[test]
 #[ignore = "needs tests/setup --interop"]
 fn interop_java_gives_the_same_texts_verdicts_and_bytes() {
-    let pairs = variable("LOGGOS_AVRO_PAIRS").unwrap_or(100_000);
+    let pairs = loggos_seeds::number("LOGGOS_AVRO_PAIRS").unwrap_or(100_000);
     let target = std::env::var("CARGO_TARGET_DIR").unwrap_or(format!("{ROOT}/target"));
     let mut java = Command::new("java")
         .args([

@@ -18,7 +18,3 @@ fn avro(text: &str) -> Schema {
 fn payload(bytes: &[u8]) -> Payload<'_> {
     Payload { indexes: Vec::new(), bytes }
 }
-
-fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|value| value.parse().expect("a number"))
-}

@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::{generated, invariants, variable};
+use crate::{generated, invariants};
 
 const PROTOBUF: [&str; 2] = [
     r#"syntax = "proto3"; package a.b; import "google/protobuf/timestamp.proto"; option java_package = "x";
@@ -33,8 +33,11 @@ const ORDER: &str = r#"{"id":7,"items":{"k":{"price":1.5}},"sizes":[-1,300],"nam
 
 /// Calls `check` with mutations of each seed's bytes.
 fn mutate<T>(seeds: &[(T, Vec<u8>)], check: impl Fn(&T, &[u8])) {
-    let mut random = SmallRng::seed_from_u64(variable("LOGGOS_FUZZ_SEED").unwrap_or(1));
-    let end = variable("LOGGOS_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let mut random = SmallRng::seed_from_u64(
+        loggos_seeds::number("LOGGOS_FUZZ_SEED").unwrap_or_else(loggos_seeds::base_seed),
+    );
+    let end = loggos_seeds::number("LOGGOS_FUZZ_SECONDS")
+        .map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let mut inputs = 0;
     while end.map_or(inputs < 1_000, |end| Instant::now() < end) {
         let (context, bytes) = seeds.choose(&mut random).unwrap();

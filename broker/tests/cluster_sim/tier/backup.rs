@@ -16,6 +16,8 @@ use rand::RngExt;
 
 use super::restore::{Due, Fork};
 use crate::Bug;
+use crate::invariant::Invariant::ReachableObjectsExist;
+use crate::invariant::ensure;
 use crate::registry::{TOPIC, TOPIC_ID};
 use crate::world::{Event, PARTITIONS, World};
 
@@ -223,7 +225,7 @@ impl World {
         }
         let (reached, objects) = (self.reached(), self.tier.store.intact.objects.lock().clone());
         let lost: Vec<_> = reached.iter().filter(|name| !objects.contains_key(*name)).collect();
-        assert!(lost.is_empty(), "reachable objects are collected: {lost:?}");
+        ensure!(ReachableObjectsExist, lost.is_empty(), "reachable objects are collected: {lost:?}");
     }
 
     /// The objects that a head or a kept snapshot reaches.
@@ -235,12 +237,16 @@ impl World {
         let mut reached: BTreeSet<_> = catalog.newest.claims.iter().copied().map(snapshot::name).collect();
         for kept in &catalog.newest.kept {
             reached.insert(snapshot::name(kept.number));
-            for (.., one) in snapshot::load(history.store().as_ref(), kept.number).unwrap().partitions() {
+            let snapshot =
+                ReachableObjectsExist.require(snapshot::load(history.store().as_ref(), kept.number));
+            for (.., one) in snapshot.partitions() {
                 heads.extend(one.tail.parts.into_iter().chain([one.head]));
                 reached.extend(one.tail.packs.iter().map(|range| range.pack.to_string()));
             }
         }
-        let parts = heads.iter().flat_map(|head| history.parts_from(head, head.start, usize::MAX).unwrap());
+        let parts = heads
+            .iter()
+            .flat_map(|head| ReachableObjectsExist.require(history.parts_from(head, head.start, usize::MAX)));
         reached.extend(parts.map(|part| part.location.part.to_string()));
         reached
     }

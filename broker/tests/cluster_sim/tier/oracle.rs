@@ -11,6 +11,8 @@ use loggos_tier::Head;
 
 use crate::clients::{Attempt, Consumed, filter};
 use crate::faults::Scenario;
+use crate::invariant::Invariant::ReachableObjectsExist;
+use crate::invariant::ensure;
 use crate::world::World;
 
 /// A head's size in the registry, however long the history is.
@@ -66,12 +68,14 @@ impl World {
         if self.faults.corrupted == Some(broker) {
             return;
         }
-        assert!(
+        ensure!(
+            OnlyTieredIsEvicted,
             local_start <= head.end.max(history.deleted_end),
             "broker {broker} has evicted {id} before {local_start}, beyond {head:?}"
         );
         let kept = history.tier.erased_end..=history.deleted_end;
-        assert!(
+        ensure!(
+            LogStartFollowsDeletions,
             !self.is_current_leader(partition) || kept.contains(&start),
             "broker {broker} starts {id} at {start}, outside {kept:?}"
         );
@@ -79,15 +83,23 @@ impl World {
 
     /// 2: only the leader moves a head, forwards and over a range without gaps. 3: its objects exist.
     pub(super) fn check_commit(&mut self, (broker, id): (BrokerId, PartitionId), before: Head, head: Head) {
-        assert_eq!(self.registry.states[&id].leader, broker, "a deposed leader moves the head of {id}");
+        ensure!(
+            OnlyLeaderMovesHead,
+            self.registry.states[&id].leader == broker,
+            "deposed leader {broker} moves the head of {id}"
+        );
         let is_forwards = head.start >= before.start
             && head.stamp >= before.stamp
             && (head.end >= before.end
                 || (head.root.is_none() && self.scenario == Scenario::Reconfiguration));
-        assert!(is_forwards, "{before:?} becomes {head:?}");
+        ensure!(HeadMovesForwards, is_forwards, "{before:?} becomes {head:?}");
         assert!(head.start <= self.histories[&id].deleted_end, "{head:?} lacks records that nothing deleted");
         assert!(head.to_bytes().len() <= HEAD_BYTES_MAX, "{head:?} is too large");
-        let parts = self.tier.store.history().parts_from(&head, head.start, usize::MAX).unwrap();
+        let parts = ReachableObjectsExist.require(self.tier.store.history().parts_from(
+            &head,
+            head.start,
+            usize::MAX,
+        ));
         let mut end = parts.first().map_or(head.start, |first| first.start.min(head.start));
         for part in &parts {
             assert_eq!(std::mem::replace(&mut end, part.end), part.start, "a gap or an overlap in {head:?}");
@@ -112,7 +124,8 @@ impl World {
     pub fn consume_tier(&self, id: PartitionId, from: Offset, read_committed: bool) -> Consumed {
         let (history, head) = (self.tier.store.history(), self.tier.head(id));
         assert!((head.start..head.end).contains(&from), "offset {from} of {id} is not in {head:?}");
-        let body = history.body(&history.parts_from(&head, from, 1).unwrap()[0]).unwrap();
+        let parts = ReachableObjectsExist.require(history.parts_from(&head, from, 1));
+        let body = ReachableObjectsExist.require(history.body(&parts[0]));
         filter(body.batches, if read_committed { body.aborted } else { Vec::new() }, from)
     }
 
@@ -132,7 +145,8 @@ impl World {
             let bytes: usize = kept.iter().map(BatchHeader::total_len).sum();
             let is_due = config.retention_ms.is_some_and(is_old)
                 || config.retention_bytes.is_some_and(|limit| bytes as u64 >= limit);
-            assert!(
+            ensure!(
+                OnlyDueRecordsExpire,
                 is_due || gone.is_empty(),
                 "retention deletes {id} before {start}, and leaves {bytes} bytes"
             );
@@ -172,7 +186,8 @@ impl World {
         for (offset, batch) in history.tier.last_batches.values().filter(|(at, _)| *at >= history.deleted_end)
         {
             if let Ok(ticket) = partition.append(batch.clone(), Acks::None, clock::now()) {
-                assert_eq!(ticket.appended.base_offset, *offset, "{:?} appends a retry", partition.log());
+                let is_known = ticket.appended.base_offset == *offset;
+                ensure!(RetriesAreRecognised, is_known, "{:?} appends a retry of {offset}", partition.log());
                 is_evicted |= *offset < partition.log().log_start();
             }
         }

@@ -17,6 +17,8 @@ use rand::RngExt;
 
 use crate::Bug;
 use crate::clients::filter;
+use crate::invariant::Invariant::ReachableObjectsExist;
+use crate::invariant::ensure;
 use crate::oracle::Commitment;
 use crate::registry::{TOPIC, TOPIC_ID};
 use crate::world::{PARTITIONS, World};
@@ -44,9 +46,9 @@ impl Fork {
 }
 
 fn committed_records(history: &History, head: &Head) -> Vec<Record> {
-    let parts = history.parts_from(head, head.start, usize::MAX).unwrap();
+    let parts = ReachableObjectsExist.require(history.parts_from(head, head.start, usize::MAX));
     let records = parts.iter().flat_map(|part| {
-        let body = history.body(part).unwrap();
+        let body = ReachableObjectsExist.require(history.body(part));
         filter(body.batches, body.aborted, part.start.max(head.start)).records
     });
     records.collect()
@@ -144,7 +146,11 @@ impl World {
         for fork in backup.forks.iter().chain(&backup.successor) {
             for (head, records) in fork.heads.iter().zip(&fork.records) {
                 let left = records.iter().filter(|record| record.offset >= head.start);
-                assert!(committed_records(&history, head).iter().eq(left), "the fork {head:?} has changed");
+                ensure!(
+                    ForksKeepTheirRecords,
+                    committed_records(&history, head).iter().eq(left),
+                    "the fork {head:?} has changed"
+                );
             }
         }
     }

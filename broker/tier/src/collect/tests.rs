@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_seeds::assert_bugs_are_caught;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
@@ -204,53 +205,77 @@ impl Cluster {
     }
 }
 
-/// `mislead` plants a bug in what the collector is told.
-fn run_model(mislead: fn(&mut Roots)) {
-    for seed in 0..40 {
-        let (mut cluster, mut roots) = (Cluster::new(seed), None);
-        for _ in 0..120 {
-            cluster.step(true);
-            match cluster.random.random_range(0..8) {
-                0 => cluster.snapshot(2),
-                1 if roots.is_none() => roots = Some(cluster.roots()),
-                // The collection runs long after its roots were read, and may be interrupted.
-                2 | 3 => {
-                    let Some(mut roots) = roots.take() else { continue };
-                    mislead(&mut roots);
-                    let (history, scans) = (cluster.history(), cluster.random.random_bool(0.5));
-                    let calls = std::cell::Cell::new(cluster.random.random_range(0..60));
-                    cluster
-                        .collector
-                        .collect(&history, &roots, scans, &|| calls.replace(calls.get() - 1) > 0);
-                    assert!(cluster.needed().is_subset(&cluster.objects()), "seed {seed}");
+/// A deliberate bug in what the collector is told.
+#[derive(Clone, Copy, Debug)]
+enum Bug {
+    ForgetsOlderSnapshots,
+    ForgetsForks,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Invariant {
+    NeededObjectsStay,
+    AllOthersAreDeleted,
+}
+
+const SEEDS: std::ops::Range<u64> = 0..40;
+
+/// Returns the invariant that the run breaks.
+fn run_model(seed: u64, bug: Option<Bug>) -> Option<Invariant> {
+    let (mut cluster, mut roots) = (Cluster::new(seed), None);
+    for _ in 0..120 {
+        cluster.step(true);
+        match cluster.random.random_range(0..8) {
+            0 => cluster.snapshot(2),
+            1 if roots.is_none() => roots = Some(cluster.roots()),
+            // The collection runs long after its roots were read, and may be interrupted.
+            2 | 3 => {
+                let Some(mut roots) = roots.take() else { continue };
+                match bug {
+                    Some(Bug::ForgetsOlderSnapshots) => {
+                        roots.newest.kept = roots.newest.kept.pop().into_iter().collect()
+                    }
+                    Some(Bug::ForgetsForks) => {
+                        roots
+                            .heads
+                            .retain(|key, head| head.root.is_none_or(|root| root.part.topic_id == key.0));
+                    }
+                    None => {}
                 }
-                4 if cluster.random.random_ratio(1, 5) => cluster.collector = Collector::default(),
-                _ => {}
+                let (history, scans) = (cluster.history(), cluster.random.random_bool(0.5));
+                let calls = std::cell::Cell::new(cluster.random.random_range(0..60));
+                cluster.collector.collect(&history, &roots, scans, &|| calls.replace(calls.get() - 1) > 0);
+                let lacks_a_page = |head: &Head| history.parts_from(head, head.start, usize::MAX).is_err();
+                if cluster.heads.values().any(lacks_a_page) || !cluster.needed().is_subset(&cluster.objects())
+                {
+                    return Some(Invariant::NeededObjectsStay);
+                }
             }
+            4 if cluster.random.random_ratio(1, 5) => cluster.collector = Collector::default(),
+            _ => {}
         }
-        cluster.epochs.values_mut().for_each(|epoch| *epoch = epoch.next());
-        (0..3).for_each(|_| drop(cluster.collect(true)));
-        assert_eq!(cluster.objects(), cluster.needed(), "seed {seed}");
     }
+    cluster.epochs.values_mut().for_each(|epoch| *epoch = epoch.next());
+    (0..3).for_each(|_| drop(cluster.collect(true)));
+    (cluster.objects() != cluster.needed()).then_some(Invariant::AllOthersAreDeleted)
 }
 
 #[test]
 fn it_deletes_nothing_that_is_needed_and_in_the_end_all_else() {
-    run_model(|_| {});
+    SEEDS.for_each(|seed| assert_eq!(run_model(seed, None), None, "seed {seed}"));
 }
 
 #[test]
 fn the_model_catches_planted_bugs() {
-    let forgets_older_snapshots: fn(&mut Roots) = |roots| {
-        let newest = roots.newest.kept.pop();
-        roots.newest.kept = newest.into_iter().collect();
-    };
-    let forgets_forks: fn(&mut Roots) = |roots| {
-        roots.heads.retain(|key, head| head.root.is_none_or(|root| root.part.topic_id == key.0));
-    };
-    for bug in [forgets_older_snapshots, forgets_forks] {
-        assert!(std::panic::catch_unwind(|| run_model(bug)).is_err());
-    }
+    let bugs = [
+        (Bug::ForgetsOlderSnapshots, Invariant::NeededObjectsStay, 2),
+        (Bug::ForgetsForks, Invariant::NeededObjectsStay, 26),
+    ];
+    assert_bugs_are_caught(
+        &bugs,
+        |_| SEEDS,
+        |bug, invariant, seed| run_model(seed, Some(bug)) == Some(invariant),
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordVi
 use loggos_protocol::ids::{GroupId, PartitionId, ProducerEpoch, TopicId, TopicName};
 use loggos_protocol::registry::group::{PendingOffset, TransactionKey};
 use loggos_protocol::registry::transaction::{self, Participants, Producer};
+use loggos_seeds::assert_bugs_are_caught;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -22,6 +23,13 @@ enum Bug {
     NoTruncation,
     NoSearchBeforeTheTail,
     PendingOffsetsAreDropped,
+}
+
+/// A restore has exactly what was committed at the snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Invariant {
+    ExactRecords,
+    ExactOffsets,
 }
 
 /// A transactional id's index and a transaction's number.
@@ -161,8 +169,8 @@ impl Cluster {
     }
 }
 
-/// Whether a restore has exactly the transactions and offsets that were committed at the snapshot.
-fn restores_exactly(seed: u64, bug: Option<Bug>) -> bool {
+/// Restores a random snapshot, and returns the invariant that this breaks.
+fn run_model(seed: u64, bug: Option<Bug>) -> Option<Invariant> {
     let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::default());
     (0..random.random_range(0..250)).for_each(|_| cluster.step(&mut random, true));
     let snapshot = cluster.clone();
@@ -203,21 +211,33 @@ fn restores_exactly(seed: u64, bug: Option<Bug>) -> bool {
     let decisions = if bug == Some(Bug::PendingOffsetsAreDropped) { &none } else { &decisions };
     let offsets = snapshot.offsets.map(|record| record.and_then(|record| decisions.offset(record)));
     assert!(offsets.iter().flatten().all(|record| record.pending().is_empty()), "seed {seed}");
-    has_records && offsets.map(|record| record.map(|record| record.offset)) == snapshot.committed_offsets
+    let has_offsets = offsets.map(|record| record.map(|record| record.offset)) == snapshot.committed_offsets;
+    if has_records {
+        (!has_offsets).then_some(Invariant::ExactOffsets)
+    } else {
+        Some(Invariant::ExactRecords)
+    }
 }
 
 #[test]
 fn a_restore_has_exactly_the_transactions_and_offsets_that_the_snapshot_has_committed() {
     for seed in 0..SEEDS {
-        assert!(restores_exactly(seed, None), "seed {seed}");
+        assert_eq!(run_model(seed, None), None, "seed {seed}");
     }
 }
 
 #[test]
 fn the_model_catches_planted_bugs() {
-    for bug in [Bug::NoTruncation, Bug::NoSearchBeforeTheTail, Bug::PendingOffsetsAreDropped] {
-        assert!(!(0..SEEDS).all(|seed| restores_exactly(seed, Some(bug))), "{bug:?}");
-    }
+    let bugs = [
+        (Bug::NoTruncation, Invariant::ExactRecords, 0),
+        (Bug::NoSearchBeforeTheTail, Invariant::ExactRecords, 9),
+        (Bug::PendingOffsetsAreDropped, Invariant::ExactOffsets, 0),
+    ];
+    assert_bugs_are_caught(
+        &bugs,
+        |_| 0..SEEDS,
+        |bug, invariant, seed| run_model(seed, Some(bug)) == Some(invariant),
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, PartitionId, TopicName, TopicPartition};
+use loggos_seeds::Seeds;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -449,19 +450,27 @@ impl World {
     }
 }
 
+/// The seeds of `make test`.
+const SLICE: u64 = 4;
+
+fn seeds() -> Seeds {
+    Seeds::from_env("LOGGOS_REBALANCE_SEED", "LOGGOS_REBALANCE_SEEDS", 20)
+}
+
 #[test]
 fn over_many_rebalances_with_kills_each_partition_has_one_owner_and_no_offset_goes_back() {
-    let fixed = std::env::var("LOGGOS_REBALANCE_SEED").ok().and_then(|seed| seed.parse().ok());
-    let count: u64 =
-        std::env::var("LOGGOS_REBALANCE_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(20);
-    let seeds = fixed.map_or(0..count, |seed| seed..seed + 1);
+    seeds().run(seeds().slice(SLICE), |seed| World::new(seed).run());
+}
+
+#[test]
+fn each_partition_has_one_owner_and_no_offset_goes_back_with_many_seeds() {
+    let seeds = seeds();
     let (mut rebalances, mut warned) = (0, false);
-    for seed in seeds {
-        let (more, crowded) = World::new(seed).run();
+    for (more, crowded) in seeds.run(seeds.after_slice(SLICE), |seed| World::new(seed).run()) {
         rebalances += more;
         warned |= crowded;
     }
-    if fixed.is_none() {
+    if seeds.has_defaults() {
         assert!(rebalances > 200, "only {rebalances} rebalances: too few faults to prove anything");
         assert!(warned, "no topic was ever crowded");
     }

@@ -28,8 +28,8 @@
 //! | I23 fencing tokens ascend | `fencing_tokens_ascend` | every application |
 //! | I24 quotas add up | `quotas_add_up` | every 8th slot |
 //!
-//! Real sockets, outboxes and the order of bytes on them are beyond this world: `coordinator/tests/wire.rs`
-//! holds the driver to I22 once more.
+//! Real sockets, outboxes and the order of bytes on them are beyond this world:
+//! `coordinator/tests/integration/wire.rs` holds the driver to I22 once more.
 
 mod accepted_at_or_above_promise;
 mod applied_is_chosen;

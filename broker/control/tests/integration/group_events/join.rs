@@ -1,0 +1,67 @@
+//! JoinGroup.
+
+use loggos_control::group::event::{Event, Join};
+
+use super::group::*;
+
+#[test]
+fn a_generation_is_persisted_before_its_responses() {
+    let mut group = Group::new();
+    assert_eq!(
+        group.request(Event::Join, Join { require_known_member_id: true, ..join("a") }),
+        ["#1 MEMBER_ID_REQUIRED"]
+    );
+    assert_eq!(
+        group.request(Event::Join, rejoin("a")),
+        ["persist Classic 1 rebalancing", "#2 a joined consumer 1, leader 'a', assigns 1"]
+    );
+}
+
+#[test]
+fn a_new_member_waits_until_all_have_rejoined() {
+    let mut group = Group::classic(join("a"));
+    assert_eq!(group.request(Event::Join, join("b")), NOTHING);
+    assert_eq!(
+        group.request(Event::Join, rejoin("a")),
+        [
+            "persist Classic 2 rebalancing",
+            "#2 a joined consumer 2, leader 'a', assigns 2",
+            "#1 b joined consumer 2, leader 'a', assigns 0"
+        ]
+    );
+}
+
+#[test]
+fn a_static_member_restarts_without_a_rebalance_unless_it_reads_other_topics() {
+    let mut group = Group::classic(static_join("a"));
+    let (mut same, mut other) = (static_join("b"), static_join("c"));
+    (same.info.protocols, other.info.protocols) = (subscription(b't', 1), subscription(b'u', 1));
+    assert_eq!(
+        group.request(Event::Join, same),
+        ["persist Classic 1 -a +b", "#1 b joined consumer 1, leader 'b', keeps 1"]
+    );
+    assert_eq!(
+        group.request(Event::Join, other),
+        ["persist Classic 2 rebalancing", "#2 c joined consumer 2, leader 'c', assigns 1"]
+    );
+}
+
+#[test]
+fn only_an_empty_group_takes_another_protocol_type() {
+    let mut group = Group::classic(Join { protocol_type: "connect".to_owned(), ..join("a") });
+    assert_eq!(group.request(Event::Join, join("b")), ["#1 INCONSISTENT_GROUP_PROTOCOL"]);
+    group.after(SESSION);
+    assert_eq!(
+        group.request(Event::Join, join("b")),
+        ["persist Classic 3 rebalancing", "#2 b joined consumer 3, leader 'b', assigns 1"]
+    );
+}
+
+#[test]
+fn a_classic_member_takes_the_instance_id_of_a_crashed_member_of_the_consumer_protocol() {
+    let mut group = Group::consumer(static_heartbeat("a", 0, &[]));
+    assert_eq!(
+        group.request(Event::Join, static_join("b")),
+        ["persist Classic 1 rebalancing -a +b", "#1 b joined consumer 1, leader '', keeps 0"]
+    );
+}

@@ -1,0 +1,6 @@
+//! The group machines in virtual time: single events, situations and seeded simulations.
+
+mod group_events;
+mod group_ownership_sim;
+mod group_sim;
+mod streams_groups;

@@ -1,0 +1,4 @@
+//! Logs on the simulated disk.
+
+mod log_crash;
+mod log_times;

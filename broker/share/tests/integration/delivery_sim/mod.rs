@@ -1,0 +1,91 @@
+//! One share partition under changing leaders, in virtual time. The state machine, its stored form and the
+//! recognition of repeated writes are the production code.
+//!
+//! | file | job |
+//! |---|---|
+//! | `world` | the log, a registry that loses, delays and repeats, and the faults |
+//! | `leader` | a leader's shell around the state machine, and its members |
+//! | `model` | the same rules with one entry per offset |
+//!
+//! `LOGGOS_SHARE_SEEDS` sets the number of seeds, and `LOGGOS_SHARE_SEED` replays one.
+
+mod leader;
+mod model;
+mod world;
+
+use std::collections::BTreeSet;
+
+use loggos_seeds::{Seeds, assert_bugs_are_caught};
+use world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Invariant {
+    /// In one claim a record has at most one holder, and only its acknowledgements apply.
+    OneHolder,
+    /// A confirmed accept or reject is not delivered again, except after a reset, redrive or truncation.
+    ConfirmedStaysFinished,
+    /// Once faults end, every record is finished for a reason.
+    AllFinish,
+    /// No count exceeds the limit. Deliveries exceed it by at most the number of new claims.
+    DeliveryLimit,
+    /// A rejected or exhausted record has a letter before it is archived, and no other has one.
+    Letters,
+    /// With a steady clock, no retry precedes its due time.
+    BackOff,
+    /// Only committed records are delivered.
+    OnlyCommitted,
+    /// A replaced leader changes nothing. The stored state and its lag are the model's.
+    StoredState,
+}
+
+/// A deliberate bug, planted in the shell around the production code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    LocksByWallClock,
+    ConfirmBeforeDurable,
+    ClaimIgnoresTruncation,
+    ClaimForgetsCounts,
+    ArchiveWithoutConfirmation,
+    ClaimForgetsDueTimes,
+    AbortedNotSkipped,
+    WriteWithoutVersion,
+}
+
+#[test]
+fn no_invariant_breaks() {
+    let seeds = Seeds::from_env("LOGGOS_SHARE_SEED", "LOGGOS_SHARE_SEEDS", 16);
+    let mut seen = BTreeSet::new();
+    seeds.run(seeds.all(), |seed| {
+        let world = World::simulate(seed, None);
+        assert!(world.violations.is_empty(), "{:?}", world.violations);
+        seen.extend(world.seen);
+    });
+    for rare in [
+        "base",
+        "changes to a base",
+        "recognised",
+        "fenced",
+        "truncated",
+        "redriven",
+        "expired",
+        "waiting full",
+    ] {
+        assert!(seeds.is_replay() || seen.contains(rare), "no run had this: {rare}");
+    }
+}
+
+#[test]
+fn each_deliberate_bug_breaks_its_invariant() {
+    let bugs = [
+        (Bug::LocksByWallClock, Invariant::OneHolder, 1),
+        (Bug::ConfirmBeforeDurable, Invariant::ConfirmedStaysFinished, 0),
+        (Bug::ClaimIgnoresTruncation, Invariant::AllFinish, 3),
+        (Bug::ClaimForgetsCounts, Invariant::DeliveryLimit, 2),
+        (Bug::ArchiveWithoutConfirmation, Invariant::Letters, 0),
+        (Bug::ClaimForgetsDueTimes, Invariant::BackOff, 0),
+        (Bug::AbortedNotSkipped, Invariant::OnlyCommitted, 0),
+        (Bug::WriteWithoutVersion, Invariant::StoredState, 0),
+    ];
+    let breaks = |bug, invariant, seed| World::simulate(seed, Some(bug)).violations.contains_key(&invariant);
+    assert_bugs_are_caught(&bugs, |_| 0..200, breaks);
+}

@@ -1,0 +1,105 @@
+//! Deliberate bugs. Each must break its invariant with its seed, or the simulation proves nothing.
+
+use loggos_seeds::assert_bugs_are_caught;
+
+use crate::FIRST_TIERED;
+use crate::faults::Scenario;
+use crate::invariant::Invariant;
+use crate::world::World;
+
+/// So many seeds of its scenario are searched when a bug's seed no longer catches it.
+const SEARCHED_SEEDS: usize = 400;
+
+/// A deliberate bug around the production code, which the oracle must find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    ExposesUnflushedRecords,
+    IgnoresDivergence,
+    KeepsEpochAfterRestart,
+    ElectsUncleanly,
+    TrustsAnyDirectory,
+    TrustsCopies,
+    ElectsOnAnyDirectory,
+    LeaseNeverEnds,
+    IgnoresMinInSync,
+    ForgetsEligibleReplicas,
+    IgnoresFollowersWithoutLease,
+    StaysWithSickDisk,
+    TrustsCorruptLogs,
+    ContinuesAcrossRemovals,
+    CountsSentRecords,
+    ReportsUnflushedRecords,
+    EvictsBeforeCommit,
+    TrustsShortLog,
+    CommitsUnfenced,
+    CommitsFailedUploads,
+    ForgetsEvictedProducers,
+    ExpiresEarly,
+    ServesColdAborted,
+    DeletesOnlyLocally,
+    UploadsWithoutTimeout,
+    CollectsRunningUploads,
+    CollectsKeptSnapshots,
+    LeavesOrphans,
+    ReadsTransactionsAfterTails,
+    RestoresWholeTails,
+    CollectsForks,
+    RestoresWithoutClaim,
+}
+
+const BUGS: &[(Bug, Invariant, u64)] = &[
+    (Bug::ExposesUnflushedRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
+    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 0),
+    (Bug::KeepsEpochAfterRestart, Invariant::OneLeaderPerEpoch, 0),
+    (Bug::ElectsUncleanly, Invariant::CandidatesHaveAllAcknowledged, 0),
+    (Bug::TrustsAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
+    (Bug::TrustsCopies, Invariant::CandidatesHaveAllAcknowledged, 0),
+    (Bug::ElectsOnAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 8),
+    (Bug::LeaseNeverEnds, Invariant::NoAcknowledgementAfterExpiry, 132),
+    (Bug::IgnoresMinInSync, Invariant::AcknowledgedByMinInSync, 12),
+    (Bug::ForgetsEligibleReplicas, Invariant::WritesContinue, 13),
+    (Bug::IgnoresFollowersWithoutLease, Invariant::WritesContinue, 13),
+    (Bug::StaysWithSickDisk, Invariant::WritesContinue, 6),
+    (Bug::TrustsCorruptLogs, Invariant::ClusterHeals, 3),
+    (Bug::ContinuesAcrossRemovals, Invariant::OnlyCommittedIsVisible, 0),
+    (Bug::CountsSentRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
+    (Bug::ReportsUnflushedRecords, Invariant::AcknowledgedByMinInSync, 32),
+];
+
+const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
+    (Bug::EvictsBeforeCommit, Invariant::OnlyTieredIsEvicted, 10_000_000_008),
+    (Bug::TrustsShortLog, Invariant::LogStartFollowsDeletions, 10_000_000_000),
+    (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_038),
+    (Bug::CommitsFailedUploads, Invariant::ReachableObjectsExist, 10_000_000_003),
+    (Bug::ForgetsEvictedProducers, Invariant::RetriesAreRecognised, 10_000_000_030),
+    (Bug::ServesColdAborted, Invariant::OnlyCommittedIsVisible, 10_000_000_009),
+    (Bug::ExpiresEarly, Invariant::OnlyDueRecordsExpire, 10_000_000_069),
+    (Bug::DeletesOnlyLocally, Invariant::LogStartFollowsDeletions, 10_000_000_019),
+    (Bug::UploadsWithoutTimeout, Invariant::ClusterHeals, 10_000_000_003),
+    (Bug::CollectsRunningUploads, Invariant::ReachableObjectsExist, 10_000_000_003),
+    (Bug::CollectsKeptSnapshots, Invariant::ReachableObjectsExist, 10_000_000_003),
+    (Bug::LeavesOrphans, Invariant::OrphansAreCollected, 10_000_000_002),
+    (Bug::ReadsTransactionsAfterTails, Invariant::RestoreIsExact, 10_000_000_003),
+    (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_009),
+    (Bug::CollectsForks, Invariant::ReachableObjectsExist, 10_000_000_007),
+    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_044),
+];
+
+fn same_scenario(pinned: u64) -> impl Iterator<Item = u64> {
+    let first = if pinned < FIRST_TIERED { 0 } else { FIRST_TIERED };
+    (first..).filter(move |seed| Scenario::of(*seed) == Scenario::of(pinned)).take(SEARCHED_SEEDS)
+}
+
+fn breaks(bug: Bug, invariant: Invariant, seed: u64) -> bool {
+    invariant.is_broken_by(|| World::new(seed, Some(bug)).run())
+}
+
+#[test]
+fn every_deliberate_bug_is_found() {
+    assert_bugs_are_caught(BUGS, same_scenario, breaks);
+}
+
+#[test]
+fn every_deliberate_bug_of_tiering_is_found() {
+    assert_bugs_are_caught(TIER_BUGS, same_scenario, breaks);
+}

@@ -1,0 +1,44 @@
+//! `Event::Read`: read barriers.
+
+use super::fixture::*;
+
+const READ: ReadId = ReadId(7);
+
+#[test]
+fn a_leader_with_a_lease_serves_a_read_at_once() {
+    let mut server = Server::leader();
+    assert_eq!(server.step(Event::Read(READ)), [Action::ReadReady(READ)]);
+}
+
+#[test]
+fn a_leader_without_a_lease_waits_for_a_later_round() {
+    let mut server = Server::new_leader();
+    assert_eq!(
+        server.step(Event::Read(READ)),
+        broadcast(Message::Heartbeat(server.heartbeat(OURS, 2, 1, 1)))
+    );
+    assert_eq!(server.receive(2, Message::HeartbeatAck(server.ack(OURS, 1, 1))), []);
+    assert_eq!(server.receive(2, Message::HeartbeatAck(server.ack(OURS, 2, 1))), [Action::ReadReady(READ)]);
+}
+
+#[test]
+fn a_follower_waits_until_it_has_applied_the_read_index() {
+    let mut server = Server::follower();
+    server.receive(2, accept(THEIRS, 1, batch("a"), 0));
+    assert_eq!(server.step(Event::Read(READ)), [send(2, Message::ReadIndex { id: 1 })]);
+    assert_eq!(server.receive(2, Message::ReadIndexOk { id: 1, slot: slot(1) }), []);
+    assert_eq!(server.receive(2, chosen(1, batch("a"))), [apply(1, batch("a")), Action::ReadReady(READ)]);
+}
+
+#[test]
+fn a_rejection_by_the_leader_is_passed_on() {
+    let mut server = Server::follower();
+    server.step(Event::Read(READ));
+    assert_eq!(server.receive(2, Message::ReadIndexNo { id: 1 }), [Action::ReadRejected(READ)]);
+}
+
+#[test]
+fn a_read_is_rejected_without_a_leader() {
+    let mut server = Server::leaderless();
+    assert_eq!(server.step(Event::Read(READ)), [Action::ReadRejected(READ)]);
+}
