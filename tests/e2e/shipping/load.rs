@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use base64::Engine;
 use loggos_harness::{
@@ -19,6 +18,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::load::{has_module, python, visible};
+use crate::support::random::seeded;
 
 const PARTITIONS: i32 = 3;
 
@@ -135,16 +135,17 @@ fn same(found: &BTreeMap<At, Produced>, expected: &BTreeMap<At, Produced>) {
     assert_eq!(found.len(), expected.len());
 }
 
-fn spawn(arguments: &[&str]) -> Child {
+fn spawn(arguments: &[&str]) -> Process {
     let mut command = Command::new(binary());
     command.arg("load").args(arguments).stdin(Stdio::null());
-    command.stderr(child_log());
-    command.spawn().expect("it starts")
+    Process::start_watched(&mut command)
 }
 
-fn kill(mut child: Child) {
-    let _ = child.kill();
-    let _ = child.wait();
+/// Waits until `loaded` has grown by `more`, or a run has loaded everything.
+fn wait_for_progress(runs: &mut [Process], more: usize, loaded: impl Fn() -> usize) {
+    let goal = loaded() + more;
+    let has_ended = |run: &mut Process| run.try_wait().expect("our own child").is_some();
+    eventually("loading is under way", || loaded() >= goal || runs.iter_mut().any(has_ended));
 }
 
 fn load(arguments: &[&str]) -> String {
@@ -164,12 +165,12 @@ fn killed_runs_leave_whole_files_and_each_record_once() {
     let (to, root) = (dir.path().display().to_string(), dir.path().join("bulk"));
     let arguments =
         ["bulk", "--to", &to, "--format", "jsonl", "--max-records", "700", "--bootstrap", &bootstrap];
-    let mut random = rand::rng();
+    let mut random = seeded("kills");
     for _ in 0..12 {
         // Two runs at a time share the partitions: each takes what the other hasn't.
-        let runs: Vec<_> = (0..2).map(|_| spawn(&arguments)).collect();
-        std::thread::sleep(Duration::from_millis(random.random_range(20..500)));
-        runs.into_iter().for_each(kill);
+        let mut runs: Vec<_> = (0..2).map(|_| spawn(&arguments)).collect();
+        wait_for_progress(&mut runs, random.random_range(1..6), || visible(&root, "jsonl").len());
+        drop(runs);
         check(&loaded(&root), &expected);
     }
     load(&arguments);
@@ -260,9 +261,9 @@ fn parquet_is_read_back_by_pyarrow_and_duckdb() {
     let dir = TempDir::with_prefix("loggos-load-").expect("a directory");
     let (to, root) = (dir.path().display().to_string(), dir.path().join("columns"));
     let arguments = ["columns", "--to", &to, "--max-records", "3000", "--bootstrap", &bootstrap];
-    let run = spawn(&arguments);
-    std::thread::sleep(Duration::from_millis(rand::rng().random_range(50..400)));
-    kill(run);
+    let mut runs = [spawn(&arguments)];
+    wait_for_progress(&mut runs, 1, || visible(&root, "parquet").len());
+    drop(runs);
     load(&arguments);
     assert!(visible(&root, "parquet").len() >= 10, "{:?}", visible(&root, "parquet"));
     if !has_module("pyarrow") || !has_module("duckdb") {
@@ -306,9 +307,9 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
         "--bootstrap",
         &bootstrap,
     ];
-    let mut runs: Vec<Child> = (0..3).map(|_| spawn(&arguments)).collect();
+    let mut runs: Vec<Process> = (0..3).map(|_| spawn(&arguments)).collect();
     eventually("they have begun", || !loaded(&root).is_empty());
-    kill(runs.remove(1));
+    drop(runs.remove(1));
     for mut run in runs {
         // Each exits when all is loaded, by whichever run.
         assert!(run.wait().expect("it ends").success());
@@ -320,13 +321,16 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
     expected.extend(fill(&bootstrap, "shared", 60_000..63_000));
     eventually("one follows", || loaded(&root).len() == expected.len());
     let second = spawn(&follow);
-    std::thread::sleep(Duration::from_millis(1_500));
+    eventually("both are members", || {
+        let described = loggos_ok(&["group", "describe", "loaders", "--bootstrap", &bootstrap]);
+        described.lines().any(|line| line == "members 2")
+    });
     expected.extend(fill(&bootstrap, "shared", 63_000..66_000));
     eventually("two follow", || loaded(&root).len() == expected.len());
-    kill(first);
+    drop(first);
     expected.extend(fill(&bootstrap, "shared", 66_000..69_000));
     eventually("the other follows", || loaded(&root).len() == expected.len());
-    kill(second);
+    drop(second);
     same(&loaded(&root), &expected);
 }
 
@@ -406,7 +410,7 @@ fn interop_an_object_store_holds_each_record_once_too() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     create(&bootstrap, "lake");
-    let expected = fill(&bootstrap, "lake", 0..30_000);
+    let mut expected = fill(&bootstrap, "lake", 0..30_000);
     let arguments = [
         "lake",
         "--to",
@@ -421,17 +425,19 @@ fn interop_an_object_store_holds_each_record_once_too() {
         &bootstrap,
     ];
     let found = || loaded(&store.copy().path().join("in/here/lake"));
-    let mut random = rand::rng();
-    for _ in 0..6 {
+    for round in 5..11 {
+        expected.extend(fill(&bootstrap, "lake", round * 6_000..(round + 1) * 6_000));
         // Two runs at a time take the partitions from one another.
-        let runs: Vec<_> = (0..2).map(|_| store.load(&arguments).spawn().expect("it starts")).collect();
-        std::thread::sleep(Duration::from_millis(random.random_range(100..900)));
-        runs.into_iter().for_each(kill);
+        let mut runs: Vec<_> = (0..2).map(|_| Process::start_watched(&mut store.load(&arguments))).collect();
+        wait_for_progress(&mut runs, 1, || found().len());
+        drop(runs);
         check(&found(), &expected);
     }
     // A run that was paused while another went on detects that before its files become visible.
-    let mut sleeper = store.load(&arguments).spawn().expect("it starts");
-    std::thread::sleep(Duration::from_millis(300));
+    let before = found().len();
+    expected.extend(fill(&bootstrap, "lake", 66_000..120_000));
+    let mut sleeper = Process::start_watched(&mut store.load(&arguments));
+    eventually("loading is under way", || found().len() > before);
     let pid = rustix::process::Pid::from_child(&sleeper);
     rustix::process::kill_process(pid, rustix::process::Signal::STOP).expect("a signal to our own child");
     assert!(store.load(&arguments).status().expect("it runs").success());

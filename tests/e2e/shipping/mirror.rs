@@ -5,10 +5,9 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::brokers::Brokers;
 use loggos_harness::kafka::Kafka;
-use loggos_harness::{
-    DEADLINE, Process, Server, binary, child_log, eventually, free_port, http_get, loggos, loggos_ok,
-};
+use loggos_harness::{DEADLINE, Process, Server, binary, eventually, free_port, http_get, loggos, loggos_ok};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -36,8 +35,7 @@ impl Mirror {
 fn spawn(arguments: &[String]) -> Process {
     let mut command = Command::new(binary());
     command.arg("mirror").args(arguments).stdin(Stdio::null());
-    command.stderr(child_log());
-    Process::start(&mut command)
+    Process::start_watched(&mut command)
 }
 
 fn produce(bootstrap: &str, topic: &str, partitions: i32, numbers: std::ops::Range<u32>) {
@@ -100,6 +98,12 @@ fn same(here: &str, topic: &str, there: &str, target: &str) {
     assert_eq!(expected.len(), found.len());
 }
 
+/// Waits until the copy of a topic's first partition has `offset`.
+fn wait_for_copy(bootstrap: &str, topic: &str, offset: u32) {
+    let brokers = Brokers::new(bootstrap);
+    eventually("copying is under way", || brokers.list_offset(topic, 0, -1) > i64::from(offset));
+}
+
 fn commit(bootstrap: &str, group: &str, topic: &str, partition: i32, offset: i64) {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
@@ -132,7 +136,7 @@ fn a_mirror_that_is_killed_leaves_no_gap_and_no_record_twice() {
     let mut mirror = Mirror::start(&["--from", &from, "--to", &to, "--topics", "ord.*"]);
     for round in 0..5u32 {
         produce(&from, "orders", 3, 2_000 + round * 8_000..10_000 + round * 8_000);
-        std::thread::sleep(Duration::from_millis(u64::from(round) * 150));
+        wait_for_copy(&to, "orders", (2_000 + round * 9_500) / 3);
         mirror.kill_and_restart();
     }
     same(&from, "orders", &to, "orders");
@@ -249,12 +253,12 @@ fn apache_kafka_is_mirrored_to_loggos_and_back() {
     commit(&theirs, "readers", "orders", 2, 1_234);
     let forth = ["--from", &theirs, "--to", &ours, "--groups", "readers"];
     let mut mirror = Mirror::start(&forth);
-    std::thread::sleep(Duration::from_millis(700));
+    wait_for_copy(&ours, "orders", 0);
     mirror.kill_and_restart();
     same(&theirs, "orders", &ours, "orders");
     eventually("the group's offset is carried", || committed(&ours, "readers", "orders", 2) == Some(1_234));
     let mut back = Mirror::start(&["--from", &ours, "--to", &theirs]);
-    std::thread::sleep(Duration::from_millis(700));
+    wait_for_copy(&theirs, "bills", 0);
     back.kill_and_restart();
     same(&ours, "bills", &theirs, "bills");
     same(&theirs, "orders", &ours, "orders");
@@ -312,7 +316,7 @@ fn a_mirror_that_slept_through_its_successor_writes_nothing_twice() {
     for round in 0..4u32 {
         let sleeper = Mirror::start(&["--from", &from, "--to", &to]);
         produce(&from, "orders", 2, 30_000 + round * 20_000..40_000 + round * 20_000);
-        std::thread::sleep(Duration::from_millis(u64::from(round) * 120));
+        wait_for_copy(&to, "orders", (30_000 + round * 22_000) / 2);
         let pid = rustix::process::Pid::from_child(&sleeper.child);
         let signal = |signal| rustix::process::kill_process(pid, signal).expect("a signal to our own child");
         signal(rustix::process::Signal::STOP);
