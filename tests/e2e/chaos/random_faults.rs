@@ -10,7 +10,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use loggos_harness::{
-    Addresses, Process, Server, binary, eventually, http_get, is_root, loggos, loggos_ok, wrapped,
+    Addresses, Process, Release, Server, binary, eventually, http_get, is_root, loggos, loggos_ok,
+    released_binary, wrapped,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -57,20 +58,21 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn make(number: u8, count: usize) -> Option<Self> {
-        Self::running(&binary(), number, count)
+        Self::start(None, (number, count), false)
     }
 
-    /// The same, with servers of another version.
-    pub(super) fn running(binary: &Path, number: u8, count: usize) -> Option<Self> {
-        Self::start(binary, (number, count), false)
+    /// The same, with servers of a release.
+    pub(super) fn released(release: Release, number: u8, count: usize) -> Option<Self> {
+        Self::start(Some(release), (number, count), false)
     }
 
     /// The same, with a directory store. Topics are tiered, and keep a second of records locally.
     pub(super) fn tiered(number: u8, count: usize) -> Option<Self> {
-        Self::start(&binary(), (number, count), true)
+        Self::start(None, (number, count), true)
     }
 
-    fn start(binary: &Path, (number, count): (u8, usize), is_tiered: bool) -> Option<Self> {
+    fn start(release: Option<Release>, (number, count): (u8, usize), is_tiered: bool) -> Option<Self> {
+        let binary = release.map_or_else(|| Some(binary()), released_binary)?;
         if !is_root() {
             return None;
         }
@@ -89,9 +91,9 @@ impl World {
             "loggos.tier.snapshot.interval.ms=2000",
         ];
         let tiering = if is_tiered { &tiering[..] } else { &[] };
-        // A released binary may not know the setting.
+        // A release without share groups rejects the setting.
         let short_locks = ["--set", "group.share.min.record.lock.duration.ms=1000"];
-        let short_locks = if binary == loggos_harness::binary() { &short_locks[..] } else { &[] };
+        let short_locks = if release != Some(Release::E2f3fbe) { &short_locks[..] } else { &[] };
         let peers = network.hosts.iter().map(|host| format!("{host}:2888")).collect::<Vec<_>>().join(",");
         let mut servers: Vec<Server> = (0..count)
             .map(|at| {
@@ -126,7 +128,7 @@ impl World {
                 let data_dir = images[at].path().join("data");
                 let options = [settings.as_flattened(), tiering, short_locks].concat();
                 let mut server = Server::at(&data_dir, addresses, network.wrapper(at), &options);
-                server.binary = binary.to_owned();
+                server.binary.clone_from(&binary);
                 server.log_file = Some(logs.path().join(format!("server-{id}.log")));
                 server
             })

@@ -5,7 +5,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use loggos_harness::cluster::segments;
-use loggos_harness::{Release, binary, eventually, released_binary};
+use loggos_harness::{Release, binary, eventually};
 
 use super::compacted_transactions::{self, CompactedTransactions};
 use super::random_faults::{PARTITIONS, World};
@@ -130,8 +130,7 @@ fn interop_a_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
 }
 
 fn upgrade_under_load(release: Release, workload: Workload) {
-    let Some(released) = released_binary(release) else { return };
-    let Some(world) = World::running(&released, 9, 3) else { return };
+    let Some(world) = World::released(release, 9, 3) else { return };
     survive(world, 0, workload, |world, progress| {
         let work = || {
             let goal = progress() + 3_000;
