@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::config::ClusterConfig;
 use crate::connection::Connection;
-use crate::error::{Boxed, ClientError};
+use crate::error::ClientError;
 use crate::metadata::LeaderHint;
 use crate::wire::{check, wire_name};
 
@@ -160,11 +161,13 @@ impl Cluster {
     ///
     /// # Errors
     /// The broker's error code, after retries if it is retriable; `Unreachable`.
+    #[boxed]
     pub async fn topic(&self, topic: &TopicName) -> Result<TopicMetadata, ClientError> {
         self.topic_until(topic, Instant::now() + self.inner.config.request_timeout).await
     }
 
     /// As [`topic`](Self::topic), with a deadline.
+    #[boxed]
     pub async fn topic_until(
         &self,
         topic: &TopicName,
@@ -201,6 +204,7 @@ impl Cluster {
     }
 
     /// The partitions of a topic; errors as [`topic`](Self::topic).
+    #[boxed]
     pub async fn partitions(&self, topic: &TopicName) -> Result<Vec<PartitionId>, ClientError> {
         Ok(self.topic(topic).await?.partitions.into_keys().collect())
     }
@@ -209,6 +213,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`topic`](Self::topic); `UnknownPartition`, `NoLeader`.
+    #[boxed]
     pub async fn leader(&self, partition: &TopicPartition) -> Result<BrokerId, ClientError> {
         let topic = self.topic(&partition.topic).await?;
         let Some(known) = topic.partitions.get(&partition.partition) else {
@@ -254,6 +259,7 @@ impl Cluster {
     ///
     /// # Errors
     /// `Unreachable`, or the error of the last broker that was tried.
+    #[boxed]
     pub async fn refresh(&self, topics: &[TopicName]) -> Result<Arc<Metadata>, ClientError> {
         let called = Instant::now();
         let _permit = self.inner.refreshing.acquire().await.expect("the semaphore is never closed");
@@ -276,40 +282,41 @@ impl Cluster {
 
     /// Refreshes `topics` without a backoff and without creating them, so the result is newer than this call.
     /// Errors as [`refresh`](Self::refresh).
+    #[boxed]
     pub async fn refresh_now(&self, topics: &[TopicName]) -> Result<Arc<Metadata>, ClientError> {
         self.fetch_metadata(Some(topics), false).await
     }
 
     /// Refreshes all topics; errors as [`refresh`](Self::refresh).
+    #[boxed]
     pub async fn refresh_all(&self) -> Result<Arc<Metadata>, ClientError> {
         self.fetch_metadata(None, false).await
     }
 
-    fn fetch_metadata<'a>(
-        &'a self,
-        topics: Option<&'a [TopicName]>,
+    #[boxed]
+    async fn fetch_metadata(
+        &self,
+        topics: Option<&[TopicName]>,
         may_create: bool,
-    ) -> Boxed<'a, Arc<Metadata>> {
-        Box::pin(async move {
-            let named = |topic: &TopicName| MetadataRequestTopic::default().with_name(Some(wire_name(topic)));
-            let request = MetadataRequest::default()
-                .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
-                .with_allow_auto_topic_creation(may_create);
-            let response = self.call_any(&request, None).await?;
-            check(response.error_code, "fetching metadata")?;
-            if is_withheld(&response) {
-                return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
+    ) -> Result<Arc<Metadata>, ClientError> {
+        let named = |topic: &TopicName| MetadataRequestTopic::default().with_name(Some(wire_name(topic)));
+        let request = MetadataRequest::default()
+            .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
+            .with_allow_auto_topic_creation(may_create);
+        let response = self.call_any(&request, None).await?;
+        check(response.error_code, "fetching metadata")?;
+        if is_withheld(&response) {
+            return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
+        }
+        let mut current = self.inner.metadata.lock();
+        let mut updated = current.updated(&response, topics);
+        if let Some(redirect) = self.inner.redirect.get() {
+            for node in updated.brokers.values_mut() {
+                redirect.apply(node);
             }
-            let mut current = self.inner.metadata.lock();
-            let mut updated = current.updated(&response, topics);
-            if let Some(redirect) = self.inner.redirect.get() {
-                for node in updated.brokers.values_mut() {
-                    redirect.apply(node);
-                }
-            }
-            *current = Arc::new(updated);
-            Ok(Arc::clone(&current))
-        })
+        }
+        *current = Arc::new(updated);
+        Ok(Arc::clone(&current))
     }
 
     /// Sends a request that any broker can serve at once, in `version` or the highest. While no response
@@ -389,6 +396,7 @@ impl Cluster {
     ///
     /// # Errors
     /// `Unreachable` with the last failure; `Refused` if the first login fails.
+    #[boxed]
     pub async fn any(&self) -> Result<Arc<Connection>, ClientError> {
         let addresses = self.addresses();
         if let Some(open) = addresses.iter().find_map(|address| self.open_connection(address, Lane::Control))
@@ -424,6 +432,7 @@ impl Cluster {
     ///
     /// # Errors
     /// `Connect`; `Unreachable` if the broker is not in the metadata, or leaves meanwhile.
+    #[boxed]
     pub async fn connection(&self, broker: BrokerId, lane: Lane) -> Result<Arc<Connection>, ClientError> {
         let left = || ClientError::Unreachable { last: format!("broker {broker} is not in the cluster") };
         let address = self.known().brokers.get(&broker).map(Node::address).ok_or_else(left)?;
@@ -442,46 +451,45 @@ impl Cluster {
         state.connection.clone().filter(|connection| !connection.is_broken())
     }
 
-    fn connect<'a>(&'a self, address: &'a str, lane: Lane) -> Boxed<'a, Arc<Connection>> {
-        Box::pin(async move {
-            if let Some(open) = self.open_connection(address, lane) {
-                return Ok(open);
+    #[boxed]
+    async fn connect(&self, address: &str, lane: Lane) -> Result<Arc<Connection>, ClientError> {
+        if let Some(open) = self.open_connection(address, lane) {
+            return Ok(open);
+        }
+        let slot = {
+            let mut slots = self.inner.slots.lock();
+            let slot = slots
+                .entry((address.to_owned(), lane))
+                .or_insert_with(|| Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() }));
+            Arc::clone(slot)
+        };
+        let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
+        // The previous holder of the permit may have connected.
+        if let Some(open) = self.open_connection(address, lane) {
+            return Ok(open);
+        }
+        let not_before = slot.state.lock().not_before;
+        if let Some(at) = not_before {
+            sleep_until(at).await;
+        }
+        let config = &self.inner.config;
+        let deadline = Instant::now() + config.connect_timeout;
+        let opened =
+            Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
+        let opened = opened.map_err(|error| self.retry_later_logins(address, error));
+        let mut state = slot.state.lock();
+        match opened {
+            Ok(connection) => {
+                let connection = Arc::new(connection);
+                *state = SlotState { connection: Some(Arc::clone(&connection)), ..SlotState::default() };
+                Ok(connection)
             }
-            let slot = {
-                let mut slots = self.inner.slots.lock();
-                let slot = slots.entry((address.to_owned(), lane)).or_insert_with(|| {
-                    Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() })
-                });
-                Arc::clone(slot)
-            };
-            let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
-            // The previous holder of the permit may have connected.
-            if let Some(open) = self.open_connection(address, lane) {
-                return Ok(open);
+            Err(error) => {
+                state.failures += 1;
+                state.not_before = Some(Instant::now() + self.backoff(state.failures));
+                Err(error)
             }
-            let not_before = slot.state.lock().not_before;
-            if let Some(at) = not_before {
-                sleep_until(at).await;
-            }
-            let config = &self.inner.config;
-            let deadline = Instant::now() + config.connect_timeout;
-            let opened =
-                Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
-            let opened = opened.map_err(|error| self.retry_later_logins(address, error));
-            let mut state = slot.state.lock();
-            match opened {
-                Ok(connection) => {
-                    let connection = Arc::new(connection);
-                    *state = SlotState { connection: Some(Arc::clone(&connection)), ..SlotState::default() };
-                    Ok(connection)
-                }
-                Err(error) => {
-                    state.failures += 1;
-                    state.not_before = Some(Instant::now() + self.backoff(state.failures));
-                    Err(error)
-                }
-            }
-        })
+        }
     }
 
     /// Once the cluster has responded, a failed login is retriable, so that queued records outlast a change

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId, TransactionalId};
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
@@ -87,6 +88,7 @@ impl CoordinatorLink {
         cluster.response_unless_replaced((&connection, pending), Duration::ZERO, Vec::new, is_live).await
     }
 
+    #[boxed]
     async fn connection(&mut self, cluster: &Cluster) -> Result<Arc<Connection>, ClientError> {
         let broker = match self.known {
             Some(broker) => broker,

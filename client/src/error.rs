@@ -11,9 +11,6 @@ use thiserror::Error;
 
 pub use crate::error_text::explain;
 
-/// The result of a boxed call. It is compiled once, whereas an `async fn` is compiled in each calling crate.
-pub(crate) type Boxed<'a, T> = futures::future::BoxFuture<'a, Result<T, ClientError>>;
-
 /// A failed client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ClientError {

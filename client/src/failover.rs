@@ -4,12 +4,14 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use bytes::Bytes;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::KafkaRequest;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
-use crate::connection::{Connection, Pending};
+use crate::connection::{Connection, Pending, Sent, decode};
 use crate::error::ClientError;
 use crate::metadata::Metadata;
 
@@ -49,10 +51,23 @@ impl Cluster {
         &self,
         (connection, pending): (&Connection, Pending<T>),
         usual: Duration,
-        topics: impl Fn() -> Vec<TopicName>,
-        is_current: impl Fn(&Metadata) -> bool,
+        topics: impl Fn() -> Vec<TopicName> + Sync,
+        is_current: impl Fn(&Metadata) -> bool + Sync,
     ) -> Result<T::Response, ClientError> {
-        let response = self.unless_replaced(pending.answer(), usual, topics, is_current).await;
+        let frame = self.frame_unless_replaced(connection, pending.sent, usual, &topics, &is_current).await?;
+        decode::<T>(frame, pending.version)
+    }
+
+    #[boxed]
+    async fn frame_unless_replaced(
+        &self,
+        connection: &Connection,
+        sent: Sent,
+        usual: Duration,
+        topics: &(dyn Fn() -> Vec<TopicName> + Sync),
+        is_current: &(dyn Fn(&Metadata) -> bool + Sync),
+    ) -> Result<Bytes, ClientError> {
+        let response = self.unless_replaced(sent.response(), usual, topics, is_current).await;
         response.unwrap_or_else(|| Err(connection.disconnect("another broker has replaced it")))
     }
 }

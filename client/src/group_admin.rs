@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::slice::from_ref;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicPartition};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::messages::consumer_group_describe_response::DescribedGroup as DescribedConsumerGroup;
@@ -83,6 +84,7 @@ pub struct GroupDescription {
 
 impl Admin {
     /// The groups of all brokers.
+    #[boxed]
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {
         let mut found = BTreeMap::new();
         for listed in self.each_broker(BrokerAdmin::list_groups).await?.into_values() {
@@ -95,6 +97,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
+    #[boxed]
     pub async fn describe_group(&self, group: &GroupId) -> Result<GroupDescription, ClientError> {
         let (key, ids) = (Key::Group(group.clone()), from_ref(group));
         if self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some() {
@@ -124,6 +127,7 @@ impl Admin {
     ///
     /// # Errors
     /// `UNSUPPORTED_VERSION` from brokers older than Kafka 3.0.
+    #[boxed]
     pub async fn group_offsets(
         &self,
         group: &GroupId,
@@ -141,6 +145,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `UNKNOWN_MEMBER_ID` while the group has members.
+    #[boxed]
     pub async fn set_group_offsets(
         &self,
         group: &GroupId,
@@ -155,6 +160,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`.
+    #[boxed]
     pub async fn delete_group(&self, group: &GroupId) -> Result<(), ClientError> {
         let request = &DeleteGroupsRequest::default().with_groups_names(vec![wire_id(group)]);
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
@@ -168,6 +174,7 @@ impl Admin {
 
 impl BrokerAdmin<'_> {
     /// The groups that this broker coordinates, each with its protocol type, such as `consumer` or `connect`.
+    #[boxed]
     pub async fn list_groups(self) -> Result<Vec<(GroupListing, String)>, ClientError> {
         let response = self.call(&ListGroupsRequest::default()).await?;
         check(response.error_code, "listing groups")?;
@@ -180,6 +187,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// Describes groups of the classic protocol. For the others see [`is_other_kind`].
+    #[boxed]
     pub async fn describe_classic_groups(
         self,
         ids: &[GroupId],
@@ -201,6 +209,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// Describes groups of the consumer protocol (KIP-848). For the others see [`is_other_kind`].
+    #[boxed]
     pub async fn describe_consumer_groups(
         self,
         ids: &[GroupId],
@@ -216,6 +225,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// Describes share groups. For the others see [`is_other_kind`]; a broker without share groups has none.
+    #[boxed]
     pub async fn describe_share_groups(
         self,
         ids: &[GroupId],
@@ -254,6 +264,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// The committed offsets of several groups. Needs Kafka 3.0 or later.
+    #[boxed]
     pub async fn fetch_offsets(
         self,
         ids: &[GroupId],
@@ -275,6 +286,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// The committed offsets of one group, also from older brokers.
+    #[boxed]
     pub async fn group_offsets(self, id: &GroupId) -> Result<CommittedOffsets, ClientError> {
         if self.connection().await?.version_of(ApiKey::OffsetFetch) >= Some(BATCHED_VERSION) {
             return only(self.fetch_offsets(from_ref(id)).await?);
@@ -292,6 +304,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// Commits offsets for a group without members. Fails with the first partition's error.
+    #[boxed]
     pub async fn commit_offsets(self, id: &GroupId, offsets: &CommittedOffsets) -> Result<(), ClientError> {
         let entries = offsets.iter().map(|(partition, committed)| {
             let entry = OffsetCommitRequestPartition::default()
@@ -313,6 +326,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// Removes a member from a group. A static member also needs its `instance` id.
+    #[boxed]
     pub async fn remove_member(
         self,
         id: &GroupId,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
@@ -51,6 +52,7 @@ impl Reader {
     ///
     /// # Errors
     /// As [`SimpleConsumer::offsets`].
+    #[boxed]
     pub async fn of_topic(
         consumer: SimpleConsumer,
         topic: &TopicName,
@@ -94,6 +96,7 @@ impl Reader {
     /// # Errors
     /// A permanent error such as `OffsetOutOfRange`: [`seek`](Self::seek) or [`remove`](Self::remove) the
     /// partition to continue.
+    #[boxed]
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
         let polled = self.receive(max_wait).await?;
         Ok(polled.into_iter().map(|(from, fetched, _)| (from.partition, fetched)).collect())
@@ -104,6 +107,7 @@ impl Reader {
     ///
     /// # Errors
     /// As [`poll`](Self::poll).
+    #[boxed]
     pub async fn poll_marked(
         &mut self,
         max_wait: Duration,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicName, TopicPartition,
@@ -106,6 +107,7 @@ impl SimpleConsumer {
     ///
     /// # Errors
     /// `OffsetOutOfRange`, with the valid range; any other error after retries.
+    #[boxed]
     pub async fn fetch(
         &self,
         partition: &TopicPartition,
@@ -117,6 +119,7 @@ impl SimpleConsumer {
     }
 
     /// As [`fetch`](Self::fetch), without decompressing the batches.
+    #[boxed]
     pub async fn fetch_raw(
         &self,
         partition: &TopicPartition,
@@ -147,6 +150,7 @@ impl SimpleConsumer {
     ///
     /// # Errors
     /// An error of the whole request.
+    #[boxed]
     pub async fn fetch_from(
         &self,
         broker: BrokerId,
@@ -158,6 +162,7 @@ impl SimpleConsumer {
     }
 
     /// As [`fetch_from`](Self::fetch_from), without decompressing the batches.
+    #[boxed]
     pub async fn fetch_raw_from(
         &self,
         broker: BrokerId,
@@ -275,6 +280,7 @@ impl SimpleConsumer {
     ///
     /// # Errors
     /// The leader's error, after retries.
+    #[boxed]
     pub async fn offset(&self, partition: &TopicPartition, spec: OffsetSpec) -> Result<Offset, ClientError> {
         self.offset_until(partition, spec, self.deadline()).await
     }
@@ -309,6 +315,7 @@ impl SimpleConsumer {
     }
 
     /// The offsets that `spec` means in all partitions of a topic; errors as [`offset`](Self::offset).
+    #[boxed]
     pub async fn offsets(
         &self,
         topic: &TopicName,

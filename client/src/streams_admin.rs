@@ -1,5 +1,6 @@
 //! Describes streams groups (KIP-1071) like consumer groups: a member has the inputs of its active tasks.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::api::STREAMS_GROUP_DESCRIBE;
 use loggos_protocol::kafka::messages::StreamsGroupDescribeRequest;
@@ -12,6 +13,7 @@ use crate::wire::{check, partition_of, wire_text};
 
 impl BrokerAdmin<'_> {
     /// Describes those of `ids` that are streams groups; none if the broker has no such groups.
+    #[boxed]
     pub async fn describe_streams_groups(
         self,
         ids: &[GroupId],

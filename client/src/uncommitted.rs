@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::batch::{Batch, Marker};
 use loggos_protocol::ids::{Offset, ProducerId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -166,6 +167,7 @@ impl SimpleConsumer {
     ///
     /// # Errors
     /// As [`fetch`](Self::fetch).
+    #[boxed]
     pub async fn fetch_marked(
         &self,
         partition: &TopicPartition,
@@ -183,6 +185,7 @@ impl SimpleConsumer {
     ///
     /// # Errors
     /// As [`fetch`](Self::fetch); `Timeout` if they last for the request timeout.
+    #[boxed]
     pub async fn fetch_available(
         &self,
         partition: &TopicPartition,

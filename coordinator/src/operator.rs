@@ -1,6 +1,7 @@
 //! Operators' requests to a running server: status, four-letter words, membership changes, leadership
 //! transfer.
 
+use loggos_boxed::boxed;
 use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
 
@@ -27,6 +28,7 @@ pub struct Operator {
 
 impl Operator {
     /// The status of the server and its ensemble; `None` if the server has stopped.
+    #[boxed]
     pub async fn status(&self) -> Option<EnsembleStatus> {
         let (sender, receiver) = oneshot::channel();
         self.inputs.send(Input::Status(sender)).await.ok()?;
@@ -34,17 +36,20 @@ impl Operator {
     }
 
     /// The output of the four-letter word `mntr`.
+    #[boxed]
     pub async fn monitor(&self) -> Option<String> {
         self.word(*b"mntr").await
     }
 
     /// The output of a four-letter word, even if the server can't serve clients; `None` for an unknown word
     /// or a stopped server.
+    #[boxed]
     pub async fn word(&self, word: [u8; 4]) -> Option<String> {
         self.run_word(Word::of_bytes(&word)?).await
     }
 
     /// Sets ZooKeeper's trace mask, which is stored and reported but has no effect.
+    #[boxed]
     pub async fn set_trace_mask(&self, mask: i64) -> Option<String> {
         self.run_word(Word::Stmk(mask)).await
     }
@@ -68,6 +73,7 @@ impl Operator {
     }
 
     /// Transfers the leadership to the given server, or to the most up-to-date one.
+    #[boxed]
     pub async fn transfer(&self, to: Option<u16>) -> Result<(), OperatorError> {
         self.through_leader(PeerRequest::Transfer(to.map(ServerId::new))).await
     }

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
+use loggos_boxed::boxed;
 use loggos_trust::{ClusterSecret, Mode, PeerTls, Recipient, Trust};
 
 use crate::error::NotReady;
@@ -27,6 +28,7 @@ pub struct SecurityStatus {
 }
 
 /// Requests the members from the server at the peer address `first`, and then the state of each.
+#[boxed]
 pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<Vec<SecurityStatus>> {
     let trust = Trust::fixed(Mode::Required, secret.clone());
     let PeerResponse::ServerInfo(info) = send_request(&trust, first, None, &PeerRequest::Info).await?.0

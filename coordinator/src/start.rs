@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use loggos_boxed::boxed;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 use parking_lot::RwLock;
@@ -250,6 +251,7 @@ impl CoordinatorHandle {
     }
 
     /// Waits until the server fails: a disk error, a safety violation or a panic.
+    #[boxed]
     pub async fn failed(&mut self) -> DriverError {
         // While this handle lives, only a panic ends a listener.
         let listeners = std::future::poll_fn(|context| {

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use loggos_runtime::exit::Failure;
-use loggos_tools::{json, table};
+use loggos_runtime::{json, table};
 
 /// A command about access control.
 #[derive(Subcommand)]
@@ -30,7 +30,7 @@ pub enum AccessTool {
 
 impl AccessTool {
     pub fn run(self) -> ExitCode {
-        loggos_tools::run(async {
+        loggos_runtime::exit::run_tool(async {
             match self {
                 Self::Acl(command) => acl::run(command).await,
                 Self::Why(options) => why::run(options).await,

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_boxed::boxed;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
@@ -59,6 +60,7 @@ impl Issuer {
     ///
     /// # Errors
     /// Why the token is rejected.
+    #[boxed]
     pub async fn validate(&self, token: &str, now: i64) -> Result<Claims, TokenError> {
         let keys = self.keys();
         let outcome = self.validator.validate(token, &keys, now);
@@ -75,6 +77,7 @@ impl Issuer {
     }
 
     /// Fetches the keys now and at every interval. Never returns.
+    #[boxed]
     pub async fn keep_fresh(&self) {
         loop {
             let fetching = self.fetching.lock().await;

@@ -12,6 +12,7 @@ pub mod listen_address;
 pub mod password;
 pub mod principal;
 pub mod sasl;
+pub mod store_credentials;
 pub mod stream;
 pub mod text;
 pub mod verifier;

@@ -24,7 +24,7 @@ pub enum BackupTool {
 
 impl BackupTool {
     pub fn run(self) -> ExitCode {
-        loggos_tools::run(async {
+        loggos_runtime::exit::run_tool(async {
             match self {
                 Self::Tier(command) => tier::run(*command).await,
                 Self::Restore(options) => restore::run(*options).await,

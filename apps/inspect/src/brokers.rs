@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, ConfigOwner};
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
@@ -19,41 +19,41 @@ const FORECAST_HOURS: u32 = 24;
 
 impl Inspector {
     /// The live brokers, and then the absent ones that have replicas.
-    pub fn brokers(&self) -> BoxFuture<'_, Vec<BrokerSummary>> {
-        Box::pin(async move {
-            let query = Query {
-                traffic: true,
-                series: vec![Series::DiskUsed],
-                hours: FORECAST_HOURS,
-                ..Query::default()
-            };
-            let (dirs, mut facts) = tokio::join!(self.log_dirs(), self.all_facts(query));
-            let mut brokers = broker::summaries(&self.metadata);
-            for broker in &mut brokers {
-                broker.responds = self.responsive.contains_key(&broker.broker);
-                if let Some((address, advertised)) =
-                    broker.address.as_mut().zip(self.advertised.get(&broker.broker))
-                {
-                    address.clone_from(advertised);
-                }
-                if let Some(dirs) = dirs.get(&broker.broker) {
-                    broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
-                    (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
-                    broker.disk_health.clone_from(&dirs.health);
-                }
-                let Some(facts) = facts.remove(&broker.broker) else { continue };
-                let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
-                broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
-                broker.process = facts.broker;
-                if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
-                    disk.forecast(used, self.now);
-                }
+    #[boxed]
+    pub async fn brokers(&self) -> Vec<BrokerSummary> {
+        let query = Query {
+            traffic: true,
+            series: vec![Series::DiskUsed],
+            hours: FORECAST_HOURS,
+            ..Query::default()
+        };
+        let (dirs, mut facts) = tokio::join!(self.log_dirs(), self.all_facts(query));
+        let mut brokers = broker::summaries(&self.metadata);
+        for broker in &mut brokers {
+            broker.responds = self.responsive.contains_key(&broker.broker);
+            if let Some((address, advertised)) =
+                broker.address.as_mut().zip(self.advertised.get(&broker.broker))
+            {
+                address.clone_from(advertised);
             }
-            brokers
-        })
+            if let Some(dirs) = dirs.get(&broker.broker) {
+                broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
+                (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
+                broker.disk_health.clone_from(&dirs.health);
+            }
+            let Some(facts) = facts.remove(&broker.broker) else { continue };
+            let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
+            broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
+            broker.process = facts.broker;
+            if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
+                disk.forecast(used, self.now);
+            }
+        }
+        brokers
     }
 
     /// One broker, which may be absent.
+    #[boxed]
     pub async fn broker(&self, id: BrokerId) -> Result<Broker, ClientError> {
         let (brokers, configs) = tokio::join!(self.brokers(), self.all_configs(ConfigOwner::Broker(id)));
         let unknown =
@@ -72,6 +72,7 @@ impl Inspector {
     }
 
     /// A broker's produced bytes, fetched bytes and disk use over time.
+    #[boxed]
     pub async fn broker_history(&self, id: BrokerId, hours: u32) -> [Points; 3] {
         let series = vec![Series::BytesIn(None), Series::BytesOut(None), Series::DiskUsed];
         let facts = self.facts(id, &Query { series, hours, ..Query::default() }).await;
@@ -79,6 +80,7 @@ impl Inspector {
     }
 
     /// The reassignments that are under way, if there are any.
+    #[boxed]
     pub async fn moves(&self) -> Option<Moves> {
         let moving = self.call(self.any_broker(), BrokerAdmin::reassignments).await;
         let moving = moving.filter(|moving| !moving.is_empty())?;
@@ -103,6 +105,7 @@ impl Inspector {
     }
 
     /// The connected clients; `None` if no broker shows them.
+    #[boxed]
     pub async fn clients(&self) -> Option<Vec<ClientFacts>> {
         let facts = self.all_facts(Query { clients: true, ..Query::default() }).await;
         let lists: Vec<_> = facts.into_values().filter_map(|facts| facts.clients).collect();

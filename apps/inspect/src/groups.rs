@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
+use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, EARLIEST, LATEST};
 use loggos_client::group_admin::{CommittedOffsets, GroupDescription, is_other_kind};
@@ -30,17 +31,11 @@ pub enum Scope<'a> {
 
 impl Inspector {
     /// Groups by name.
-    pub fn groups<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Vec<Group>> {
-        Box::pin(async move {
-            let mut groups = self.groups_with_lag(scope).await;
-            self.diagnose(&mut groups).await;
-            groups
-        })
-    }
-
-    /// The same with only their partitions' lag in records, for which no broker reads a log.
-    pub(super) fn groups_with_lag<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Vec<Group>> {
-        Box::pin(self.collect_groups(scope))
+    #[boxed]
+    pub async fn groups(&self, scope: Scope<'_>) -> Vec<Group> {
+        let mut groups = self.groups_with_lag(scope).await;
+        self.diagnose(&mut groups).await;
+        groups
     }
 
     /// Whether the groups that were collected are all that the user may see.
@@ -48,7 +43,8 @@ impl Inspector {
         self.responsive.len() == self.metadata.brokers.len() && !self.lacks_groups.load(Ordering::Relaxed)
     }
 
-    async fn collect_groups(&self, scope: Scope<'_>) -> Vec<Group> {
+    /// Groups with only their partitions' lag in records, for which no broker reads a log.
+    pub(super) async fn groups_with_lag(&self, scope: Scope<'_>) -> Vec<Group> {
         let brokers: Vec<BrokerId> = match scope {
             Scope::Coordinator(id) => vec![id],
             _ => self.responsive.keys().copied().collect(),
@@ -66,6 +62,7 @@ impl Inspector {
         groups
     }
 
+    #[boxed]
     pub async fn group(&self, id: &GroupId) -> Result<Group, ClientError> {
         let error_of = |code| ClientError::refused(format!("describing group '{id}'"), code);
         let found = self.try_call(self.any_broker(), |admin| admin.find_group_coordinator(id)).await;

@@ -1,8 +1,5 @@
 //! One inspection of a cluster. It first finds the brokers that respond, and then queries only those, so that
 //! a lost broker delays it once and briefly. What can't be learned is listed, and hides nothing else.
-//!
-//! The costly calls return boxed futures. Otherwise each crate that awaits them compiles them again, and the
-//! console does so without optimisation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,8 +7,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use loggos_boxed::boxed;
 use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
 use loggos_client::{ClientError, Cluster, Isolation, Lane};
@@ -58,19 +56,8 @@ pub struct Inspector {
 
 impl Inspector {
     /// Begins an inspection. Once one broker has responded, the others have `timeout`.
-    pub fn begin(
-        cluster: &Cluster,
-        timeout: Duration,
-        seen: SeenCommits,
-    ) -> BoxFuture<'_, Result<Self, ClientError>> {
-        Box::pin(Self::find_brokers(cluster, timeout, seen))
-    }
-
-    async fn find_brokers(
-        cluster: &Cluster,
-        timeout: Duration,
-        seen: SeenCommits,
-    ) -> Result<Self, ClientError> {
+    #[boxed]
+    pub async fn begin(cluster: &Cluster, timeout: Duration, seen: SeenCommits) -> Result<Self, ClientError> {
         let mut inspector = Self {
             cluster: cluster.clone(),
             admin: Admin::new(cluster.clone()),
@@ -234,6 +221,7 @@ impl Inspector {
         self.responsive.keys().next().copied().unwrap_or(BrokerId::NONE)
     }
 
+    #[boxed]
     pub async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
         self.responsive.get(&broker)?.as_ref()?;
         facts_of(&self.send(broker, &facts_request(query)).await?)
@@ -252,6 +240,7 @@ impl Inspector {
     }
 
     /// The history of two series, over all brokers.
+    #[boxed]
     pub async fn history(&self, series: [Series; 2], hours: u32) -> [Points; 2] {
         // Two brokers may have sampled a group around its move.
         let is_lag = matches!(series[0], Series::LagRecords(_) | Series::LagSeconds(_));
@@ -267,18 +256,17 @@ impl Inspector {
     }
 
     /// The offset of each partition at a time, `EARLIEST` or `LATEST`; -1 where no record is that new.
-    pub fn offsets<'a>(
-        &'a self,
-        partitions: &'a [TopicPartition],
+    #[boxed]
+    pub async fn offsets(
+        &self,
+        partitions: &[TopicPartition],
         at: Timestamp,
-    ) -> BoxFuture<'a, BTreeMap<TopicPartition, Offset>> {
-        Box::pin(async move {
-            self.timed_offsets(partitions, at)
-                .await
-                .into_iter()
-                .map(|(partition, offset, _)| (partition, offset))
-                .collect()
-        })
+    ) -> BTreeMap<TopicPartition, Offset> {
+        self.timed_offsets(partitions, at)
+            .await
+            .into_iter()
+            .map(|(partition, offset, _)| (partition, offset))
+            .collect()
     }
 
     /// The same with the records' times. It takes one request for each leader.
@@ -305,6 +293,7 @@ impl Inspector {
 
     /// The configs of some topics or of one broker, by the owner's name: those in `keys`, or all with their
     /// meaning.
+    #[boxed]
     pub async fn configs(&self, owners: &[ConfigOwner], keys: &[&str]) -> BTreeMap<String, Vec<Config>> {
         let broker = match owners.first() {
             Some(ConfigOwner::Broker(id)) => *id,

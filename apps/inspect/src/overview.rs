@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_client::admin::ConfigOwner;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::tiering::TierQuery;
@@ -20,51 +20,46 @@ use crate::model::stuck;
 const LAGGING_MAX: usize = 8;
 
 impl Inspector {
-    pub fn overview(&self) -> BoxFuture<'_, Overview> {
-        Box::pin(async move {
-            let problems = TierQuery::default();
-            let (brokers, groups, min_isr, tiering) = tokio::join!(
-                self.brokers(),
-                self.groups(Scope::All),
-                self.min_isr(),
-                self.tiering(&problems)
-            );
-            let responding = self.responsive.keys().copied().collect();
-            let mut findings =
-                Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
-            findings.extend(health::outage_findings(
-                &health::outages(&self.metadata, &self.leaderless_since()),
-                self.now,
-            ));
-            findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
-            findings.extend(health::replication_findings(&self.metadata, &min_isr));
-            findings.extend(tiering.findings(self.now));
+    #[boxed]
+    pub async fn overview(&self) -> Overview {
+        let problems = TierQuery::default();
+        let (brokers, groups, min_isr, tiering) =
+            tokio::join!(self.brokers(), self.groups(Scope::All), self.min_isr(), self.tiering(&problems));
+        let responding = self.responsive.keys().copied().collect();
+        let mut findings =
+            Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
+        findings.extend(health::outage_findings(
+            &health::outages(&self.metadata, &self.leaderless_since()),
+            self.now,
+        ));
+        findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
+        findings.extend(health::replication_findings(&self.metadata, &min_isr));
+        findings.extend(tiering.findings(self.now));
 
-            let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
-            // A group that runs and is stuck matters more than one that was abandoned long ago.
-            groups.sort_by_key(|group| (group.member_count == 0, Reverse((group.lag_seconds, group.lag))));
-            findings.extend(group_findings(&groups));
-            findings.sort_by_key(Finding::rank);
-            let unsure =
-                groups.iter().flat_map(|group| &group.findings).filter(|one| one.reason == stuck::UNSURE);
+        let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
+        // A group that runs and is stuck matters more than one that was abandoned long ago.
+        groups.sort_by_key(|group| (group.member_count == 0, Reverse((group.lag_seconds, group.lag))));
+        findings.extend(group_findings(&groups));
+        findings.sort_by_key(Finding::rank);
+        let unsure =
+            groups.iter().flat_map(|group| &group.findings).filter(|one| one.reason == stuck::UNSURE);
 
-            let topics = self.metadata.topics.values().filter(|topic| !topic.internal);
-            Overview {
-                cluster_id: self.metadata.cluster_id.clone(),
-                findings,
-                unsure: unsure.cloned().collect(),
-                topics: topics.clone().count(),
-                partitions: topics.map(|topic| topic.partitions.len()).sum(),
-                groups: self.knows_all_groups().then_some(groups.len()),
-                rates: brokers
-                    .iter()
-                    .filter(|broker| broker.address.is_some())
-                    .map(|broker| broker.rates.as_ref())
-                    .sum(),
-                lagging: groups.into_iter().filter(|group| group.lag > Some(0)).take(LAGGING_MAX).collect(),
-                brokers,
-            }
-        })
+        let topics = self.metadata.topics.values().filter(|topic| !topic.internal);
+        Overview {
+            cluster_id: self.metadata.cluster_id.clone(),
+            findings,
+            unsure: unsure.cloned().collect(),
+            topics: topics.clone().count(),
+            partitions: topics.map(|topic| topic.partitions.len()).sum(),
+            groups: self.knows_all_groups().then_some(groups.len()),
+            rates: brokers
+                .iter()
+                .filter(|broker| broker.address.is_some())
+                .map(|broker| broker.rates.as_ref())
+                .sum(),
+            lagging: groups.into_iter().filter(|group| group.lag > Some(0)).take(LAGGING_MAX).collect(),
+            brokers,
+        }
     }
 
     /// `min.insync.replicas` of the topics that have replicas out of sync.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use loggos_boxed::boxed;
 use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{NextRecord, Probe};
 use loggos_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
@@ -34,6 +35,7 @@ impl ConfigPreview {
 
 impl Inspector {
     /// The number and the age of the records in some ranges.
+    #[boxed]
     pub async fn span(&self, ranges: &[OffsetRange]) -> Span {
         let ranges = Vec::from_iter(ranges.iter().filter(|(_, range)| !range.is_empty()));
         // The last offset may be a transaction marker.
@@ -60,17 +62,20 @@ impl Inspector {
     }
 
     /// From the first to the next offset of each partition whose leader responds.
+    #[boxed]
     pub async fn ranges(&self, ids: &[TopicPartition]) -> Vec<OffsetRange> {
         let (firsts, ends) = tokio::join!(self.offsets(ids, EARLIEST), self.offsets(ids, LATEST));
         ids.iter().filter_map(|id| Some((id.clone(), *firsts.get(id)?..*ends.get(id)?))).collect()
     }
 
     /// What the deletion of these ranges loses.
+    #[boxed]
     pub async fn preview_deletion(&self, ranges: &[OffsetRange]) -> String {
         format!("Deletes {}.", self.span(ranges).await.text(self.now))
     }
 
     /// What a group skips and replays when it moves from its committed offsets to `targets`.
+    #[boxed]
     pub async fn preview_offsets(
         &self,
         committed: &BTreeMap<TopicPartition, Offset>,
@@ -112,6 +117,7 @@ impl Inspector {
     }
 
     /// What it means to set a config, or with `None` to reset it.
+    #[boxed]
     pub async fn preview_config(
         &self,
         owner: &ConfigOwner,

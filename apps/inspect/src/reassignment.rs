@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use loggos_boxed::boxed;
 use loggos_client::admin::{Admin, Election, Outcome, Reassignment};
 use loggos_client::metadata::TopicMetadata;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
@@ -31,6 +32,7 @@ pub struct ReassignPlan {
 
 impl ReassignPlan {
     /// Plans to spread a topic over `brokers`, or over all if none is named.
+    #[boxed]
     pub async fn new(
         admin: &Admin,
         name: &TopicName,
@@ -60,6 +62,7 @@ impl ReassignPlan {
     }
 }
 
+#[boxed]
 pub async fn moves_of(
     admin: &Admin,
     topic: &TopicName,
@@ -74,6 +77,7 @@ fn changes(topic: &TopicName, current: &Assignment, target: &Assignment) -> Move
 }
 
 /// Starts the reassignments, without waiting for them.
+#[boxed]
 pub async fn start(admin: &Admin, moves: &Moves) -> Result<(), Failure> {
     check_outcomes(&admin.reassign(moves).await?)
 }
@@ -132,6 +136,7 @@ pub struct DrainPlan {
 
 impl DrainPlan {
     /// Plans to move a broker's leadership away, and its replicas too if `with_replicas`.
+    #[boxed]
     pub async fn new(admin: &Admin, id: BrokerId, with_replicas: bool) -> Result<Self, Failure> {
         // Read before the topics, so that a reassignment that completes in between does no harm.
         let moving = admin.reassignments().await?;
@@ -161,6 +166,7 @@ impl DrainPlan {
     }
 
     /// Executes the plan, and waits until it has completed.
+    #[boxed]
     pub async fn run(&self, admin: &Admin) -> Result<(), Failure> {
         if !self.moves.is_empty() {
             start(admin, &self.moves).await?;
@@ -175,6 +181,7 @@ impl DrainPlan {
 }
 
 /// Triggers leader elections. One that is no longer needed is no failure.
+#[boxed]
 pub async fn elect(admin: &Admin, partitions: &[TopicPartition], election: Election) -> Result<(), Failure> {
     let mut outcomes = admin.elect_leaders(partitions, election).await?;
     outcomes.retain(|outcome| outcome.code != ErrorCode::ELECTION_NOT_NEEDED);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{Query, Rates};
@@ -18,12 +18,14 @@ use crate::model::topic::{self, Compaction, Partition, Topic, TopicSummary, Usag
 
 impl Inspector {
     /// All topics by name, without their retention and lag.
+    #[boxed]
     pub async fn topics(&self) -> Vec<TopicSummary> {
         let usage = self.usage().await;
         self.metadata.topics.iter().map(|(name, topic)| TopicSummary::new(name, topic, &usage)).collect()
     }
 
     /// Adds the retention to some topics.
+    #[boxed]
     pub async fn add_retention(&self, topics: &mut [TopicSummary]) {
         let owners: Vec<ConfigOwner> =
             topics.iter().map(|topic| ConfigOwner::Topic(topic.topic.clone())).collect();
@@ -34,19 +36,19 @@ impl Inspector {
     }
 
     /// Adds the estimated record count to some topics.
-    pub fn add_records<'a>(&'a self, topics: &'a mut [TopicSummary]) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let ids = |topic: &TopicSummary| self.partitions(&topic.topic).unwrap_or_default();
-            let all: Vec<TopicPartition> = topics.iter().flat_map(ids).collect();
-            let (firsts, nexts) = tokio::join!(self.offsets(&all, EARLIEST), self.offsets(&all, LATEST));
-            for summary in topics {
-                let records = |id| topic::records(firsts.get(&id).copied(), nexts.get(&id).copied());
-                summary.records = ids(summary).into_iter().map(records).sum();
-            }
-        })
+    #[boxed]
+    pub async fn add_records(&self, topics: &mut [TopicSummary]) -> () {
+        let ids = |topic: &TopicSummary| self.partitions(&topic.topic).unwrap_or_default();
+        let all: Vec<TopicPartition> = topics.iter().flat_map(ids).collect();
+        let (firsts, nexts) = tokio::join!(self.offsets(&all, EARLIEST), self.offsets(&all, LATEST));
+        for summary in topics {
+            let records = |id| topic::records(firsts.get(&id).copied(), nexts.get(&id).copied());
+            summary.records = ids(summary).into_iter().map(records).sum();
+        }
     }
 
     /// Adds the most lagging group to some topics, unless a group that is unknown could lag more.
+    #[boxed]
     pub async fn add_lag(&self, topics: &mut [TopicSummary]) {
         let groups = self.groups_with_lag(Scope::All).await;
         if !self.knows_all_groups() {
@@ -70,6 +72,7 @@ impl Inspector {
         Ok(topic.partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect())
     }
 
+    #[boxed]
     pub async fn topic(&self, name: &TopicName) -> Result<Topic, ClientError> {
         let ids = self.partitions(name)?;
         let (firsts, nexts, oldest, usage, configs, groups) = tokio::join!(
@@ -128,40 +131,39 @@ impl Inspector {
     }
 
     /// Every config of a topic or a broker.
+    #[boxed]
     pub async fn all_configs(&self, owner: ConfigOwner) -> Vec<Config> {
         self.configs(&[owner], &[]).await.into_values().next().unwrap_or_default()
     }
 
-    pub(super) fn usage(&self) -> BoxFuture<'_, Usage> {
-        Box::pin(async move {
-            let (traffic, tiered) =
-                (Query { traffic: true, ..Query::default() }, TierQuery::partitions_of(None));
-            let (dirs, facts, tiering) =
-                tokio::join!(self.log_dirs(), self.all_facts(traffic), self.tiering(&tiered));
-            let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
-            for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
-                let largest = bytes.entry(id).or_default();
-                *largest = size.max(*largest);
+    #[boxed]
+    pub(super) async fn usage(&self) -> Usage {
+        let (traffic, tiered) = (Query { traffic: true, ..Query::default() }, TierQuery::partitions_of(None));
+        let (dirs, facts, tiering) =
+            tokio::join!(self.log_dirs(), self.all_facts(traffic), self.tiering(&tiered));
+        let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
+        for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
+            let largest = bytes.entry(id).or_default();
+            *largest = size.max(*largest);
+        }
+        for (topic, partitions) in &tiering.topics {
+            // A log that is whole has the exact size, also after compaction.
+            for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {
+                let size = i64::try_from(one.tiered_bytes.saturating_add(one.untiered_bytes));
+                bytes.insert(TopicPartition::new(topic.clone(), *id), size.unwrap_or(i64::MAX));
             }
-            for (topic, partitions) in &tiering.topics {
-                // A log that is whole has the exact size, also after compaction.
-                for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {
-                    let size = i64::try_from(one.tiered_bytes.saturating_add(one.untiered_bytes));
-                    bytes.insert(TopicPartition::new(topic.clone(), *id), size.unwrap_or(i64::MAX));
-                }
+        }
+        let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
+        for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
+            for (partition, of_broker) in partitions {
+                rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
             }
-            let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
-            for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
-                for (partition, of_broker) in partitions {
-                    rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
-                }
-            }
-            Usage {
-                bytes,
-                tiered: tiering.topics,
-                rates,
-                metered: self.responsive.keys().copied().filter(|id| self.has_rates(*id)).collect(),
-            }
-        })
+        }
+        Usage {
+            bytes,
+            tiered: tiering.topics,
+            rates,
+            metered: self.responsive.keys().copied().filter(|id| self.has_rates(*id)).collect(),
+        }
     }
 }

@@ -30,7 +30,7 @@ impl Bucket {
     /// Opens a URL such as s3://bucket/prefix, configured by the environment (AWS_…, GOOGLE_…, AZURE_…).
     pub fn open(url: &str) -> Result<Self, StoreError> {
         let parsed = url::Url::parse(url).map_err(|error| StoreError::InvalidUrl(url.to_owned(), error))?;
-        let environment = loggos_tier::store::cloud::options::from_environment();
+        let environment = loggos_trust::store_credentials::from_environment();
         let (store, prefix) = parse_url_opts(&parsed, environment)
             .map_err(|error| StoreError::InvalidStore(url.to_owned(), error))?;
         Ok(Self { store: Arc::from(store), prefix })

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_client::{ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, TopicPartition};
@@ -50,6 +51,7 @@ impl Comparer {
     }
 
     /// Checks that the shorter of the two ends with records that the other has too.
+    #[boxed]
     pub async fn check(&self, pair: &Pair, ids: &TopicIds, is_compacted: bool) -> Result<(), Trouble> {
         let end = pair.in_source.end.min(pair.in_target.end);
         let window = end.plus(-WINDOW).max(pair.in_source.start).max(pair.in_target.start)..end;

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_boxed::boxed;
 use loggos_client::admin::BrokerAdmin;
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId, Offset, TopicPartition};
@@ -21,6 +22,7 @@ impl Groups {
     }
 
     /// The consumer groups of all brokers.
+    #[boxed]
     pub async fn list(&self) -> Result<BTreeSet<String>, ClientError> {
         let mut names = BTreeSet::new();
         for listed in self.0.each_broker(BrokerAdmin::list_groups).await?.into_values() {
@@ -32,11 +34,13 @@ impl Groups {
         Ok(names)
     }
 
+    #[boxed]
     pub async fn committed(&self, group: &str) -> Result<CommittedOffsets, ClientError> {
         let group = GroupId::new(group);
         self.0.group_coordinator(&group).await?.group_offsets(&group).await
     }
 
+    #[boxed]
     pub async fn commit(&self, group: &str, offsets: &CommittedOffsets) -> Result<(), ClientError> {
         if offsets.is_empty() {
             return Ok(());
@@ -46,6 +50,7 @@ impl Groups {
     }
 
     /// The same, but returns `false` if the group has members, and so keeps its own offsets.
+    #[boxed]
     pub async fn commit_unless_active(
         &self,
         group: &str,
@@ -59,6 +64,7 @@ impl Groups {
 
     /// Copies a group's offsets to `target`, never beyond a copy's end and never backwards. `copies` has the
     /// name and the end of each source partition's copy. Returns `false` if it has members there.
+    #[boxed]
     pub async fn mirror(
         &self,
         group: &str,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use loggos_client::{Admin, ClientError, Cluster};
 use loggos_protocol::acl::AclFilter;
 use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::ORIGINS_GROUP;
 use tokio::time::timeout;
 
 use crate::groups::Groups;
-use crate::origin::ORIGINS_GROUP;
 use crate::spec::Spec;
 
 /// The mirror's exit waits for this, so it is short.

@@ -52,7 +52,6 @@ use tokio::task::JoinSet;
 pub use self::error::MirrorError;
 pub use self::groups::Groups;
 pub use self::offsets::list_offsets;
-pub use self::origin::ORIGINS_GROUP;
 pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;
 pub use self::report::{PartitionReport, Report, TopicReport, TopicState};

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_boxed::boxed;
 use loggos_client::admin::Results;
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Isolation};
 use loggos_protocol::ids::{BrokerId, Offset, Timestamp, TopicPartition};
 
 /// The offset at `at` of each partition, from its leader in `metadata` and without retries.
+#[boxed]
 pub async fn list_offsets(
     admin: &Admin,
     metadata: &Metadata,

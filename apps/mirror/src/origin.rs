@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::recreated::TopicIds;
 
-/// The group whose offsets record where a cluster's mirrored topics have come from.
-pub const ORIGINS_GROUP: &str = "__loggos_mirror";
-
 /// Where a partition has come from: kept as the metadata of its offset in [`ORIGINS_GROUP`]. Version 0.1.0
 /// writes only the first two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

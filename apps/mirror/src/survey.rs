@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use loggos_boxed::boxed;
 use loggos_client::admin::{EARLIEST, LATEST, Results};
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, Isolation};
@@ -14,11 +15,12 @@ use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ApiKey, StrBytes};
+use loggos_runtime::ORIGINS_GROUP;
 
 use crate::error::Trouble;
 use crate::groups::Groups;
 use crate::offsets::list_offsets;
-use crate::origin::{ORIGINS_GROUP, Origin};
+use crate::origin::Origin;
 use crate::shape::Gaps;
 
 /// A broker that hangs holds up the discovery of other brokers' partitions for so long.
@@ -41,6 +43,7 @@ pub struct Survey {
 }
 
 impl Survey {
+    #[boxed]
     pub async fn of(cluster: &Cluster) -> Result<Self, ClientError> {
         let metadata = cluster.refresh_all().await?;
         let mut origins = BTreeMap::new();

@@ -115,6 +115,13 @@ pub fn run(runtime: &mut Builder, command: impl Future<Output = Result<(), Failu
     run_boxed(runtime, Box::pin(command))
 }
 
+/// Starts logging and a runtime, and runs a short-lived command to its end.
+pub fn run_tool(command: impl Future<Output = Result<(), Failure>>) -> ExitCode {
+    crate::telemetry::start_for_tool();
+    // One worker thread beside the caller's is plenty for all but `perf`.
+    run(Builder::new_multi_thread().worker_threads(2), command)
+}
+
 /// Not generic, so that tokio's `block_on` is compiled once.
 fn run_boxed(runtime: &mut Builder, command: LocalBoxFuture<'_, Result<(), Failure>>) -> ExitCode {
     let runtime = match runtime.enable_all().build() {

@@ -8,9 +8,11 @@ pub mod exit;
 pub mod exposition;
 pub mod http;
 pub mod instant;
+pub mod json;
 pub mod options;
 pub mod progress;
 pub mod record_json;
+pub mod registry_access;
 pub mod share;
 pub mod signals;
 pub mod systemd;
@@ -20,3 +22,6 @@ pub mod terminal;
 
 mod json_log;
 mod log_targets;
+
+/// The group whose offsets record where a cluster's mirrored topics have come from.
+pub const ORIGINS_GROUP: &str = "__loggos_mirror";

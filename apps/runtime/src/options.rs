@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
+use loggos_boxed::boxed;
 use loggos_client::{Acks, ClientError, Cluster, OffsetSpec, ProducerConfig};
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
@@ -57,11 +58,13 @@ impl Bootstrap {
     }
 
     /// Connects to the cluster, and fails if no broker responds.
+    #[boxed]
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
         Ok(self.connect().await?.0)
     }
 
     /// Like [`cluster`](Self::cluster), with the identity that was accepted.
+    #[boxed]
     pub async fn connect(&self) -> Result<(Cluster, Access), Failure> {
         let mut access = self.credentials.resolve_for(&self.bootstrap)?;
         let mut cluster = self.reach(&access).await;

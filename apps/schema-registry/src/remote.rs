@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use loggos_boxed::boxed;
 use loggos_client::Security;
 use loggos_runtime::http::client::{self, Request, Response};
 use loggos_trust::password::Password;
@@ -95,6 +96,7 @@ impl Remote {
         )
     }
 
+    #[boxed]
     async fn exchange(&self, path: &str) -> Result<Response, client::Error> {
         let Url { is_tls, host, address, login, .. } = &self.url;
         let connect = |security: Security| async move {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loggos_boxed::boxed;
 use loggos_client::{Cluster, Record};
 use loggos_schema::limits::REFERENCED_SCHEMAS;
 use loggos_schema::{Frame, KEY_HEADER, Payload, Schema, SchemaId, Strictness, VALUE_HEADER, Value};
@@ -162,6 +163,7 @@ impl Resolver {
         Self::new(Source::Store(store, rights))
     }
 
+    #[boxed]
     pub async fn schema(&self, id: SchemaId) -> Result<Resolved, DecodeError> {
         let known = self.0.1.lock().get(&id);
         match known {
@@ -193,6 +195,7 @@ impl Resolver {
     }
 
     /// The latest version of a subject.
+    #[boxed]
     pub async fn latest(&self, subject: &str) -> Result<Resolved, DecodeError> {
         match &self.0.0 {
             Source::Store(store, rights) => {
@@ -207,6 +210,7 @@ impl Resolver {
     }
 
     /// A part of a record with its schema; `None` if the part is null.
+    #[boxed]
     pub async fn resolve<'a>(
         &self,
         record: &'a Record,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_client::{ClientError, Cluster, ErrorCode};
 use loggos_schema::{Guid, Schema, SchemaId, Strictness};
 use parking_lot::Mutex;
@@ -148,6 +149,7 @@ impl Store {
     }
 
     /// Loads all that was acknowledged before this call. Concurrent calls share their requests.
+    #[boxed]
     pub async fn catch_up(&self) -> Result<(), Error> {
         let (called, mut last) = (Instant::now(), None);
         let reading = Box::pin(async {
@@ -359,10 +361,12 @@ impl Store {
     }
 
     /// As [`lookup`](Self::lookup), after catching up if necessary.
+    #[boxed]
     pub async fn schema(&self, id: SchemaId, rights: &dyn Rights) -> Result<Arc<Stored>, Error> {
         self.resolve(id, "", rights).await.map(|version| version.schema)
     }
 
+    #[boxed]
     pub async fn latest(&self, subject: &str, rights: &dyn Rights) -> Result<Version, Error> {
         self.current()
             .await?
@@ -379,6 +383,7 @@ impl Store {
     }
 
     /// The latest version of each subject that the caller may describe.
+    #[boxed]
     pub async fn subjects(&self, rights: &dyn Rights) -> Result<Vec<Version>, Error> {
         let state = self.current().await?;
         let live: Vec<&Version> = state.all().filter(|one| !one.is_deleted).collect();
@@ -388,6 +393,7 @@ impl Store {
     }
 
     /// A subject's versions, with the soft-deleted ones.
+    #[boxed]
     pub async fn versions(&self, subject: &str, rights: &dyn Rights) -> Result<Vec<Version>, Error> {
         Permission::describe(subject).require(rights)?;
         let state = self.current().await?;
@@ -396,12 +402,14 @@ impl Store {
     }
 
     /// The compatibility level that applies to a subject.
+    #[boxed]
     pub async fn level(&self, subject: &str, rights: &dyn Rights) -> Result<Level, Error> {
         Permission::describe(subject).require(rights)?;
         Ok(self.current().await?.config(subject).compatibility_level.unwrap_or_default())
     }
 
     /// Adds a schema to a subject, or returns the version that it is already.
+    #[boxed]
     pub async fn register(
         &self,
         subject: &str,
@@ -415,12 +423,14 @@ impl Store {
 
     /// Keeps all ids so far, and the next `margin` of each context, from being given. Returns the greatest id
     /// of the default context before.
+    #[boxed]
     pub async fn skip_ids(&self, margin: i32) -> Result<i32, Error> {
         self.catch_up().await?;
         self.write(&Unrestricted, move |view| Ok(change::skip_ids(view.state, margin))).await
     }
 
     /// Checks all that the topic holds; `None` if it doesn't exist. It blocks while it parses every schema.
+    #[boxed]
     pub async fn inventory(&self) -> Result<Option<Inventory>, Error> {
         let state = self.current().await?;
         if self.0.loaded.lock().topic.is_none() {

@@ -13,7 +13,7 @@
 //! | `http` | requests to the HTTP port |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
-//! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
+//! | `registry_user` | `loggos registry user` |
 //! | `security` | `loggos security`, `loggos secret` |
 //! | `dump_log` | `loggos dump-log` |
 //! | `ensemble` | `loggos coordinator status, members, add, remove, replace, transfer` |
@@ -21,7 +21,6 @@
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
 //! | `ends` | independent offset lookups in many partitions |
 //! | `preview` | dry runs, and what a change deletes, skips or replays |
-//! | `json` | output as JSON |
 //!
 //! All but `dump-log`, `ensemble` and `recover` are clients like any other: they see Kafka's wire, or
 //! ZooKeeper's, and nothing else.
@@ -39,7 +38,6 @@ mod group_redrive;
 mod group_reset;
 mod health;
 mod http;
-pub mod json;
 mod output;
 mod perf;
 mod preview;
@@ -47,7 +45,6 @@ mod produce;
 mod reassign;
 mod recover;
 mod registry;
-pub mod registry_access;
 mod registry_user;
 mod schema;
 mod security;
@@ -62,8 +59,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use loggos_runtime::exit::{self, Failure};
-pub use loggos_runtime::table;
-use loggos_runtime::telemetry;
+use loggos_runtime::{json, registry_access, table};
 
 /// A command about topics, brokers, records, groups, users or transactions.
 #[derive(Subcommand)]
@@ -120,7 +116,7 @@ pub enum OperatorTool {
 
 impl ClientTool {
     pub fn run(self) -> ExitCode {
-        run(async {
+        exit::run_tool(async {
             match self {
                 Self::Topic(command) => topic::run(command).await,
                 Self::Broker(command) => broker::run(command).await,
@@ -137,7 +133,7 @@ impl ClientTool {
 
 impl OperatorTool {
     pub fn run(self) -> ExitCode {
-        run(async {
+        exit::run_tool(async {
             match self {
                 Self::Perf(options) => perf::run(options).await,
                 Self::Registry(command) => registry::run(command).await,
@@ -150,11 +146,4 @@ impl OperatorTool {
             }
         })
     }
-}
-
-/// Starts logging and a runtime, and runs a command to its end.
-pub fn run(command: impl Future<Output = Result<(), Failure>>) -> ExitCode {
-    telemetry::start_for_tool();
-    // One worker thread beside the caller's is plenty for all but `perf`.
-    exit::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), command)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use loggos_boxed::boxed;
 use loggos_client::connection::Connection;
 use loggos_client::{ClientError, Security};
 use loggos_protocol::ids::BrokerId;
@@ -99,6 +100,7 @@ impl Dialer {
     }
 
     /// Connects to a live broker's inter-broker listener.
+    #[boxed]
     pub async fn connect(&self, broker: BrokerId, deadline: Instant) -> Result<Connection, ClientError> {
         let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
         let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
@@ -143,6 +145,7 @@ impl Dialer {
     }
 
     /// Whether a token is that of a live broker.
+    #[boxed]
     pub async fn is_registered(&self, token: &Password) -> bool {
         let digest = Some(digest(token));
         let has_it =

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 use imbl::ordmap::DiffItem;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{
     BrokerEpoch, BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid,
 };
@@ -271,6 +272,7 @@ impl From<watch::Receiver<Arc<View>>> for Metadata {
 
 impl Metadata {
     /// Reads everything, and keeps it current until the last handle is dropped.
+    #[boxed]
     pub async fn start(
         registry: Registry,
         cluster_id: String,

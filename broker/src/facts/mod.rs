@@ -24,6 +24,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::facts::{ClientFacts, Points, Rates, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, TopicName, TopicPartition};
 use loggos_registry::{Registry, clock};
@@ -117,6 +118,7 @@ impl Collector {
         self.table.lease().holds(clock::moment()) || self.registry.session().is_connected()
     }
 
+    #[boxed]
     pub async fn has_groups(&self) -> bool {
         self.groups.ids().await.is_ok_and(|ids| !ids.is_empty())
     }

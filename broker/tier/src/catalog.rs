@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry, RegistryError, Znode};
@@ -115,15 +116,18 @@ pub fn decode<R: Record + Default>(node: Option<&Znode>) -> Result<(R, Option<i3
 }
 
 /// The latest catalog, with its version.
+#[boxed]
 pub async fn read(registry: &Registry) -> Result<(Catalog, Option<i32>), RegistryError> {
     decode(registry.session().get_latest(CATALOG).await?.as_ref())
 }
 
+#[boxed]
 pub async fn status(registry: &Registry) -> Result<Status, RegistryError> {
     Ok(decode(registry.session().get_latest(STATUS).await?.as_ref())?.0)
 }
 
 /// Replaces the catalog of `version`, and returns the new version.
+#[boxed]
 pub async fn write(
     registry: &Registry,
     catalog: &Catalog,
@@ -139,6 +143,7 @@ pub async fn write(
 }
 
 /// Replaces a node below `/tier` whatever it holds, or creates it; returns its version, which is above 0.
+#[boxed]
 pub async fn overwrite(registry: &Registry, path: &str, data: &[u8]) -> Result<i32, RegistryError> {
     let session = registry.session();
     match session.set(path, data, None).await {
@@ -156,6 +161,7 @@ pub async fn overwrite(registry: &Registry, path: &str, data: &[u8]) -> Result<i
 ///
 /// # Errors
 /// `Timeout` after `deadline`, as in a cluster that uses no tier.
+#[boxed]
 pub async fn request_snapshot(registry: &Registry, deadline: Duration) -> Result<Status, RegistryError> {
     let request = overwrite(registry, REQUEST, b"").await?;
     let served = async {

@@ -1,5 +1,6 @@
 //! Heads in the registry, at `/tier/heads/<topic id>/<partition>`. Nobody watches them.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
@@ -39,6 +40,7 @@ pub fn path(topic_id: TopicId, partition: PartitionId) -> String {
 }
 
 /// Reads heads, with every commit that was made before the call.
+#[boxed]
 pub async fn read(
     registry: &Registry,
     partitions: &[(TopicId, PartitionId)],
@@ -64,6 +66,7 @@ pub async fn read(
 ///
 /// # Errors
 /// `Refused`. After a session error, only a read shows whether the head was replaced.
+#[boxed]
 pub async fn commit(
     registry: &Registry,
     leader: &Leadership,

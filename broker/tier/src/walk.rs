@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path::{self, DELETE_TOPICS, GROUPS, PRODUCER_IDS, TOPICS, TRANSACTIONS};
 use loggos_protocol::registry::record::{ConfigRecord, PartitionState, Record, TopicRecord};
@@ -35,6 +36,7 @@ type Tree = BTreeMap<String, Znode>;
 
 /// Reads what a snapshot has of the registry: topics and configs, then heads, then transactions and groups
 /// as of one time, then the partition states. `tiered_key` is the config that tiers a topic.
+#[boxed]
 pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, RegistryError> {
     let connection = session.connection();
     session.sync().await?;
@@ -98,12 +100,14 @@ pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, Registr
 }
 
 /// The latest nodes of the transactions.
+#[boxed]
 pub async fn transactions(session: &Session) -> Result<Nodes, RegistryError> {
     session.sync().await?;
     Ok(read(session, &[TRANSACTIONS]).await?.into_iter().map(|(path, node)| (path, node.data)).collect())
 }
 
 /// The ids of the topics whose creation has finished.
+#[boxed]
 pub async fn topics(session: &Session) -> Result<BTreeMap<TopicName, TopicId>, RegistryError> {
     let paths = session.children(TOPICS).await?.iter().map(|name| format!("{TOPICS}/{name}")).collect();
     let mut ids = BTreeMap::new();
@@ -115,6 +119,7 @@ pub async fn topics(session: &Session) -> Result<BTreeMap<TopicName, TopicId>, R
 }
 
 /// All heads. A fork may copy a head that moves before it is read, so they are listed until none is new.
+#[boxed]
 pub async fn all_heads(session: &Session) -> Result<BTreeMap<PartitionKey, Head>, RegistryError> {
     session.sync().await?;
     let mut tree = read(session, &[HEADS]).await?;
@@ -130,6 +135,7 @@ pub async fn all_heads(session: &Session) -> Result<BTreeMap<PartitionKey, Head>
 }
 
 /// Deletes the heads of a topic that is gone.
+#[boxed]
 pub async fn remove_heads(session: &Session, topic_id: TopicId) -> Result<(), RegistryError> {
     let paths = children(session, vec![heads::topic_path(topic_id)]).await?;
     let deletions = futures::stream::iter(paths).map(|path| async move { session.delete(&path).await });

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::acl::{AclEntry, ResourcePattern};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::access::{self, AclRecord, CLIENT_REPORTS, ClientReport};
@@ -15,6 +16,7 @@ const READS: usize = 128;
 
 impl Registry {
     /// The paths of all nodes in the subtrees of ACLs, users and quotas.
+    #[boxed]
     pub async fn access_paths(&self) -> Result<Vec<String>, RegistryError> {
         let mut all = Vec::new();
         let mut parents = access::ROOTS.map(str::to_owned).to_vec();
@@ -33,6 +35,7 @@ impl Registry {
     }
 
     /// Reads many nodes of any size, pipelined.
+    #[boxed]
     pub async fn nodes(&self, paths: Vec<String>) -> Result<Vec<(String, Option<Znode>)>, RegistryError> {
         let read = |path: String| async move { self.session.get(&path).await.map(|node| (path, node)) };
         futures::stream::iter(paths).map(read).buffered(READS).try_collect().await
@@ -42,6 +45,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Malformed`.
+    #[boxed]
     pub async fn acls(
         &self,
         pattern: &ResourcePattern,
@@ -57,6 +61,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` after a concurrent change.
+    #[boxed]
     pub async fn set_acls(
         &self,
         pattern: &ResourcePattern,
@@ -85,12 +90,14 @@ impl Registry {
     }
 
     /// Removes old notifications of ACL changes.
+    #[boxed]
     pub async fn purge_acl_notifications(&self) -> Result<(), RegistryError> {
         self.purge_notifications(access::LITERAL_CHANGES).await?;
         self.purge_notifications(access::PREFIXED_CHANGES).await
     }
 
     /// Creates the missing ancestors of `path`, without data.
+    #[boxed]
     pub async fn create_parents(&self, path: &str) -> Result<(), RegistryError> {
         for (end, _) in path.match_indices('/').skip(1) {
             if self.session.created_at(&path[..end]).await?.is_none() {
@@ -101,6 +108,7 @@ impl Registry {
     }
 
     /// Replaces a broker's client report.
+    #[boxed]
     pub async fn set_client_report(
         &self,
         broker: BrokerId,
@@ -120,6 +128,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Malformed`.
+    #[boxed]
     pub async fn client_reports(&self) -> Result<BTreeMap<BrokerId, ClientReport>, RegistryError> {
         let (mut reports, now) = (BTreeMap::new(), clock::now().raw());
         for name in self.session.children(CLIENT_REPORTS).await? {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{BrokerRecord, ClusterIdRecord, LifeRecord, Record};
@@ -62,6 +63,7 @@ fn unless_raced<T>(done: Result<T, RegistryError>) -> Result<Option<T>, Registry
 impl Registry {
     /// Creates the cluster's root nodes where absent. Returns the cluster id, which is `fresh` for a new
     /// cluster.
+    #[boxed]
     pub async fn ensure_roots(&self, fresh: &str) -> Result<String, RegistryError> {
         let known: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
         if let Some((record, _)) = known {
@@ -83,6 +85,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Other` if the id differs.
+    #[boxed]
     pub async fn check_cluster(&self, id: &str) -> Result<(), RegistryError> {
         let known: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
         match known {
@@ -97,12 +100,14 @@ impl Registry {
     }
 
     /// Generates an unused broker id.
+    #[boxed]
     pub async fn next_broker_id(&self) -> Result<BrokerId, RegistryError> {
         let version = self.session().set(path::SEQID, b"", None).await?;
         Ok(BrokerId::new(RESERVED_IDS + version))
     }
 
     /// Reads the current and the last holder of a broker id.
+    #[boxed]
     pub async fn number(&self, id: BrokerId) -> Result<BrokerNumber, RegistryError> {
         let paths = [path::lives(id), path::broker(id)];
         loop {
@@ -136,6 +141,7 @@ impl Registry {
 
     /// Raises the incarnation count of a vacant id, so that no earlier incarnation can be added to an ISR.
     /// Returns the new count; `None` if the id is no longer vacant.
+    #[boxed]
     pub async fn fence_lives(
         &self,
         id: BrokerId,
@@ -152,6 +158,7 @@ impl Registry {
     /// Registers a broker for the duration of the session, if the id is vacant and its incarnation count is
     /// still `lives`. Returns the new broker epoch (KIP-380); `None` if another broker has or had the id
     /// since.
+    #[boxed]
     pub async fn begin_life(
         &self,
         id: BrokerId,
@@ -177,6 +184,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Timeout` after `deadline`.
+    #[boxed]
     pub async fn wait_vacant(&self, id: BrokerId, deadline: Duration) -> Result<(), RegistryError> {
         self.session().wait_gone(&path::broker(id), deadline).await
     }
@@ -216,6 +224,7 @@ impl Registry {
 
     /// Deletes the ephemeral nodes of an incarnation that is known to be dead: its registration, and the
     /// controller node if it held that. Nodes that other sessions have created since are kept.
+    #[boxed]
     pub async fn end_life(&self, id: BrokerId, session: i64) -> Result<(), RegistryError> {
         let ephemerals = [
             // A registration or an election after our read changes the second node's version.
@@ -238,6 +247,7 @@ impl Registry {
     }
 
     /// Deletes a broker's registration, before a clean shutdown.
+    #[boxed]
     pub async fn deregister_broker(&self, id: BrokerId) -> Result<(), RegistryError> {
         self.session().delete(&path::broker(id)).await
     }
@@ -253,6 +263,7 @@ impl Registry {
     }
 
     /// The live brokers.
+    #[boxed]
     pub async fn brokers(&self) -> Result<BTreeMap<BrokerId, StoredBroker>, RegistryError> {
         let names = self.session().children(path::BROKER_IDS).await?;
         let ids: Vec<BrokerId> =

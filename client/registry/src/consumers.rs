@@ -1,6 +1,7 @@
 //! The members of member-run groups. A member's ephemeral node fences all its writes: the node is deleted
 //! with the session, and its name is never reused.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::registry::group::ConsumerRecord;
 use loggos_protocol::registry::path;
@@ -30,6 +31,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Exists` if another session has the name.
+    #[boxed]
     pub async fn register_consumer(
         &self,
         member: &Membership,
@@ -57,17 +59,20 @@ impl Registry {
     }
 
     /// Removes a member from its group.
+    #[boxed]
     pub async fn deregister_consumer(&self, member: &Membership) -> Result<(), RegistryError> {
         self.session().delete(&path::member(&member.group, &member.consumer)).await
     }
 
     /// The ids of a member-run group's consumers.
+    #[boxed]
     pub async fn consumer_ids(&self, group: &GroupId) -> Result<Vec<MemberId>, RegistryError> {
         let names = self.session().children(&path::members(group)).await?;
         Ok(names.iter().filter_map(|name| path::member_of(name)).collect())
     }
 
     /// Reads a consumer's subscription; `None` if it has left.
+    #[boxed]
     pub async fn consumer(
         &self,
         group: &GroupId,

@@ -1,5 +1,6 @@
 //! The controller's election (Chubby's election of a primary), and the operations reserved for it.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{ControllerRecord, ProducerIdBlock, Record};
@@ -29,6 +30,7 @@ impl Fence {
 
 impl Registry {
     /// Tries to become the controller; `None` if another broker is.
+    #[boxed]
     pub async fn elect(&self, me: BrokerId, now_ms: i64) -> Result<Option<Fence>, RegistryError> {
         let (epoch, version) = match self.controller_epoch().await {
             Err(RegistryError::Absent) => {
@@ -69,6 +71,7 @@ impl Registry {
     }
 
     /// Deletes the controller node, if this session holds it.
+    #[boxed]
     pub async fn resign(&self) -> Result<(), RegistryError> {
         let holder = self.session().get(path::CONTROLLER).await?;
         if holder.is_some_and(|node| node.owner == self.session().id()) {
@@ -84,12 +87,14 @@ impl Registry {
     }
 
     /// The current controller's fence, for changes that any broker may make.
+    #[boxed]
     pub async fn current_fence(&self) -> Result<Fence, RegistryError> {
         let (epoch, version) = self.controller_epoch().await?;
         Ok(Fence { epoch, version })
     }
 
     /// The controller, if there is one.
+    #[boxed]
     pub async fn controller(&self) -> Result<Option<BrokerId>, RegistryError> {
         let found: Option<(ControllerRecord, _)> = self.record(path::CONTROLLER).await?;
         Ok(found.map(|(record, _)| record.brokerid))
@@ -100,6 +105,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` after many attempts.
+    #[boxed]
     pub async fn take_producer_ids(&self, me: BrokerId, count: i64) -> Result<i64, RegistryError> {
         for _ in 0..ATTEMPTS {
             let known: Option<(ProducerIdBlock, _)> = self.record(path::PRODUCER_IDS).await?;

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use futures::future::join_all;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::Zxid;
 
 use super::{Registry, RegistryError, RegistrySecurity};
@@ -36,6 +37,7 @@ pub struct EnsembleServer {
 
 impl Registry {
     /// Queries the state of every server.
+    #[boxed]
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
         let (config, given) = (self.session().membership().await?, self.session().first_server());
         let security = self.session().security();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use tokio::sync::watch;
 
 use crate::declared_timeout::DeclaredTimeout;
@@ -47,6 +48,7 @@ impl KeepAlive {
 
     /// Probes session `id`. Returns when the probe was sent and the session's timeout, or `None` if the
     /// session has been replaced. Fails as [`Session::get`] does.
+    #[boxed]
     pub async fn probe(&mut self, id: i64) -> Result<Option<(Moment, Duration)>, RegistryError> {
         let session = self.session.established();
         if session.id() != id {
@@ -92,6 +94,7 @@ impl KeepAlive {
     }
 
     /// Waits at least `minimum` for the next probe to be due, or until the session is replaced.
+    #[boxed]
     pub async fn pause(&mut self, minimum: Duration) {
         let timeout = self.declared.as_ref().map_or_else(|| self.session.timeout(), DeclaredTimeout::relied);
         let pause = (timeout / PROBES).max(minimum);

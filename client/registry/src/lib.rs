@@ -41,6 +41,7 @@ mod transactions;
 
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::registry::record::{Record, RecordError};
 use thiserror::Error;
 use tokio::sync::watch;
@@ -145,6 +146,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Unreachable`.
+    #[boxed]
     pub async fn connect(cluster: &str, session_timeout: Duration) -> Result<Self, RegistryError> {
         Ok(Self { session: Session::connect(cluster, session_timeout).await? })
     }
@@ -165,11 +167,13 @@ impl Registry {
     ///
     /// # Errors
     /// `Unreachable`.
+    #[boxed]
     pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
         Ok(Self { session: Session::connect_with(cluster, options).await? })
     }
 
     /// Ends the session, if this is its last handle; see [`Session::end`].
+    #[boxed]
     pub async fn end(self, timeout: Duration) {
         self.session.end(timeout).await;
     }

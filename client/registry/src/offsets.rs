@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::StreamExt;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, TopicName, TopicPartition};
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::path;
@@ -50,6 +51,7 @@ impl Registry {
     /// # Errors
     /// `Absent` in `Refused` with part 0 if the member is no longer registered, and so has lost its
     /// partitions.
+    #[boxed]
     pub async fn commit_as(
         &self,
         member: &Membership,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::registry::path;
 
@@ -22,6 +23,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Absent` in `Refused` if the member is no longer registered.
+    #[boxed]
     pub async fn claim(
         &self,
         member: &Membership,
@@ -65,6 +67,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Absent` in `Refused` if the member is no longer registered, and so owns nothing.
+    #[boxed]
     pub async fn release(
         &self,
         member: &Membership,
@@ -109,6 +112,7 @@ impl Registry {
     }
 
     /// Reads each partition's owner in a member-run group: a consumer id and a stream number.
+    #[boxed]
     pub async fn owners(&self, group: &GroupId) -> Result<BTreeMap<TopicPartition, String>, RegistryError> {
         let mut owners = BTreeMap::new();
         for topic in self.session().children(&path::owners(group)).await? {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path::{self, BROKER_IDS};
 use loggos_protocol::registry::policy_path::{self, CERTIFICATES, POLICY, POLICY_IN_FORCE};
@@ -14,6 +15,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn policy(&self) -> Result<Option<Vec<u8>>, RegistryError> {
         let node = match self.session.security().server {
             Some(_) => self.session.get_outside_chroot(POLICY_IN_FORCE).await?,
@@ -26,6 +28,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` if another has followed it already.
+    #[boxed]
     pub async fn set_policy(&self, before: &Policy, policy: &Policy) -> Result<(), RegistryError> {
         self.set_policy_for(before, policy, &[]).await
     }
@@ -34,6 +37,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` if another has followed `before` already.
+    #[boxed]
     pub async fn set_policy_for(
         &self,
         before: &Policy,
@@ -52,6 +56,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn publish_exchange_key(&self, broker: BrokerId, key: &[u8]) -> Result<(), RegistryError> {
         let path = policy_path::broker_key(broker);
         self.session.create_path(&path).await?;
@@ -62,6 +67,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn exchange_key(&self, broker: BrokerId) -> Result<Option<Vec<u8>>, RegistryError> {
         let Some(registration) = self.session.get(&path::broker(broker)).await? else { return Ok(None) };
         let node = self.session.get(&policy_path::broker_key(broker)).await?;
@@ -74,6 +80,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn record_certificate(&self, certificate: &[u8]) -> Result<bool, RegistryError> {
         let path = format!("{CERTIFICATES}/{}", Fingerprint::of(certificate));
         if self.session.get(&path).await?.is_some() {
@@ -88,6 +95,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn report_policy_epoch(&self, broker: BrokerId, epoch: u64) -> Result<(), RegistryError> {
         let path = policy_path::broker_epoch(broker);
         self.session.create_path(&path).await?;
@@ -98,6 +106,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn reported_policy_epoch(&self, broker: BrokerId) -> Result<Option<(i64, u64)>, RegistryError> {
         let node = self.session.get(&policy_path::broker_epoch(broker)).await?;
         Ok(node.and_then(|node| {
@@ -110,6 +119,7 @@ impl Registry {
     ///
     /// # Errors
     /// A connection or session error.
+    #[boxed]
     pub async fn policy_epochs(&self) -> Result<BTreeMap<BrokerId, Option<u64>>, RegistryError> {
         let mut epochs = BTreeMap::new();
         for name in self.session.children(BROKER_IDS).await? {

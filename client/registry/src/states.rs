@@ -3,6 +3,7 @@
 //! Many are written in one `multi`, because single writes would keep a lost broker's partitions waiting for
 //! seconds. A state that has changed meanwhile is dropped from the batch, and the rest is retried.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{PartitionState, Record};
@@ -46,6 +47,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Refused` with the failed part, counting the states first and then the checks.
+    #[boxed]
     pub async fn set_states(&self, states: &[NewState], checks: &[Op]) -> Result<(), RegistryError> {
         // One check per topic. Its failure is reported for the topic's first state.
         let mut topics: Vec<usize> = (0..states.len()).collect();
@@ -67,6 +69,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Refused` if `fence` fails. After a session error, any of the states may have been written.
+    #[boxed]
     pub async fn set_states_apart(
         &self,
         states: &[NewState],

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{
@@ -85,11 +86,13 @@ pub struct Assignment {
 
 impl Registry {
     /// The names of all topics.
+    #[boxed]
     pub async fn topic_names(&self) -> Result<Vec<TopicName>, RegistryError> {
         Ok(self.session().children(path::TOPICS).await?.into_iter().map(TopicName::new).collect())
     }
 
     /// A topic, if there is one.
+    #[boxed]
     pub async fn topic(&self, name: &TopicName) -> Result<Option<StoredTopic>, RegistryError> {
         let Some((record, node)) = self.record::<TopicRecord>(&path::topic(name)).await? else {
             return Ok(None);
@@ -115,6 +118,7 @@ impl Registry {
     }
 
     /// Only the id and the partition ids of a topic, if it exists.
+    #[boxed]
     pub async fn topic_partitions(
         &self,
         name: &TopicName,
@@ -129,6 +133,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Exists`.
+    #[boxed]
     pub async fn create_topic(&self, topic: &NewTopic, fence: &Fence) -> Result<(), RegistryError> {
         self.create_topic_in(topic, LeaderEpoch::new(0), &[], fence).await
     }
@@ -137,6 +142,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Exists`; `Refused` for a check.
+    #[boxed]
     pub async fn create_topic_in(
         &self,
         topic: &NewTopic,
@@ -171,6 +177,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Absent`, `Conflict`.
+    #[boxed]
     pub async fn add_partitions(
         &self,
         name: &TopicName,
@@ -207,6 +214,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Absent`.
+    #[boxed]
     pub async fn mark_deleted(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), RegistryError> {
         let any = || Op::Check { path: path::topic(name), version: -1 };
         self.mark(name, id.map_or_else(any, |id| check_identity(name, id))).await
@@ -220,6 +228,7 @@ impl Registry {
     }
 
     /// The topics that are marked for deletion.
+    #[boxed]
     pub async fn marked_deleted(&self) -> Result<Vec<TopicName>, RegistryError> {
         Ok(self.session().children(path::DELETE_TOPICS).await?.into_iter().map(TopicName::new).collect())
     }
@@ -229,6 +238,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` on a concurrent deletion, or if there is a newer controller.
+    #[boxed]
     pub async fn delete_topic(&self, name: &TopicName, fence: &Fence) -> Result<(), RegistryError> {
         // A lagging server would omit the newest nodes.
         self.session().sync().await?;
@@ -266,6 +276,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` if it has finished meanwhile; otherwise as `delete_topic`.
+    #[boxed]
     pub async fn delete_unfinished(&self, name: &TopicName, fence: &Fence) -> Result<(), RegistryError> {
         // A creation ends with a write to version 0 of the topic's node.
         let end = Op::Set { path: path::topic(name), data: Vec::new(), version: Some(0) };
@@ -283,6 +294,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` or `Refused` after a concurrent change.
+    #[boxed]
     pub async fn reassign(
         &self,
         (name, id, version): (&TopicName, TopicId, i32),
@@ -313,6 +325,7 @@ impl Registry {
     }
 
     /// The states of `partitions`, in order; `None` for a partition without one.
+    #[boxed]
     pub async fn states(
         &self,
         partitions: &[(TopicName, PartitionId)],
@@ -333,6 +346,7 @@ impl Registry {
     }
 
     /// The configs at `path`, with their node's version.
+    #[boxed]
     pub async fn configs_at(
         &self,
         path: &str,
@@ -345,6 +359,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Conflict` after a concurrent change.
+    #[boxed]
     pub async fn set_configs(
         &self,
         path: &str,
@@ -395,6 +410,7 @@ impl Registry {
     }
 
     /// The configs of each broker. Those under `None` apply to all.
+    #[boxed]
     pub async fn broker_configs(
         &self,
     ) -> Result<BTreeMap<Option<BrokerId>, BTreeMap<String, String>>, RegistryError> {

@@ -1,5 +1,6 @@
 //! The nodes of transactional ids, read and written in batches. Every write is a compare-and-set.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{Record, RecordError};
@@ -37,16 +38,19 @@ pub struct TransactionWrite {
 
 impl Registry {
     /// Whether the cluster has finalized `transaction.version`.
+    #[boxed]
     pub async fn transactions_enabled(&self) -> Result<bool, RegistryError> {
         Ok(self.session().get_latest(path::TRANSACTIONS).await?.is_some())
     }
 
     /// Finalizes `transaction.version`. This can't be undone.
+    #[boxed]
     pub async fn enable_transactions(&self) -> Result<(), RegistryError> {
         self.session().create_if_absent(path::TRANSACTIONS, FINALIZED).await
     }
 
     /// Reads ids, in order. Each result includes every write that was completed before this call.
+    #[boxed]
     pub async fn transactions(&self, ids: &[TransactionalId]) -> Result<Vec<TransactionRead>, RegistryError> {
         let connection = self.session().connection();
         self.session().sync().await?;
@@ -62,12 +66,14 @@ impl Registry {
     }
 
     /// The buckets that have ever held an id, after a `sync`.
+    #[boxed]
     pub async fn transaction_buckets(&self) -> Result<Vec<String>, RegistryError> {
         self.session().sync().await?;
         self.session().children(path::TRANSACTIONS).await
     }
 
     /// The ids in a bucket.
+    #[boxed]
     pub async fn transactional_ids(&self, bucket: &str) -> Result<Vec<TransactionalId>, RegistryError> {
         let names = self.session().children(&path::transactions_in(bucket)).await?;
         Ok(names.iter().filter_map(|name| path::transaction_of(name)).collect())
@@ -77,6 +83,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Refused` names a write that failed. After an error of the session, the writes may have taken effect.
+    #[boxed]
     pub async fn write_transactions(&self, writes: &[TransactionWrite]) -> Result<(), RegistryError> {
         let ops: Vec<Op> = writes.iter().map(operation).collect();
         match self.session().multi(&ops).await {
@@ -96,6 +103,7 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Registry::write_transactions`].
+    #[boxed]
     pub async fn delete_transactions(&self, ids: &[(TransactionalId, i32)]) -> Result<(), RegistryError> {
         let ops = ids
             .iter()

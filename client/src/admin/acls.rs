@@ -1,5 +1,6 @@
 //! Creating, listing and deleting ACLs.
 
+use loggos_boxed::boxed;
 use loggos_protocol::acl::{
     ANY_CODE, Acl, AclEntry, AclFilter, Operation, PatternFilter, Permission, ResourcePattern, ResourceType,
 };
@@ -19,6 +20,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with the first failure; the other ACLs may have been created.
+    #[boxed]
     pub async fn create_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
         let creation = |Acl { pattern, entry }: &Acl| {
             AclCreation::default()
@@ -39,6 +41,7 @@ impl Admin {
     }
 
     /// The ACLs that `filter` selects, sorted.
+    #[boxed]
     pub async fn describe_acls(&self, filter: &AclFilter) -> Result<Vec<Acl>, ClientError> {
         let filter = wire_filter(filter);
         let request = DescribeAclsRequest::default()
@@ -68,6 +71,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with the first failure; other ACLs may have been deleted.
+    #[boxed]
     pub async fn delete_acls(&self, filters: &[AclFilter]) -> Result<Vec<Acl>, ClientError> {
         let request = DeleteAclsRequest::default().with_filters(filters.iter().map(wire_filter).collect());
         let code = |response: &DeleteAclsResponse| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::messages::ListOffsetsRequest;
 use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -67,6 +68,7 @@ impl<'a> BrokerAdmin<'a> {
         self.id.unwrap_or(BrokerId::NONE)
     }
 
+    #[boxed]
     pub(crate) async fn connection(self) -> Result<Arc<Connection>, ClientError> {
         match self.id {
             Some(id) => self.cluster.connection(id, Lane::Control).await,
@@ -81,6 +83,7 @@ impl<'a> BrokerAdmin<'a> {
 
     /// The offset and timestamp of the first record at or after `at`, which may be [`EARLIEST`] or
     /// [`LATEST`], in partitions that this broker leads. The offset is -1 where no record is that new.
+    #[boxed]
     pub async fn list_offsets(
         self,
         partitions: &[TopicPartition],

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::compaction::{CompactionStatus, STATUS_TAG};
 use loggos_protocol::kafka::messages::DescribeLogDirsRequest;
@@ -23,6 +24,7 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::describe_topic`].
+    #[boxed]
     pub async fn describe_compaction(
         &self,
         topic: &TopicName,

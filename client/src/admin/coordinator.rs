@@ -1,5 +1,6 @@
 //! Requests to the coordinator of a group or of a transactional id, retried while it moves.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
 use tokio::time::{Instant, sleep};
@@ -18,6 +19,7 @@ const TRANSIENT: [ErrorCode; 4] = [
 
 impl BrokerAdmin<'_> {
     /// The broker that coordinates a group.
+    #[boxed]
     pub async fn find_group_coordinator(self, group: &GroupId) -> Result<BrokerId, ClientError> {
         self.find_coordinator(&Key::Group(group.clone())).await
     }
@@ -31,6 +33,7 @@ impl BrokerAdmin<'_> {
 
 impl Admin {
     /// Batched calls to a group's current coordinator. The lookup is not retried.
+    #[boxed]
     pub async fn group_coordinator(&self, group: &GroupId) -> Result<BrokerAdmin<'_>, ClientError> {
         let id = BrokerAdmin::new(&self.cluster, None).find_group_coordinator(group).await?;
         if !self.cluster.known().brokers.contains_key(&id) {

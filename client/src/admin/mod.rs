@@ -27,6 +27,7 @@ mod users;
 
 use std::collections::BTreeMap;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -190,6 +191,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `TOPIC_ALREADY_EXISTS`.
+    #[boxed]
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), ClientError> {
         let config = |(name, value): (&String, &String)| {
             CreatableTopicConfig::default().with_name(wire_text(name)).with_value(Some(wire_text(value)))
@@ -206,6 +208,7 @@ impl Admin {
     }
 
     /// The metadata of all topics.
+    #[boxed]
     pub async fn list_topics(&self) -> Result<BTreeMap<TopicName, TopicMetadata>, ClientError> {
         Ok(self.cluster.refresh_all().await?.topics.clone())
     }
@@ -214,6 +217,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
+    #[boxed]
     pub async fn describe_topic(&self, topic: &TopicName) -> Result<TopicMetadata, ClientError> {
         let metadata = self.cluster.refresh(std::slice::from_ref(topic)).await?;
         let unknown =
@@ -227,6 +231,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
+    #[boxed]
     pub async fn delete_topic(&self, topic: &TopicName) -> Result<(), ClientError> {
         // Up to version 5, topic names have a field of their own.
         let version = self.cluster.any().await?.version_of(ApiKey::DeleteTopics);
@@ -243,6 +248,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `INVALID_PARTITIONS` if it has that many already.
+    #[boxed]
     pub async fn create_partitions(&self, topic: &TopicName, count: i32) -> Result<(), ClientError> {
         let entry = CreatePartitionsTopic::default()
             .with_name(wire_name(topic))
@@ -254,6 +260,7 @@ impl Admin {
     }
 
     /// All configs of a topic or a broker.
+    #[boxed]
     pub async fn describe_configs(&self, owner: &ConfigOwner) -> Result<Vec<ConfigValue>, ClientError> {
         let broker = match owner {
             ConfigOwner::Topic(_) => None,
@@ -269,6 +276,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `INVALID_CONFIG`.
+    #[boxed]
     pub async fn alter_configs(
         &self,
         owner: &ConfigOwner,
@@ -305,6 +313,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `OFFSET_OUT_OF_RANGE` if `offset` is past the high watermark.
+    #[boxed]
     pub async fn delete_records(
         &self,
         partition: &TopicPartition,
@@ -327,6 +336,7 @@ impl Admin {
     }
 
     /// The cluster's id, controller and brokers.
+    #[boxed]
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
         let response =
             self.call("describing the cluster", &DescribeClusterRequest::default(), error_of!()).await?;
@@ -346,6 +356,7 @@ impl Admin {
 
 impl BrokerAdmin<'_> {
     /// The configs in `keys`, or all if it is empty, of some topics or of this broker, by the owner's name.
+    #[boxed]
     pub async fn describe_configs(
         self,
         owners: &[ConfigOwner],

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_boxed::boxed;
 use loggos_protocol::error::WireError;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -14,6 +15,7 @@ use crate::wire::{check, wire_text};
 
 impl Admin {
     /// All quotas, by entity.
+    #[boxed]
     pub async fn describe_quotas(
         &self,
     ) -> Result<BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>, ClientError> {
@@ -39,6 +41,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused`; `Unsupported` if the broker is not Loggos.
+    #[boxed]
     pub async fn throttled_clients(&self, broker: BrokerId) -> Result<Vec<Throttled>, ClientError> {
         // A strict filter without components selects no quota.
         let request = DescribeClientQuotasRequest::default()
@@ -56,6 +59,7 @@ impl Admin {
     }
 
     /// Sets quotas of an entity, or removes those whose value is `None`.
+    #[boxed]
     pub async fn alter_quotas(
         &self,
         entity: &ClientEntity,

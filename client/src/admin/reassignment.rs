@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
@@ -50,6 +51,7 @@ pub struct Outcome {
 
 impl Admin {
     /// Elects leaders for `partitions`, with an outcome for each.
+    #[boxed]
     pub async fn elect_leaders(
         &self,
         partitions: &[TopicPartition],
@@ -75,6 +77,7 @@ impl Admin {
     }
 
     /// Reassigns partitions to the given replicas, with an outcome for each. `None` cancels a reassignment.
+    #[boxed]
     pub async fn reassign(
         &self,
         moves: &BTreeMap<TopicPartition, Option<Vec<BrokerId>>>,
@@ -102,6 +105,7 @@ impl Admin {
     }
 
     /// The reassignments in progress.
+    #[boxed]
     pub async fn reassignments(&self) -> Result<BTreeMap<TopicPartition, Reassignment>, ClientError> {
         self.on_controller(BrokerAdmin::reassignments).await
     }
@@ -109,6 +113,7 @@ impl Admin {
 
 impl BrokerAdmin<'_> {
     /// The reassignments in progress.
+    #[boxed]
     pub async fn reassignments(self) -> Result<BTreeMap<TopicPartition, Reassignment>, ClientError> {
         let request = ListPartitionReassignmentsRequest::default()
             .with_topics(None)

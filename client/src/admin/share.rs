@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::slice::from_ref;
 
 use bytes::Bytes;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -45,6 +46,7 @@ pub type ShareOffsets = BTreeMap<TopicPartition, ShareOffset>;
 
 impl Admin {
     /// A share group's start offsets and lag; none if the group doesn't exist.
+    #[boxed]
     pub async fn share_group_offsets(&self, group: &GroupId) -> Result<ShareOffsets, ClientError> {
         let describe = |at| async move { only(BrokerAdmin::share_group_offsets(at, from_ref(group)).await?) };
         match self.on_coordinator(Key::Group(group.clone()), describe).await {
@@ -58,6 +60,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `NON_EMPTY_GROUP`.
+    #[boxed]
     pub async fn set_share_group_offsets(
         &self,
         group: &GroupId,
@@ -87,6 +90,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `NON_EMPTY_GROUP`, `GROUP_ID_NOT_FOUND`.
+    #[boxed]
     pub async fn delete_share_group_offsets(
         &self,
         group: &GroupId,
@@ -110,6 +114,7 @@ impl Admin {
     }
 
     /// All configs of a group of any type, which need not exist yet.
+    #[boxed]
     pub async fn describe_group_configs(&self, group: &GroupId) -> Result<Vec<ConfigValue>, ClientError> {
         let resource = DescribeConfigsResource::default()
             .with_resource_type(GROUP_RESOURCE)
@@ -128,6 +133,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `INVALID_CONFIG`.
+    #[boxed]
     pub async fn alter_group_configs(
         &self,
         group: &GroupId,
@@ -141,6 +147,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` if too many records of the partition wait, or if the broker is not Loggos.
+    #[boxed]
     pub async fn redrive(
         &self,
         group: &GroupId,
@@ -194,6 +201,7 @@ impl Admin {
 
 impl BrokerAdmin<'_> {
     /// The start offsets and the lag of several share groups.
+    #[boxed]
     pub async fn share_group_offsets(
         self,
         ids: &[GroupId],

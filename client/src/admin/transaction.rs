@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{
     BrokerId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionalId,
 };
@@ -77,6 +78,7 @@ pub struct ActiveProducer {
 
 impl Admin {
     /// The transactional ids that are in one of these states, or all if none is given. Sorted by id.
+    #[boxed]
     pub async fn list_transactions(&self, states: &[&str]) -> Result<Vec<TransactionListing>, ClientError> {
         let mut found = BTreeMap::new();
         for listed in self.each_broker(|broker| broker.list_transactions(states, &[])).await?.into_values() {
@@ -89,6 +91,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused` with `TRANSACTIONAL_ID_NOT_FOUND` and others; `Unreachable`.
+    #[boxed]
     pub async fn describe_transaction(
         &self,
         id: &TransactionalId,
@@ -102,6 +105,7 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::describe_transaction`].
+    #[boxed]
     pub async fn fence_producer(&self, id: &TransactionalId) -> Result<TransactionDescription, ClientError> {
         // InitProducerId alone would create a mistyped id.
         let before = self.describe_transaction(id).await?;
@@ -120,6 +124,7 @@ impl Admin {
     ///
     /// # Errors
     /// `UnknownPartition`, `NoLeader`, `Refused`, `Unreachable`.
+    #[boxed]
     pub async fn describe_producers(
         &self,
         partitions: &[TopicPartition],
@@ -142,6 +147,7 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::describe_producers`].
+    #[boxed]
     pub async fn find_hanging_transactions(
         &self,
         partitions: &[TopicPartition],
@@ -175,6 +181,7 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::describe_producers`].
+    #[boxed]
     pub async fn abort_transaction(&self, open: &ActiveProducer) -> Result<(), ClientError> {
         let topic = WritableTxnMarkerTopic::default()
             .with_name(wire_name(&open.partition.topic))
@@ -200,6 +207,7 @@ impl Admin {
 impl BrokerAdmin<'_> {
     /// The transactional ids that this broker coordinates, filtered by state and by producer id. An empty
     /// filter selects all.
+    #[boxed]
     pub async fn list_transactions(
         self,
         states: &[&str],
@@ -220,6 +228,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// Describes transactional ids that this broker coordinates.
+    #[boxed]
     pub async fn describe_transactions(
         self,
         ids: &[TransactionalId],
@@ -235,6 +244,7 @@ impl BrokerAdmin<'_> {
     }
 
     /// The active producers of partitions that this broker leads.
+    #[boxed]
     pub async fn describe_producers(
         self,
         partitions: &[TopicPartition],

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_boxed::boxed;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -19,6 +20,7 @@ use crate::wire::wire_text;
 
 impl Admin {
     /// The users that have a password, each with the names of its mechanisms.
+    #[boxed]
     pub async fn list_users(&self) -> Result<BTreeMap<String, Vec<&'static str>>, ClientError> {
         let request = DescribeUserScramCredentialsRequest::default().with_users(None);
         let user = |result: &DescribeUserScramCredentialsResult| {
@@ -32,6 +34,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Refused`, `Unreachable`. One mechanism may have the new password then; call it again.
+    #[boxed]
     pub async fn set_password(&self, user: &str, password: &str) -> Result<(), ClientError> {
         let iterations = *ITERATIONS.start();
         // Kafka rejects a request that names a user twice.
@@ -53,6 +56,7 @@ impl Admin {
     }
 
     /// Deletes a user's credentials, but not its ACLs. Returns whether it had any.
+    #[boxed]
     pub async fn delete_user(&self, user: &str) -> Result<bool, ClientError> {
         let mut existed = false;
         for hash in Hash::ALL {

@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::kafka::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 use loggos_trust::client::{Sasl, Security};
@@ -13,7 +14,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use super::Connection;
-use crate::error::{Boxed, ClientError};
+use crate::error::ClientError;
 
 /// The share of its lifetime after which a session is renewed; random, so that connections don't renew
 /// together.
@@ -80,33 +81,26 @@ impl Connection {
     }
 
     /// Runs one exchange. Returns when to run the next, if the session expires.
-    fn authenticate<'a>(&'a self, sasl: &'a Sasl, deadline: Instant) -> Boxed<'a, Option<Instant>> {
-        Box::pin(async move {
-            let begun = timeout_at(deadline, sasl.begin()).await;
-            let (mut exchange, mut message) = begun
-                .unwrap_or_else(|_| Err("no token from the issuer in time".to_owned()))
-                .map_err(|reason| ClientError::Connect { address: self.address().to_owned(), reason })?;
-            self.select_mechanism(sasl, deadline).await?;
-            loop {
-                let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-                let response = self.call_in_login(&request, deadline).await?;
-                let reason = response.error_message.map(|reason| reason.to_string());
-                ErrorCode::new(response.error_code)
-                    .ok()
-                    .map_err(|code| self.rejection(sasl, code, reason))?;
-                match exchange.step(&response.auth_bytes) {
-                    Ok(Some(next)) => message = next,
-                    Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),
-                    Err(reason) => {
-                        return Err(self.rejection(
-                            sasl,
-                            ErrorCode::SASL_AUTHENTICATION_FAILED,
-                            Some(reason),
-                        ));
-                    }
+    #[boxed]
+    async fn authenticate(&self, sasl: &Sasl, deadline: Instant) -> Result<Option<Instant>, ClientError> {
+        let begun = timeout_at(deadline, sasl.begin()).await;
+        let (mut exchange, mut message) = begun
+            .unwrap_or_else(|_| Err("no token from the issuer in time".to_owned()))
+            .map_err(|reason| ClientError::Connect { address: self.address().to_owned(), reason })?;
+        self.select_mechanism(sasl, deadline).await?;
+        loop {
+            let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+            let response = self.call_in_login(&request, deadline).await?;
+            let reason = response.error_message.map(|reason| reason.to_string());
+            ErrorCode::new(response.error_code).ok().map_err(|code| self.rejection(sasl, code, reason))?;
+            match exchange.step(&response.auth_bytes) {
+                Ok(Some(next)) => message = next,
+                Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),
+                Err(reason) => {
+                    return Err(self.rejection(sasl, ErrorCode::SASL_AUTHENTICATION_FAILED, Some(reason)));
                 }
             }
-        })
+        }
     }
 
     async fn select_mechanism(&self, sasl: &Sasl, deadline: Instant) -> Result<(), ClientError> {
@@ -129,7 +123,9 @@ impl Connection {
         deadline: Instant,
     ) -> Result<T::Response, ClientError> {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        self.enqueue(request, self.agreed::<T>()?, remaining).await?.answer().await
+        let version = self.agreed::<T>()?;
+        let sent = self.enqueue(self.encode(request, version)?, remaining).await?;
+        super::decode::<T>(sent.response().await?, version)
     }
 
     fn rejection(&self, sasl: &Sasl, code: ErrorCode, message: Option<String>) -> ClientError {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use loggos_boxed::boxed;
 use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
 use loggos_protocol::kafka::{
     self, ApiKey, KafkaRequest, VersionRange, api, decode_response, encode_request,
@@ -26,7 +27,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::error::{Boxed, ClientError};
+use crate::error::ClientError;
 
 /// The most requests in flight on one connection. Further ones wait.
 const IN_FLIGHT_LIMIT: usize = 64;
@@ -93,12 +94,18 @@ struct Outgoing {
 /// A request in flight. [`Pending::answer`] waits for its response.
 #[derive(Debug)]
 pub struct Pending<T> {
+    pub(crate) sent: Sent,
+    pub(crate) version: i16,
+    request: PhantomData<fn() -> T>,
+}
+
+/// The part of [`Pending`] that is the same for every type of request, and so is compiled once.
+#[derive(Debug)]
+pub(crate) struct Sent {
     shared: Arc<Shared>,
     response: oneshot::Receiver<Result<Bytes, ClientError>>,
-    version: i16,
     deadline: Instant,
     timeout: Duration,
-    request: PhantomData<fn() -> T>,
 }
 
 impl Connection {
@@ -159,7 +166,8 @@ impl Connection {
         request: &T,
         timeout: Duration,
     ) -> Result<T::Response, ClientError> {
-        self.begin(request, timeout).await?.answer().await
+        let version = self.agreed::<T>()?;
+        decode::<T>(self.exchange(self.encode(request, version)?, timeout).await?, version)
     }
 
     /// As [`call`](Self::call), in a specific version.
@@ -169,7 +177,7 @@ impl Connection {
         version: i16,
         timeout: Duration,
     ) -> Result<T::Response, ClientError> {
-        self.begin_at(request, version, timeout).await?.answer().await
+        decode::<T>(self.exchange(self.encode(request, version)?, timeout).await?, version)
     }
 
     /// Sends a request after all whose `begin` returned earlier; errors as [`call`](Self::call). `timeout`
@@ -200,44 +208,38 @@ impl Connection {
         version: i16,
         timeout: Duration,
     ) -> Result<Pending<T>, ClientError> {
-        let _session = self.hold_session(timeout).await?;
-        self.enqueue(request, version, timeout).await
+        let sent = self.send(self.encode(request, version)?, timeout).await?;
+        Ok(Pending { sent, version, request: PhantomData })
     }
 
-    async fn enqueue<T: KafkaRequest>(
-        &self,
-        request: &T,
-        version: i16,
-        timeout: Duration,
-    ) -> Result<Pending<T>, ClientError> {
+    /// Encodes a request without its correlation id, which it gets when it is queued.
+    fn encode<T: KafkaRequest>(&self, request: &T, version: i16) -> Result<Bytes, ClientError> {
+        Ok(encode_request(version, 0, Some(&self.shared.client_id), request)?)
+    }
+
+    #[boxed]
+    async fn exchange(&self, frame: Bytes, timeout: Duration) -> Result<Bytes, ClientError> {
+        self.send(frame, timeout).await?.response().await
+    }
+
+    #[boxed]
+    async fn send(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
+        let _session = self.hold_session(timeout).await?;
+        self.enqueue(frame, timeout).await
+    }
+
+    /// Waits for capacity among the requests in flight and in the writer's queue, and queues the request.
+    async fn enqueue(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
         let deadline = Instant::now() + timeout;
-        let (permit, slot) = self.reserve(deadline, timeout).await?;
+        let late = |_| self.shared.late(timeout);
+        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
+        let permit = permit.expect("the semaphore is never closed");
+        let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
+        let slot = slot.map_err(|_| self.shared.broken())?;
         let (sender, response) = oneshot::channel();
         let correlation = self.shared.register(Waiting { response: sender, _permit: permit })?;
-        match encode_request(version, correlation, Some(&self.shared.client_id), request) {
-            Ok(frame) => slot.send(Outgoing { frame, written: None }),
-            Err(error) => {
-                self.shared.state.lock().waiting.remove(&correlation);
-                return Err(error.into());
-            }
-        }
-        let shared = Arc::clone(&self.shared);
-        Ok(Pending { shared, response, version, deadline, timeout, request: PhantomData })
-    }
-
-    /// Waits for capacity among the requests in flight and in the writer's queue.
-    fn reserve(
-        &self,
-        deadline: Instant,
-        timeout: Duration,
-    ) -> Boxed<'_, (OwnedSemaphorePermit, mpsc::Permit<'_, Outgoing>)> {
-        Box::pin(async move {
-            let late = |_| self.shared.late(timeout);
-            let permit =
-                timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
-            let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
-            Ok((permit.expect("the semaphore is never closed"), slot.map_err(|_| self.shared.broken())?))
-        })
+        slot.send(Outgoing { frame: with_correlation_id(frame, correlation), written: None });
+        Ok(Sent { shared: Arc::clone(&self.shared), response, deadline, timeout })
     }
 
     /// Sends a request that has no response (Produce with `acks=0`), and returns once it is written to the
@@ -250,10 +252,13 @@ impl Connection {
         request: &T,
         timeout: Duration,
     ) -> Result<(), ClientError> {
-        let version = self.agreed::<T>()?;
+        self.write(self.encode(request, self.agreed::<T>()?)?, timeout).await
+    }
+
+    #[boxed]
+    async fn write(&self, frame: Bytes, timeout: Duration) -> Result<(), ClientError> {
         let _session = self.hold_session(timeout).await?;
-        let correlation = self.shared.next_correlation()?;
-        let frame = encode_request(version, correlation, Some(&self.shared.client_id), request)?;
+        let frame = with_correlation_id(frame, self.shared.next_correlation()?);
         let (written, done) = oneshot::channel();
         let deadline = Instant::now() + timeout;
         let queued =
@@ -264,10 +269,13 @@ impl Connection {
     }
 
     fn agreed<T: KafkaRequest>(&self) -> Result<i16, ClientError> {
-        let api = api::find(T::KEY);
+        self.agreed_version(T::KEY, T::VERSIONS.max)
+    }
+
+    fn agreed_version(&self, key: i16, max_version: i16) -> Result<i16, ClientError> {
+        let api = api::find(key);
         // A struct taken directly from `kafka-protocol` may lack the newest version.
-        let version =
-            api.and_then(|api| self.version_of(api.key)).map(|version| version.min(T::VERSIONS.max));
+        let version = api.and_then(|api| self.version_of(api.key)).map(|version| version.min(max_version));
         version.ok_or_else(|| ClientError::Unsupported {
             address: self.shared.address.clone(),
             api: api.map_or("this request", |api| api.name),
@@ -285,6 +293,14 @@ impl Drop for Connection {
 impl<T: KafkaRequest> Pending<T> {
     /// Waits for the response; errors as [`Connection::call`].
     pub async fn answer(self) -> Result<T::Response, ClientError> {
+        decode::<T>(self.sent.response().await?, self.version)
+    }
+}
+
+impl Sent {
+    /// Waits for the frame of the response.
+    #[boxed]
+    pub(crate) async fn response(self) -> Result<Bytes, ClientError> {
         match timeout_at(self.deadline, self.response).await {
             Err(_) => {
                 let error = self.shared.late(self.timeout);
@@ -293,13 +309,20 @@ impl<T: KafkaRequest> Pending<T> {
                 Err(error)
             }
             Ok(Err(_)) => Err(self.shared.broken()),
-            Ok(Ok(Err(error))) => Err(error),
-            Ok(Ok(Ok(frame))) => {
-                let decoded = decode_response::<T>(frame, self.version);
-                decoded.map(|(_, response)| response).map_err(ClientError::from)
-            }
+            Ok(Ok(response)) => response,
         }
     }
+}
+
+pub(crate) fn decode<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<T::Response, ClientError> {
+    Ok(decode_response::<T>(frame, version)?.1)
+}
+
+/// The id follows the frame's length, the key and the version. The frame has one owner, so it isn't copied.
+fn with_correlation_id(frame: Bytes, correlation_id: i32) -> Bytes {
+    let mut frame = BytesMut::from(frame);
+    frame[8..12].copy_from_slice(&correlation_id.to_be_bytes());
+    frame.freeze()
 }
 
 impl Shared {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ErrorCode, StrBytes, VersionRange};
 use loggos_trust::client::Security;
@@ -26,6 +27,7 @@ impl Connection {
     ///
     /// # Errors
     /// `Connect` if that fails; another error if the broker's response is invalid.
+    #[boxed]
     pub async fn open(address: &str, client_id: &str, deadline: Instant) -> Result<Self, ClientError> {
         Self::open_with_security(address, client_id, &Security::plaintext(), deadline).await
     }
@@ -34,6 +36,7 @@ impl Connection {
     ///
     /// # Errors
     /// Also `Refused` when the login fails.
+    #[boxed]
     pub async fn open_with_security(
         address: &str,
         client_id: &str,

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicName, TopicPartition};
 use loggos_registry::clock;
 use loggos_trust::client::Security;
@@ -348,6 +349,7 @@ impl Producer {
     ///
     /// # Errors
     /// `Timeout` after the delivery timeout plus the request timeout, which means that a broker is stuck.
+    #[boxed]
     pub async fn flush(&self) -> Result<(), ClientError> {
         let to = self.shared.accumulator.lock().flush();
         self.shared.wake();
@@ -374,6 +376,7 @@ impl Producer {
     }
 
     /// Accepts no more records, and flushes the queued ones; errors as [`flush`](Self::flush).
+    #[boxed]
     pub async fn close(&self) -> Result<(), ClientError> {
         self.closed.store(true, Ordering::Release);
         let flushed = self.flush().await;

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_storage::disk::Disk;
 use loggos_trust::Trust;
@@ -154,6 +155,7 @@ impl Survivor {
     }
 
     /// Contacts the other members.
+    #[boxed]
     pub async fn peers(&self, trust: &Trust) -> Vec<(Member, PeerState)> {
         let (mut peers, ensemble) = (Vec::new(), self.preview.ensemble);
         for member in self.others() {

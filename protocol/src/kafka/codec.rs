@@ -129,17 +129,28 @@ pub fn encode_request<T: KafkaRequest>(
     client_id: Option<&str>,
     body: &T,
 ) -> Result<Bytes, WireError> {
-    let api = known::<T>(version, correlation_id)?;
+    let api = known(T::KEY, version, correlation_id)?;
+    let mut out = begin_request(api, version, correlation_id, client_id)?;
+    encode_into(&mut out, api.name, version, body)?;
+    Ok(end_frame(out))
+}
+
+/// Starts a frame with a placeholder for the length, and the request header.
+fn begin_request(
+    api: &Api,
+    version: i16,
+    correlation_id: i32,
+    client_id: Option<&str>,
+) -> Result<BytesMut, WireError> {
     let mut header = messages::RequestHeader::default()
-        .with_request_api_key(T::KEY)
+        .with_request_api_key(api::number(api.key))
         .with_request_api_version(version)
         .with_correlation_id(correlation_id);
     header.client_id = client_id.map(|id| StrBytes::from_string(id.to_owned()));
     let mut out = BytesMut::with_capacity(INITIAL_CAPACITY);
     out.put_i32(0);
     encode_into(&mut out, "a request header", api.request_header_version(version), &header)?;
-    encode_into(&mut out, api.name, version, body)?;
-    Ok(end_frame(out))
+    Ok(out)
 }
 
 /// The correlation id that a response's frame begins with.
@@ -152,10 +163,23 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
 /// # Errors
 /// `Malformed`, `TooManyElements`, and `UnsupportedVersion` as [`encode_request`].
 pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i32, T::Response), WireError> {
+    let (ResponseHeader { api, version, correlation_id }, body) = split_response(T::KEY, frame, version)?;
+    Ok((correlation_id, decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?))
+}
+
+struct ResponseHeader {
+    api: &'static Api,
+    /// The version of the body.
+    version: i16,
+    correlation_id: i32,
+}
+
+/// Decodes the header of a response to a request of `key` and `version`, and returns it with the body.
+fn split_response(key: i16, frame: Bytes, version: i16) -> Result<(ResponseHeader, Bytes), WireError> {
     const WHAT: &str = "a response header";
     let truncated = || WireError::Malformed { what: WHAT, reason: "shorter than four bytes".to_owned() };
     let correlation_id = correlation_id(&frame).ok_or_else(truncated)?;
-    let api = known::<T>(version, correlation_id)?;
+    let api = known(key, version, correlation_id)?;
     let mut guarded = GuardedBytes::new(frame, false, REQUEST_FIELDS);
     messages::ResponseHeader::decode(&mut guarded, api.response_header_version(version))
         .map_err(|error| malformed(WHAT, &error))?;
@@ -168,20 +192,19 @@ pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i
             Some(ErrorCode::UNSUPPORTED_VERSION | ErrorCode::SASL_AUTHENTICATION_FAILED)
         );
     let version = if is_rejected { 0 } else { version };
-    let response = decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?;
-    Ok((correlation_id, response))
+    Ok((ResponseHeader { api, version, correlation_id }, body))
 }
 
 fn error_code_in_front(body: &[u8]) -> Option<ErrorCode> {
     body.first_chunk::<2>().map(|raw| ErrorCode::new(i16::from_be_bytes(*raw)))
 }
 
-fn known<T: KafkaRequest>(version: i16, correlation_id: i32) -> Result<&'static Api, WireError> {
-    let api = api::find(T::KEY).ok_or(WireError::UnknownKey { key: T::KEY })?;
+fn known(key: i16, version: i16, correlation_id: i32) -> Result<&'static Api, WireError> {
+    let api = api::find(key).ok_or(WireError::UnknownKey { key })?;
     if api.versions.contains(version) {
         Ok(api)
     } else {
-        Err(WireError::UnsupportedVersion { key: T::KEY, version, correlation_id })
+        Err(WireError::UnsupportedVersion { key, version, correlation_id })
     }
 }
 
@@ -209,6 +232,8 @@ pub fn encode_body<T: Encodable>(what: &'static str, version: i16, body: &T) -> 
     Ok(out.freeze())
 }
 
+/// Crates share the copies of a generic function that is never inlined, so each encoder is compiled once.
+#[inline(never)]
 pub(super) fn encode_into<T: Encodable>(
     out: &mut BytesMut,
     what: &'static str,
@@ -222,7 +247,8 @@ pub(super) fn encode_into<T: Encodable>(
     })
 }
 
-/// Trailing bytes are ignored, as in Kafka.
+/// Trailing bytes are ignored, as in Kafka. Crates share its copies, like those of [`encode_into`].
+#[inline(never)]
 fn decode_guarded<T: Decodable>(
     what: &'static str,
     bytes: &Bytes,

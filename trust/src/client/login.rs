@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use loggos_boxed::boxed;
 
 use super::token::TokenSource;
 use crate::password::Password;
@@ -66,6 +67,7 @@ impl Sasl {
     ///
     /// # Errors
     /// A message, if no token is available.
+    #[boxed]
     pub async fn begin(&self) -> Result<(Exchange, Vec<u8>), String> {
         let (state, first) = match (&self.proof, self.mechanism.scram()) {
             (Proof::Password { user, password }, Some(hash)) => {
@@ -88,6 +90,7 @@ impl Sasl {
     }
 
     /// The same credentials as an HTTP `Authorization` header; errors as [`begin`](Self::begin).
+    #[boxed]
     pub async fn http_authorization(&self) -> Result<Password, String> {
         Ok(Password::from(match &self.proof {
             Proof::Password { user, password } => {

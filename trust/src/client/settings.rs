@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use loggos_boxed::boxed;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 
@@ -64,6 +65,7 @@ impl Settings {
     ///
     /// # Errors
     /// A message with the cause and the remedy.
+    #[boxed]
     pub async fn wrap(&self, socket: TcpStream, address: &str) -> Result<Stream, String> {
         match &self.tls {
             Some(config) => Box::pin(tls::handshake(socket, Arc::clone(config), address))

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use loggos_boxed::boxed;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
@@ -67,6 +68,7 @@ pub enum TokenSource {
 }
 
 impl TokenSource {
+    #[boxed]
     pub async fn token(&self) -> Result<Password, TokenError> {
         match self {
             Self::Fixed(token) => Ok(token.clone()),

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use loggos_boxed::boxed;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ClientHello;
@@ -57,6 +58,7 @@ impl Stream {
     ///
     /// # Errors
     /// The socket's, `TimedOut`, or one that [`tls_error`] explains.
+    #[boxed]
     pub async fn accept(tcp: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
         Self::accept_with(tcp, &|_| Arc::clone(&config)).await
     }
@@ -65,6 +67,7 @@ impl Stream {
     ///
     /// # Errors
     /// As [`accept`](Self::accept).
+    #[boxed]
     pub async fn accept_with(
         tcp: TcpStream,
         choose: &(dyn Fn(&ClientHello<'_>) -> Arc<ServerConfig> + Sync),

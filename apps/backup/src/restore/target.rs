@@ -16,9 +16,9 @@ use loggos_protocol::registry::record::{ClusterIdRecord, Record};
 use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
 use loggos_registry::Registry;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::registry_access;
 use loggos_schema_registry::Store;
 use loggos_tier::store;
-use loggos_tools::registry_access;
 use loggos_trust::{ClusterSecret, Mode, Policy};
 
 use super::Options;

@@ -19,9 +19,9 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{self, SnapshotFacts, StoreFacts, Tagged, TierFacts, TierQuery};
 use loggos_runtime::exit::Failure;
+use loggos_runtime::json::Shown;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
-use loggos_tools::json::Shown;
 
 /// How long a broker waits for a requested snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);

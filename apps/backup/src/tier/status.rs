@@ -33,7 +33,7 @@ pub(super) async fn run(bootstrap: &Bootstrap, is_json: bool) -> Result<(), Fail
     let status = Inspector::collect(&bootstrap.cluster().await?, collect).await?;
     let store = status.tiering.store().ok_or_else(|| Failure::failed(UNUSED))?;
     if is_json {
-        return loggos_tools::json::print(&status.to_json(store));
+        return loggos_runtime::json::print(&status.to_json(store));
     }
     Ok(status.print(&mut terminal::stdout(), store)?)
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_client::producer::of_key;
 use loggos_client::{ClientError, Marks, SimpleConsumer, Uncommitted};
 use loggos_protocol::batch::Record;
@@ -126,6 +126,7 @@ impl Search {
     }
 
     /// Returns a match or makes one fetch; `None` at the end.
+    #[boxed]
     pub async fn step(&mut self) -> Option<Step> {
         let turn = self.turns.pop()?;
         let (id, cursor) = &mut self.cursors[turn.index];
@@ -149,42 +150,39 @@ impl Search {
         Some(step)
     }
 
-    /// Boxed, so that it is compiled here and not in the unoptimised console.
-    fn fetch(&mut self, index: usize) -> BoxFuture<'_, Result<Step, ClientError>> {
-        Box::pin(async move {
-            let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
-            if allowed_at > Instant::now() {
-                sleep_until(allowed_at).await;
+    #[boxed]
+    async fn fetch(&mut self, index: usize) -> Result<Step, ClientError> {
+        let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
+        if allowed_at > Instant::now() {
+            sleep_until(allowed_at).await;
+        }
+        let (id, cursor) = &mut self.cursors[index];
+        let (records, marks, mut next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
+        self.decoder.fetched();
+        let (began, mut matches, mut step) = (Instant::now(), Vec::new(), Step::Fetched);
+        for record in &records {
+            let decoded = match self.filter.needs_decoding() {
+                true => self.decoder.decode(record).await,
+                false => Decoded::PLAIN,
+            };
+            matches.extend(self.filter.matches(record, &decoded).then_some(record.offset));
+            if let Some(reason) = decoded.outage()
+                && !std::mem::replace(&mut self.is_incomplete, true)
+            {
+                step = Step::Incomplete(format!("{reason}; records with a schema are searched as bytes"));
             }
-            let (id, cursor) = &mut self.cursors[index];
-            let (records, marks, mut next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
-            self.decoder.fetched();
-            let (began, mut matches, mut step) = (Instant::now(), Vec::new(), Step::Fetched);
-            for record in &records {
-                let decoded = match self.filter.needs_decoding() {
-                    true => self.decoder.decode(record).await,
-                    false => Decoded::PLAIN,
-                };
-                matches.extend(self.filter.matches(record, &decoded).then_some(record.offset));
-                if let Some(reason) = decoded.outage()
-                    && !std::mem::replace(&mut self.is_incomplete, true)
-                {
-                    step = Step::Incomplete(format!("{reason}; records with a schema are searched as bytes"));
-                }
-                if !matches!(decoded, Decoded { key: Decoding::Plain, value: Decoding::Plain })
-                    && began.elapsed() >= FILTER_TIME
-                {
-                    next = record.offset.next();
-                    break;
-                }
+            if !matches!(decoded, Decoded { key: Decoding::Plain, value: Decoding::Plain })
+                && began.elapsed() >= FILTER_TIME
+            {
+                next = record.offset.next();
+                break;
             }
-            let (before, searched) = (cursor.remaining(), records.partition_point(|one| one.offset < next));
-            cursor
-                .feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
-            self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
-            self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
-            Ok(step)
-        })
+        }
+        let (before, searched) = (cursor.remaining(), records.partition_point(|one| one.offset < next));
+        cursor.feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
+        self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
+        self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
+        Ok(step)
     }
 }
 

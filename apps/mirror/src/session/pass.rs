@@ -10,6 +10,7 @@ use loggos_client::{ClientError, Membership};
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
+use loggos_runtime::ORIGINS_GROUP;
 use tokio::time::{Instant, sleep};
 
 use super::{REFRESH, Session};
@@ -17,7 +18,7 @@ use crate::compare::Pair;
 use crate::copier::PartitionCopy;
 use crate::error::{SourceError, Trouble};
 use crate::groups::Groups;
-use crate::origin::{Checked, ORIGINS_GROUP, Origin};
+use crate::origin::{Checked, Origin};
 use crate::partition::Partition;
 use crate::recreated::OnRecreated;
 use crate::report::TopicState;

@@ -5,6 +5,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use loggos_boxed::boxed;
 use loggos_trust::client::explain;
 use loggos_trust::password::Password;
 use loggos_trust::stream::Stream;
@@ -50,6 +51,7 @@ pub enum Error {
 }
 
 /// Sends one request, and reads the whole response.
+#[boxed]
 pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Error> {
     let Request { method, path, host, login, json } = request;
     let exchange = async {

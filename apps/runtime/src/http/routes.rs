@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
+use loggos_boxed::boxed;
 use loggos_trust::Trust;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::Mutex;
@@ -297,6 +298,7 @@ impl Port {
     }
 
     /// Finishes the responses in progress.
+    #[boxed]
     pub async fn close(self) {
         drop(self.stop);
         let _ = self.ended.await;
@@ -350,6 +352,7 @@ pub fn serve_status(
 }
 
 /// Serves a console that has no server beside it.
+#[boxed]
 pub async fn serve_console(
     listener: TcpListener,
     routes: ConsoleRoutes,
@@ -361,6 +364,7 @@ pub async fn serve_console(
     serve_until(listener, shared, std::future::pending()).await.map_err(HttpError::Serve)
 }
 
+#[boxed]
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, HttpError> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => HttpError::InUse(address),

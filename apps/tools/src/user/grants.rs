@@ -5,10 +5,10 @@ use std::slice;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use loggos_mirror::ORIGINS_GROUP;
 use loggos_protocol::acl::{
     Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
+use loggos_runtime::ORIGINS_GROUP;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::topic_name;
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::OptionFuture;
+use loggos_boxed::boxed;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_trust::password::Password;
@@ -48,6 +49,7 @@ pub struct Authenticator {
 impl Authenticator {
     /// Performs the TLS handshake of a client that has begun one, and checks its certificate. A failure is
     /// logged.
+    #[boxed]
     pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
         let (stream, is_internal) =
             self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
@@ -157,6 +159,7 @@ impl Authenticator {
     }
 
     /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
+    #[boxed]
     pub async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
         if !self.settings.mechanisms.contains_key(&Mechanism::Plain) {
             return Err(Failure::new("it sent a password", "add PLAIN to sasl.enabled.mechanisms"));
@@ -169,6 +172,7 @@ impl Authenticator {
         }
     }
 
+    #[boxed]
     pub async fn check_token(&self, token: &str) -> Result<Grant, Failure> {
         let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
         let issuer =
@@ -190,6 +194,7 @@ impl Authenticator {
     }
 
     /// Every failed check must end here: it logs and audits the failure, and waits for the address's delay.
+    #[boxed]
     pub async fn reject(
         &self,
         peer: SocketAddr,
@@ -247,6 +252,7 @@ impl Authenticator {
 
     /// Waits until a grant is withdrawn or expires. For streaming responses, during which the client can't
     /// log in again.
+    #[boxed]
     pub async fn ended(&self, grant: &Grant, is_encrypted: bool) {
         let withdrawn = self.withdrawn(grant, is_encrypted);
         match grant.expires {
@@ -256,6 +262,7 @@ impl Authenticator {
     }
 
     /// Waits until a connection with this grant may not go on, and says why.
+    #[boxed]
     pub async fn withdrawn(&self, grant: &Grant, is_encrypted: bool) -> &'static str {
         let Shared { trust, security, revocations, .. } = &*self.shared;
         let (mut modes, mut users, mut revoked) =

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_boxed::boxed;
 use loggos_registry::Registry;
 use loggos_trust::Trust;
 use tokio::sync::Notify;
@@ -79,6 +80,7 @@ impl Authentication {
     }
 
     /// Keeps certificates, issuers' keys and revocations current. Never returns.
+    #[boxed]
     pub async fn run(self: Arc<Self>, registry: Registry) {
         let issuers = self.all.iter().filter_map(|one| Some(one.settings.issuer.as_ref()?.keep_fresh()));
         let issuers = join_all(issuers.collect::<Vec<_>>());

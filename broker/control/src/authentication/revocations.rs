@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::registry::access::sanitize;
 use loggos_registry::{Registry, RegistryError, clock};
 use serde_json::{Value, json};
@@ -37,6 +38,7 @@ impl Revocations {
     }
 
     /// Follows the registry. Never returns.
+    #[boxed]
     pub async fn follow(&self, registry: &Registry) {
         loop {
             if let Err(error) = self.watch(registry).await {

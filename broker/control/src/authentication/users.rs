@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::quota::ClientEntity;
 use loggos_protocol::registry::access;
 use loggos_protocol::registry::record::{ConfigRecord, Record};
@@ -76,6 +77,7 @@ impl Users {
 
     /// Brings this broker's copy of a user up to date. SCRAM sends the salt before it sees the proof, so this
     /// can't wait for a failure. It takes as long for a user that doesn't exist.
+    #[boxed]
     pub async fn sync(&self, user: &str) {
         if user.len() > NAME_BYTES_MAX {
             return;

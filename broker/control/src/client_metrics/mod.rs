@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_boxed::boxed;
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::registry::path::{self, CLIENT_METRICS_CONFIGS as ROOT};
 use loggos_registry::{Registry, RegistryError};
@@ -87,6 +88,7 @@ impl ClientMetrics {
     }
 
     /// Reads the subscriptions from the registry, by name, and applies them.
+    #[boxed]
     pub async fn reload(&self) -> Result<BTreeMap<String, Configs>, RegistryError> {
         self.registry.session().sync().await?;
         let mut stored = BTreeMap::new();
@@ -103,6 +105,7 @@ impl ClientMetrics {
     }
 
     /// The current subscriptions; the last known ones while the registry does not respond.
+    #[boxed]
     pub async fn subscriptions(&self) -> Arc<[Subscription]> {
         let is_stale = {
             let mut cache = self.cache.lock();

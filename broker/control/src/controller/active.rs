@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_registry::clock;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryError};
@@ -45,6 +46,7 @@ impl Controller {
     }
 
     /// Runs until the task is aborted.
+    #[boxed]
     pub async fn run(self) {
         let mut views = self.metadata.changes();
         loop {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
 use tokio::time::Instant;
@@ -86,6 +87,7 @@ impl Admin {
 
     /// While this broker is the controller, adds the replicas that marked topics lack. Runs until it is
     /// aborted.
+    #[boxed]
     pub async fn grow_topics(self) {
         let is_marked = |topic: &TopicView| topic.configs.get(GROW).is_some_and(|value| value == "true");
         let is_due = |view: &View| {

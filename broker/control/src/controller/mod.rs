@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{
     BrokerId, GroupId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
 };
@@ -152,6 +153,7 @@ impl Admin {
     }
 
     /// Validates a requested topic and fills in the defaults, without creating it.
+    #[boxed]
     pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
         let view = self.metadata.view();
         let name = spec.name.as_str();
@@ -191,11 +193,13 @@ impl Admin {
     /// # Errors
     ///
     /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; the registry's.
+    #[boxed]
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), AdminError> {
         self.create_topic_in(topic, LeaderEpoch::new(0), &[]).await
     }
 
     /// The same with the first leaders in `epoch`, if `checks` hold.
+    #[boxed]
     pub async fn create_topic_in(
         &self,
         topic: &NewTopic,
@@ -240,6 +244,7 @@ impl Admin {
     }
 
     /// Deletes the topic of this name, if it has this id or none is given.
+    #[boxed]
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
         self.registry.mark_deleted(name, id).await?;
         for _ in 0..ATTEMPTS {
@@ -255,6 +260,7 @@ impl Admin {
     }
 
     /// Adds partitions, so that the topic has `total`.
+    #[boxed]
     pub async fn create_partitions(
         &self,
         name: &TopicName,
@@ -374,6 +380,7 @@ impl Admin {
     }
 
     /// A producer id that was never assigned before.
+    #[boxed]
     pub async fn next_producer_id(&self) -> Result<ProducerId, AdminError> {
         let mut ids = self.producer_ids.lock().await;
         if ids.is_empty() {

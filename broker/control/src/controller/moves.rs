@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::{FutureExt, StreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
@@ -24,6 +25,7 @@ pub type Target = Option<Vec<BrokerId>>;
 impl Admin {
     /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
     /// all partitions that need one.
+    #[boxed]
     pub async fn elect_leaders(
         &self,
         requested: Option<&[TopicPartition]>,
@@ -78,6 +80,7 @@ impl Admin {
 
     /// Starts, changes or cancels reassignments of one topic, and returns each partition's result. It retries
     /// until `deadline` while the registry or the controller fails over.
+    #[boxed]
     pub async fn reassign(
         &self,
         name: &TopicName,
@@ -138,6 +141,7 @@ impl Admin {
     }
 
     /// Leaves the ISRs of `partitions`, and returns how many it left.
+    #[boxed]
     pub async fn leave(&self, partitions: &[TopicPartition]) -> Result<usize, AdminError> {
         let view = self.metadata.view();
         let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
@@ -152,6 +156,7 @@ impl Admin {
 
     /// Writes the new states of partitions that haven't changed since `view`; returns those that were
     /// written.
+    #[boxed]
     pub async fn write_elections(
         &self,
         view: &View,
@@ -204,6 +209,7 @@ impl Admin {
     /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
     /// and resigns as controller. So clients learn of the successors together with its departure, and other
     /// leaders shrink their ISRs while it still follows. Returns the new states.
+    #[boxed]
     pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
         let mut given: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
         for _ in 0..ATTEMPTS {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -19,6 +20,7 @@ impl Admin {
     ///
     /// # Errors
     /// `COORDINATOR_NOT_AVAILABLE`, which clients retry.
+    #[boxed]
     pub async fn require_group_features(&self) -> Result<(), AdminError> {
         if self.has_group_features.load(Ordering::Relaxed) {
             return Ok(());

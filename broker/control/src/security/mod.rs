@@ -28,6 +28,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::{Registry, RegistryError};
@@ -55,6 +56,7 @@ pub struct Security {
 
 impl Security {
     /// Reads the ACLs, users and quotas. The returned future is the background work.
+    #[boxed]
     pub async fn start(
         me: BrokerId,
         registry: Registry,
@@ -106,6 +108,7 @@ impl Security {
     }
 
     /// Authorizes an HTTP request. A denial is checked again with current ACLs, and then reported.
+    #[boxed]
     pub async fn authorize(
         self: &Arc<Self>,
         identity: &Identity,

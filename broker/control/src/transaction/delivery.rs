@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::ProducerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::write_txn_markers_request::{
@@ -88,6 +89,7 @@ impl Transactions {
     }
 
     /// Commits or discards the pending offsets that a request's markers decide.
+    #[boxed]
     pub async fn write_group_markers(&self, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
         let markers = request.markers.iter().map(|marker| async move {
             let topics = marker.topics.iter().map(|topic| async move {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_limits::LineBudget;
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::ErrorCode;
@@ -54,6 +55,7 @@ struct Driver {
 
 impl Transactions {
     /// Coordinates transactions until the task is cancelled.
+    #[boxed]
     pub async fn run(self: Arc<Self>, queue: mpsc::Receiver<Command>, local: LocalMarkers) {
         let driver = Driver {
             shared: Arc::clone(&self),

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerEpoch, ProducerId, Timestamp, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{
@@ -146,6 +147,7 @@ impl Transactions {
     }
 
     /// Visits the ids that this broker coordinates.
+    #[boxed]
     pub async fn list(
         &self,
         visit: &mut (dyn FnMut(&TransactionalId, &TransactionRecord) + Send),
@@ -172,6 +174,7 @@ impl Transactions {
     ///
     /// # Errors
     /// `COORDINATOR_NOT_AVAILABLE`.
+    #[boxed]
     pub async fn find_orphans(&self, open: &[OpenTransaction]) -> Result<Vec<Option<Outcome>>, ErrorCode> {
         let mut owners: BTreeMap<ProducerId, Vec<TransactionRecord>> =
             open.iter().map(|open| (open.producer.id, Vec::new())).collect();

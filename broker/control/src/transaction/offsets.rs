@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Generation, GroupId, MemberId, PartitionId, TopicName, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
@@ -61,6 +62,7 @@ pub struct TransactionalCommit {
 
 impl Transactions {
     /// Stores offsets as pending, and returns when they are durable.
+    #[boxed]
     pub async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
         let TransactionalCommit { id, producer, mode, group, caller, offsets, connection } = commit;
         if !is_valid_name(group.as_str()) {

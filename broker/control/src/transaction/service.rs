@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -102,6 +103,7 @@ impl Transactions {
     }
 
     /// Finalizes `transaction.version` once every live broker supports it. Returns whether it is finalized.
+    #[boxed]
     pub async fn try_enable(&self) -> bool {
         if self.is_enabled() {
             return true;
@@ -123,6 +125,7 @@ impl Transactions {
     }
 
     /// Serves a request for an id that this broker coordinates.
+    #[boxed]
     pub async fn request(&self, request: Request) -> Reply {
         if !is_valid_name(request.id.as_str()) {
             return Err(ErrorCode::INVALID_REQUEST);
@@ -143,6 +146,7 @@ impl Transactions {
     }
 
     /// The current record of an id that this broker coordinates.
+    #[boxed]
     pub async fn describe(&self, id: TransactionalId) -> Result<TransactionRecord, ErrorCode> {
         let request = Request { id, operation: Operation::Describe, connection: None, max_wait: CLIENT_WAIT };
         self.request(request).await?.record.map(|record| *record).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
@@ -155,6 +159,7 @@ impl Transactions {
     /// # Errors
     /// `PRODUCER_FENCED`, `INVALID_PRODUCER_ID_MAPPING`, `TRANSACTION_ABORTABLE`; `COORDINATOR_NOT_AVAILABLE`
     /// if a retry may help.
+    #[boxed]
     pub async fn enlist(
         &self,
         id: &TransactionalId,

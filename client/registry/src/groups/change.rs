@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::registry::path;
 
@@ -33,6 +34,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `Refused` if another broker has claimed the group. After any error the group must be reread.
+    #[boxed]
     pub async fn keep_group(
         &self,
         nodes: &mut GroupNodes,
@@ -86,6 +88,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `Refused` if another broker has claimed it.
+    #[boxed]
     pub async fn delete_group(&self, nodes: &mut GroupNodes) -> Result<(), RegistryError> {
         let group = nodes.group.clone();
         let Some(version) = nodes.fence.version() else { return Ok(()) };
@@ -115,6 +118,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `Refused`, with part 0 if another broker has claimed the group; `Absent` if it has no node.
+    #[boxed]
     pub async fn write_fenced(&self, nodes: &GroupNodes, ops: &[Op]) -> Result<(), RegistryError> {
         let version = nodes.fence.version().ok_or(RegistryError::Absent)?;
         for chunk in chunks(ops) {
@@ -129,6 +133,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// As [`GroupStore::write_fenced`].
+    #[boxed]
     pub async fn delete_subtree(&self, nodes: &GroupNodes, root: &str) -> Result<(), RegistryError> {
         for _ in 0..CLAIMS {
             let (mut paths, mut listed) = (vec![root.to_owned()], 0);

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
 
@@ -15,6 +16,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `NotEmpty` in `Refused` if the group has members.
+    #[boxed]
     pub async fn change_member_run_offsets(
         &self,
         group: &GroupId,
@@ -47,6 +49,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `NotEmpty` in `Refused` if the group has members.
+    #[boxed]
     pub async fn delete_member_run_group(&self, group: &GroupId) -> Result<(), RegistryError> {
         self.create_parents(group).await?;
         let parents = [path::members(group), path::owners(group), path::offsets(group), path::group(group)]

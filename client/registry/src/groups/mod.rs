@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use futures::StreamExt;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, MemberId, PartitionId, TopicName};
 use loggos_protocol::registry::group::{GroupMark, RunBy};
 use loggos_protocol::registry::path;
@@ -134,6 +135,7 @@ pub struct SeenGroup {
 
 impl Registry {
     /// Records how a group is run, unless that is recorded already, and returns the recorded kind.
+    #[boxed]
     pub async fn mark_group(&self, group: &GroupId, run_by: RunBy) -> Result<RunBy, RegistryError> {
         let path = path::group(group);
         for _ in 0..CLAIMS {
@@ -158,6 +160,7 @@ impl Registry {
 
 impl GroupStore {
     /// The ids of all groups.
+    #[boxed]
     pub async fn group_ids(&self) -> Result<Vec<GroupId>, RegistryError> {
         let names = self.session().children(path::GROUPS).await?;
         Ok(names.iter().filter_map(|name| path::group_of(name)).collect())
@@ -167,6 +170,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `Conflict` if other brokers keep claiming it.
+    #[boxed]
     pub async fn claim_group(&self, group: &GroupId) -> Result<Claim, RegistryError> {
         let path = path::group(group);
         for _ in 0..CLAIMS {
@@ -192,11 +196,13 @@ impl GroupStore {
 
     /// The version of a group's node, at least as new as any that was written before this call; `None`
     /// without a node. A later claim of the group has changed it.
+    #[boxed]
     pub async fn group_version(&self, group: &GroupId) -> Result<Option<i32>, RegistryError> {
         Ok(self.session().get_latest(&path::group(group)).await?.map(|node| node.version))
     }
 
     /// Reads a group without claiming it.
+    #[boxed]
     pub async fn see_group(&self, group: &GroupId) -> Result<SeenGroup, RegistryError> {
         let names = self.session().children(&path::members(group)).await?;
         let members = names.iter().filter_map(|name| {

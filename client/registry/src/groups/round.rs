@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::registry::path;
 
@@ -41,6 +42,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// The failure names the part that caused it.
+    #[boxed]
     pub async fn commit_round(&self, parts: &[CommitPart]) -> Result<(), RoundFailure> {
         let fences: BTreeMap<&GroupId, i32> = parts.iter().map(|part| (&part.group, part.version)).collect();
         let mut ops: Vec<Op> = fences
@@ -81,6 +83,7 @@ impl GroupStore {
     ///
     /// # Errors
     /// `NotEmpty`.
+    #[boxed]
     pub async fn drop_offsets_topic(&self, group: &GroupId, topic: &TopicName) -> Result<(), RegistryError> {
         self.session().delete(&path::topic_offsets(group, topic)).await
     }

@@ -1,5 +1,6 @@
 //! Released methods of [`Registry`] that forward to its [`GroupStore`](super::GroupStore).
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, TopicName};
 
 use super::{Claim, CommitPart, GroupChange, GroupNodes, RoundFailure, SeenGroup};
@@ -7,6 +8,7 @@ use crate::{Registry, RegistryError};
 
 impl Registry {
     /// As [`GroupStore::group_ids`](super::GroupStore::group_ids).
+    #[boxed]
     pub async fn group_ids(&self) -> Result<Vec<GroupId>, RegistryError> {
         self.groups().group_ids().await
     }
@@ -22,6 +24,7 @@ impl Registry {
     }
 
     /// As [`GroupStore::see_group`](super::GroupStore::see_group).
+    #[boxed]
     pub async fn see_group(&self, group: &GroupId) -> Result<SeenGroup, RegistryError> {
         self.groups().see_group(group).await
     }

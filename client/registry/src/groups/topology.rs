@@ -1,6 +1,7 @@
 //! The node with a streams group's topology. It changes atomically with the group's own node, so it exists
 //! exactly while that one says that the group is a streams group.
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
 
@@ -38,6 +39,7 @@ impl GroupNodes {
 
 impl GroupStore {
     /// Reads the topology of a streams group. Call this after claiming one, before any write.
+    #[boxed]
     pub async fn load_topology(&self, nodes: &mut GroupNodes) -> Result<Option<Vec<u8>>, RegistryError> {
         let node = self.session().get(&path::topology(&nodes.group)).await?;
         nodes.topology.exists = node.is_some();

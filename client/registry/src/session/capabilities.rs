@@ -7,6 +7,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use loggos_boxed::boxed;
+
 use super::{call, zk};
 use crate::RegistryError;
 
@@ -65,6 +67,7 @@ impl Capabilities {
     }
 
     /// Probes the capabilities that need no write.
+    #[boxed]
     pub async fn learn(&self, client: &zk::Client) {
         let read = || async {
             let mut reader = client.new_multi_reader();

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use loggos_boxed::boxed;
+
 use super::{Capability, Session, call, created_or_exists, zk};
 use crate::RegistryError;
 
@@ -15,6 +17,7 @@ impl Session {
     ///
     /// # Errors
     /// After `Lost` and `Timeout` the node may exist.
+    #[boxed]
     pub async fn create_passing(
         &self,
         path: &str,
@@ -30,6 +33,7 @@ impl Session {
 
     /// Creates a container node and its ancestors, unless it exists. Without container support the node is
     /// persistent.
+    #[boxed]
     pub async fn create_container(&self, path: &str) -> Result<(), RegistryError> {
         let client = self.client();
         for (at, _) in path.match_indices('/').skip(1) {
@@ -77,6 +81,7 @@ impl Session {
     ///
     /// # Errors
     /// `Absent` if the ensemble is not Loggos' coordinator.
+    #[boxed]
     pub async fn set_linger(&self, linger: Duration) -> Result<(), RegistryError> {
         // The node is outside our chroot.
         let client = self.client().chroot("/").map_err(|_| RegistryError::Absent)?;
@@ -93,6 +98,7 @@ impl Session {
     }
 
     /// Lists a node's children after a `sync`; none if there is no node.
+    #[boxed]
     pub async fn latest_children(&self, path: &str) -> Result<Vec<String>, RegistryError> {
         // One client for both, because another's server may lag.
         let client = self.client();
@@ -109,6 +115,7 @@ impl Session {
     ///
     /// # Errors
     /// `Absent` if the ensemble is not Loggos' coordinator.
+    #[boxed]
     pub async fn set_beside(&self, server: u16) -> Result<(), RegistryError> {
         let client = self.client().chroot("/").map_err(|_| RegistryError::Absent)?;
         let text = server.to_string();

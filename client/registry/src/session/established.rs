@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::broker_session::{TIMEOUT_MIN, declared_path};
 use parking_lot::Mutex;
@@ -86,6 +87,7 @@ impl Established {
     }
 
     /// Waits for a response of the ensemble's leader.
+    #[boxed]
     pub async fn sync(&self) -> Result<(), RegistryError> {
         // A response that comes later than this renews nothing.
         let response = tokio::time::timeout(self.client.session_timeout(), self.client.sync("/"));

@@ -3,6 +3,7 @@
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use loggos_boxed::boxed;
 use loggos_protocol::zookeeper::broker_session::negotiated_ms;
 use loggos_protocol::zookeeper::{WORD_REFUSED, meant_session_ms};
 use zookeeper_client as zk;
@@ -39,6 +40,7 @@ impl RegistryError {
 impl Session {
     /// Closes the session and waits up to `timeout` for the ensemble to confirm, so that it need not expire.
     /// The session continues while it has another handle.
+    #[boxed]
     pub async fn end(self, timeout: Duration) {
         let mut states = self.client().state_watcher();
         drop(self);
@@ -63,6 +65,7 @@ pub(super) struct Dialer {
 
 impl Dialer {
     /// Opens the first session. Waits for an ensemble that is forming or electing a leader.
+    #[boxed]
     pub async fn first(&self, timeout: Duration) -> Result<Established, RegistryError> {
         tokio::select! {
             session = self.retry_first(timeout) => session,

@@ -30,6 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Timestamp, Zxid};
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -108,6 +109,7 @@ impl Session {
     ///
     /// # Errors
     /// `Unreachable`.
+    #[boxed]
     pub async fn connect(cluster: &str, timeout: Duration) -> Result<Self, RegistryError> {
         Self::begin(cluster, None, timeout, Duration::ZERO).await
     }
@@ -151,6 +153,7 @@ impl Session {
     ///
     /// # Errors
     /// `Unreachable`.
+    #[boxed]
     pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
         let SessionOptions { timeout, security, near, grace, is_broker } = options;
         let mut servers = Servers::parse(cluster).map_err(|error| RegistryError::Unreachable {
@@ -214,6 +217,7 @@ impl Session {
     }
 
     /// Makes a round trip to the leader. Returns the id and the timeout of the session that made it.
+    #[boxed]
     pub async fn touch(&self) -> Result<(i64, Duration), RegistryError> {
         let session = self.established();
         session.sync().await?;
@@ -249,11 +253,13 @@ impl Session {
     }
 
     /// A node, if there is one.
+    #[boxed]
     pub async fn get(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
         read(&self.client(), path).await
     }
 
     /// Reads a node after a `sync`, so that all earlier writes are visible.
+    #[boxed]
     pub async fn get_latest(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
         // One client for both, because another's server may lag.
         let client = self.client();
@@ -262,12 +268,14 @@ impl Session {
     }
 
     /// A node's creation time, by the ensemble's clock.
+    #[boxed]
     pub async fn created_at(&self, path: &str) -> Result<Option<Timestamp>, RegistryError> {
         let client = self.client();
         Ok(call(|| client.check_stat(path)).await?.map(|stat| Timestamp::new(stat.ctime)))
     }
 
     /// Reads many nodes in one request and at one point in time, in the order of `paths`.
+    #[boxed]
     pub async fn get_many(&self, paths: &[String]) -> Result<Vec<Option<Znode>>, RegistryError> {
         let client = self.client();
         let read = || async {
@@ -298,6 +306,7 @@ impl Session {
     }
 
     /// The names of a node's children; none if there is no node.
+    #[boxed]
     pub async fn children(&self, path: &str) -> Result<Vec<String>, RegistryError> {
         let client = self.client();
         match call(|| client.list_children(path)).await {
@@ -314,11 +323,13 @@ impl Session {
     ///
     /// # Errors
     /// `Absent` without a parent.
+    #[boxed]
     pub async fn create_if_absent(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
         ensure_node(&self.client(), path, data, self.acls(path)).await
     }
 
     /// Creates an empty node and its ancestors, unless they exist.
+    #[boxed]
     pub async fn create_path(&self, path: &str) -> Result<(), RegistryError> {
         for (end, _) in path.match_indices('/').skip(1) {
             self.create_if_absent(&path[..end], b"").await?;
@@ -337,12 +348,14 @@ impl Session {
     ///
     /// # Errors
     /// `Conflict` if the version differs.
+    #[boxed]
     pub async fn set(&self, path: &str, data: &[u8], version: Option<i32>) -> Result<i32, RegistryError> {
         let client = self.client();
         call(|| client.set_data(path, data, version)).await.map(|stat| stat.version)
     }
 
     /// Deletes a node, if it exists.
+    #[boxed]
     pub async fn delete(&self, path: &str) -> Result<(), RegistryError> {
         let client = self.client();
         match call(|| client.delete(path, None)).await {
@@ -355,6 +368,7 @@ impl Session {
     ///
     /// # Errors
     /// `Refused` with the failed operation and its error.
+    #[boxed]
     pub async fn multi(&self, ops: &[Op]) -> Result<Vec<Done>, RegistryError> {
         let client = self.client();
         let write = || async {
@@ -395,12 +409,14 @@ impl Session {
     }
 
     /// Makes all earlier writes of any client visible to the next read.
+    #[boxed]
     pub async fn sync(&self) -> Result<(), RegistryError> {
         let client = self.client();
         call(|| client.sync("/")).await
     }
 
     /// Watches `path` and all nodes below it.
+    #[boxed]
     pub async fn watch_tree(&self, path: &str) -> Result<TreeWatch, RegistryError> {
         let client = self.client();
         let watch = || client.watch(path, zk::AddWatchMode::PersistentRecursive);
@@ -413,6 +429,7 @@ impl Session {
     ///
     /// # Errors
     /// `Timeout` after `deadline`.
+    #[boxed]
     pub async fn wait_gone(&self, path: &str, deadline: Duration) -> Result<(), RegistryError> {
         let client = self.client();
         let deleted = async {

@@ -2,6 +2,7 @@
 //! coordinator needs none of this: it confines each user to its subtrees.
 
 use futures::future::try_join_all;
+use loggos_boxed::boxed;
 use loggos_protocol::registry::policy_path::{POLICY, is_within};
 use loggos_trust::Mode;
 
@@ -60,6 +61,7 @@ impl Session {
     ///
     /// # Errors
     /// As `get`.
+    #[boxed]
     pub async fn update_acls(&self) -> Result<(), RegistryError> {
         let roots = if self.shared.dialer.servers.chroot().is_some() { &["/"] } else { &ROOTS[..] };
         let mut paths: Vec<String> = roots.iter().map(|root| (*root).to_owned()).collect();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, TopicName, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -37,12 +38,14 @@ impl Membership {
     }
 
     /// Replaces the member's subscription.
+    #[boxed]
     pub async fn subscribe(&self, topics: BTreeSet<TopicName>) -> Result<(), ConsumerError> {
         let subscription = (!topics.is_empty()).then(|| Subscription::topics(topics));
         self.heartbeat.mailbox.send(Command::Subscribe(subscription)).await
     }
 
     /// Reports the partitions that the caller works on now, and so releases all others.
+    #[boxed]
     pub async fn hold(&self, partitions: BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.send(Command::Request(partitions)).await
     }
@@ -64,6 +67,7 @@ impl Membership {
 
     /// Leaves the group, which reassigns the partitions at once. After an error it waits for the session to
     /// expire.
+    #[boxed]
     pub async fn leave(self) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.call(Command::Leave).await
     }

@@ -24,6 +24,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::Stream;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_trust::client::Security;
 use tokio::sync::watch;
@@ -121,6 +122,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// `Closed`.
+    #[boxed]
     pub async fn subscribe(&self, subscription: Subscription) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.send(Command::Subscribe(Some(subscription))).await
     }
@@ -262,6 +264,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// `Client`, and the next commit includes this one; `Fenced`; `Closed`.
+    #[boxed]
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         self.prefetch.mark_processed();
         self.heartbeat.mailbox.call(|reply| Command::Request(Request::Commit(None, reply))).await
@@ -290,6 +293,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// `Client`; the group then waits for the member's session to end.
+    #[boxed]
     pub async fn close(self) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.call(Command::Leave).await
     }

@@ -26,6 +26,7 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_trust::client::Security;
@@ -140,6 +141,7 @@ impl ShareConsumer {
     ///
     /// # Errors
     /// The first failure of one since the last call. Its record may be delivered again.
+    #[boxed]
     pub async fn flush(&self) -> Result<(), ConsumerError> {
         let mut awaited = BTreeMap::new();
         let error = self.shared.wait_for(|state| {
@@ -159,6 +161,7 @@ impl ShareConsumer {
     ///
     /// # Errors
     /// As [`flush`](Self::flush).
+    #[boxed]
     pub async fn close(mut self) -> Result<(), ConsumerError> {
         self.shared.update(|state| state.is_closing = true);
         self.task.join_next().await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{LeaderEpoch, MemberId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::path;
@@ -115,6 +116,7 @@ impl Member {
     }
 
     /// Runs until the member has left, or its connector is dropped.
+    #[boxed]
     pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let mut sessions = self.registry.generation();
         sessions.mark_unchanged();

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::registry::group::RunBy;
 use loggos_registry::Registry;
@@ -79,6 +80,7 @@ impl ConsumerConnector {
 
     /// As [`connect`](Self::connect), on a registry that is connected already, and with `security` towards
     /// brokers.
+    #[boxed]
     pub async fn with_security(
         config: StreamsConfig,
         registry: Registry,
@@ -151,6 +153,7 @@ impl ConsumerConnector {
     ///
     /// # Errors
     /// `Registry`, and the next commit includes this one; `Closed`.
+    #[boxed]
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         // Marked before the command is queued, so that a rebalance in progress commits them too.
         self.prefetch.mark_processed();
@@ -200,6 +203,7 @@ impl ConsumerConnector {
     /// # Errors
     /// `Registry` if the coordinator doesn't respond in time; the other members then wait for the session to
     /// expire.
+    #[boxed]
     pub async fn close(self) -> Result<(), ConsumerError> {
         // The task may have ended already.
         let _ = self.commands.send(Command::Close).await;

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use loggos_boxed::boxed;
 use loggos_registry::{RegistryError, Session};
 
 /// The most changed paths that are tracked. Beyond that, everything counts as changed.
@@ -56,6 +57,7 @@ impl Watches {
     }
 
     /// Watches `path`, unless it is watched already: only the node if `alone`, otherwise its subtree.
+    #[boxed]
     pub async fn watch(&mut self, session: &Session, path: &str, alone: bool) -> Result<(), RegistryError> {
         if self.watched.contains(path) {
             return Ok(());

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
@@ -86,6 +87,7 @@ impl Committer {
     }
 
     /// Writes rounds until the task is cancelled.
+    #[boxed]
     pub async fn run(self: Arc<Self>) {
         loop {
             self.wake.notified().await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
@@ -41,6 +42,7 @@ pub struct AcceptedCommit {
 
 impl AcceptedCommit {
     /// Waits for the write, and returns as [`Groups::commit`].
+    #[boxed]
     pub async fn durable(self) -> Result<BTreeSet<TopicNamePartition>, ErrorCode> {
         if let Some(written) = self.written {
             written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
@@ -61,6 +63,7 @@ impl Groups {
     /// # Errors
     /// The group's or the registry's; `INVALID_COMMIT_OFFSET_SIZE` at the cluster's limit of offsets;
     /// `REQUEST_TIMED_OUT`, which no client receives, for an abandoned commit.
+    #[boxed]
     pub async fn commit(
         &self,
         id: &GroupId,
@@ -72,6 +75,7 @@ impl Groups {
     }
 
     /// The first half of [`Groups::commit`]: validates the commit and queues it.
+    #[boxed]
     pub async fn accept_commit(
         &self,
         id: &GroupId,
@@ -149,6 +153,7 @@ impl Groups {
     ///
     /// # Errors
     /// As [`Groups::request`].
+    #[boxed]
     pub async fn committed(
         &self,
         id: &GroupId,
@@ -230,6 +235,7 @@ impl Groups {
     ///
     /// # Errors
     /// For each partition; `GROUP_ID_NOT_FOUND` and `NON_EMPTY_GROUP` for all.
+    #[boxed]
     pub async fn delete_offsets(
         &self,
         id: &GroupId,
@@ -272,6 +278,7 @@ impl Groups {
     ///
     /// # Errors
     /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; the registry's.
+    #[boxed]
     pub async fn delete(&self, id: &GroupId) -> Result<(), ErrorCode> {
         match self.remove(id, |_| true).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
@@ -283,6 +290,7 @@ impl Groups {
     }
 
     /// Deletes an empty broker-run group, provided that `condition` holds once its commits are written.
+    #[boxed]
     pub async fn remove(&self, id: &GroupId, condition: fn(&Committed) -> bool) -> Result<(), ErrorCode> {
         let mut group = self.lock_group(id).await?;
         if !group.nodes.exist() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::write_assignment;
 use loggos_protocol::registry::group::{GroupMark, OffsetRecord, RunBy};
@@ -69,6 +70,7 @@ pub struct Changes {
 
 impl Changes {
     /// Starts from what the topic has. Every key is compared once.
+    #[boxed]
     pub async fn start(registry: Registry, view: Arc<View>, written: Written) -> Result<Self, RegistryError> {
         let watch = registry.session().watch_tree(path::GROUPS).await?;
         let (stale, listed_at) = (BTreeSet::new(), Instant::now());
@@ -84,6 +86,7 @@ impl Changes {
     }
 
     /// Collects the changes so far; if `is_exact`, all that were acknowledged before this call.
+    #[boxed]
     pub async fn collect(&mut self, view: Arc<View>, is_exact: bool) -> Result<(), RegistryError> {
         if is_exact {
             // A session gets the events of earlier writes before this response.
@@ -115,6 +118,7 @@ impl Changes {
 
     /// The next records to append, which may be none; `None` once the collected changes are done. If the
     /// append fails, start again.
+    #[boxed]
     pub async fn next_records(&mut self) -> Result<Option<Vec<Change>>, RegistryError> {
         let offsets = self.stale.iter().take(OFFSET_READS).map_while(|key| match key {
             Key::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),

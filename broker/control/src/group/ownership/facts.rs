@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use loggos_boxed::boxed;
 use loggos_protocol::facts::{GroupFacts, Pace};
 use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
@@ -12,6 +13,7 @@ use crate::group::offsets::requests::is_current;
 
 impl Groups {
     /// A group's offsets and recent activity; `None` if it isn't claimed here.
+    #[boxed]
     pub async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
         let slot = self.slots.lock().get(id).cloned()?;
         let guard = slot.lock().await;
@@ -28,6 +30,7 @@ impl Groups {
     }
 
     /// How a group has been committing; `None` if it isn't claimed here.
+    #[boxed]
     pub async fn paces(&self, id: &GroupId) -> Option<Vec<(TopicPartition, Pace)>> {
         let slot = self.slots.lock().get(id).cloned()?;
         let paces = slot.lock().await.as_ref()?.committed.paces().into_iter();
@@ -35,6 +38,7 @@ impl Groups {
     }
 
     /// Keeps the reason that a member gave for leaving (KIP-800).
+    #[boxed]
     pub async fn explain_departure(&self, id: &GroupId, member: &str, reason: &str) {
         let Some(slot) = self.slots.lock().get(id).cloned() else { return };
         if let Some(group) = slot.lock().await.as_mut() {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use loggos_boxed::boxed;
 use loggos_limits::LineBudget;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -48,6 +49,7 @@ type Relevant = (Vec<(BrokerId, BrokerEpoch)>, BTreeSet<(TopicName, TopicId, usi
 
 impl Groups {
     /// Runs the background work until the task is cancelled.
+    #[boxed]
     pub async fn run(self: Arc<Self>) {
         tokio::join!(Arc::clone(&self.committer).run(), self.tick(), self.follow(), self.expire(),);
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
@@ -410,6 +411,7 @@ impl Groups {
     ///
     /// # Errors
     /// As [`Groups::request`].
+    #[boxed]
     pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
         let group = match self.lock_group(id).await {
             Ok(group) => group,
@@ -429,6 +431,7 @@ impl Groups {
     }
 
     /// The groups that this broker coordinates.
+    #[boxed]
     pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
         let mut all: BTreeSet<GroupId> = self.slots.lock().keys().cloned().collect();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::{StreamExt, TryStreamExt};
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Offset, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -29,6 +30,7 @@ const ATTEMPTS: usize = 10;
 
 impl Groups {
     /// Handles a heartbeat, and creates the nodes of a new subscription's partitions before assigning them.
+    #[boxed]
     pub async fn share_heartbeat(
         &self,
         id: &GroupId,
@@ -70,6 +72,7 @@ impl Groups {
     }
 
     /// The paths of a group's share partitions; none unless it is a share group.
+    #[boxed]
     pub async fn share_partitions(
         &self,
         id: &GroupId,
@@ -84,6 +87,7 @@ impl Groups {
 
     /// Sets start offsets of an empty share group, which is created if necessary. With `None`, the next fetch
     /// applies `share.auto.offset.reset`.
+    #[boxed]
     pub async fn alter_share_offsets(
         &self,
         id: &GroupId,
@@ -112,6 +116,7 @@ impl Groups {
     }
 
     /// Deletes an empty share group's state in these topics. Returns for each whether there was any.
+    #[boxed]
     pub async fn delete_share_offsets(
         &self,
         id: &GroupId,

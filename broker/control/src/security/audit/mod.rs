@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::clock;
@@ -237,6 +238,7 @@ impl Audit {
     }
 
     /// Before a shutdown: writes the pending repeats, and gives the topic a moment to take everything.
+    #[boxed]
     pub async fn flush(&self) {
         self.append_pending();
         let mut queue = self.queue.subscribe();

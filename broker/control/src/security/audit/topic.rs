@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_boxed::boxed;
 use loggos_client::{ClientError, Connection};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
 use loggos_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Sequence, TopicName};
@@ -67,6 +68,7 @@ impl TopicWriter {
     }
 
     /// Drains the queue until it is aborted.
+    #[boxed]
     pub async fn run(mut self, security: Arc<Security>) {
         let queue = &security.audit.queue;
         let (mut changes, mut producer, mut failures) = (queue.subscribe(), new_producer(), 0);

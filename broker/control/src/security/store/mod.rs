@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use loggos_boxed::boxed;
 use loggos_protocol::acl::{Acl, AclEntry, ResourcePattern};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::quota::ClientEntity;
@@ -147,11 +148,13 @@ impl Store {
 
     /// Waits until the state has every change that was acknowledged before the call, if the registry
     /// responds. Callers share at most ten syncs a second.
+    #[boxed]
     pub async fn refresh(&self) {
         self.request_sync(&self.shared.refresh_requested).await;
     }
 
     /// The same without the rate limit, for authorized requests. Returns whether the registry responded.
+    #[boxed]
     pub async fn catch_up(&self) -> bool {
         self.request_sync(&self.shared.catch_up_requested).await
     }
@@ -164,6 +167,7 @@ impl Store {
     }
 
     /// Changes an entity's configs by compare-and-set, and waits until the state has them.
+    #[boxed]
     pub async fn alter_entity(
         &self,
         entity: &ClientEntity,
@@ -202,6 +206,7 @@ impl Store {
 
     /// Creates or deletes ACLs, atomically for each pattern, and waits until the state shows it. Returns the
     /// failures.
+    #[boxed]
     pub async fn alter_acls(
         &self,
         change: AclChange,

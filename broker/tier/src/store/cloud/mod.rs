@@ -48,8 +48,8 @@ fn block_on(requests: impl Future<Output = Result<(), StoreError>>) -> Result<()
 
 impl CloudStore {
     pub(super) fn open(url: &str) -> Result<Self, StoreError> {
-        let (client, prefix) =
-            options::client(url, options::from_environment()).map_err(|error| super::invalid(url, error))?;
+        let (client, prefix) = options::client(url, loggos_trust::store_credentials::from_environment())
+            .map_err(|error| super::invalid(url, error))?;
         Ok(Self { client, prefix, url: redacted(url), is_probed: AtomicBool::new(false) })
     }
 

@@ -1,7 +1,6 @@
 //! Configures a client from the environment and from a URL's query, as in `s3://bucket/prefix?region=…`. Both
 //! take the names of `object_store`.
 
-use std::ffi::OsString;
 use std::str::FromStr;
 
 use object_store::aws::AmazonS3Builder;
@@ -10,12 +9,6 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{ObjectStore, RetryConfig};
 use url::Url;
-
-/// `object_store` also knows its keys without these prefixes, but `TOKEN` or `ENDPOINT` are meant for other
-/// programs.
-const PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
-/// Azure sets this for a managed identity.
-const AZURE_IDENTITY: &str = "IDENTITY_ENDPOINT";
 
 type Options = Vec<(String, String)>;
 
@@ -80,23 +73,6 @@ pub(super) enum OptionsError {
     Prefix(#[from] object_store::path::Error),
     #[error(transparent)]
     Client(#[from] object_store::Error),
-}
-
-/// The variables that configure a store, under the names that `object_store` parses. It also installs the TLS
-/// provider, which a client needs.
-pub fn from_environment() -> Options {
-    // The only built-in provider; a second call finds it installed.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    of_stores(std::env::vars_os())
-}
-
-fn of_stores(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Options {
-    let option = |(name, value): (OsString, OsString)| {
-        let (name, value) = (name.into_string().ok()?.to_ascii_uppercase(), value.into_string().ok()?);
-        let is_ours = name == AZURE_IDENTITY || PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        (is_ours && !value.is_empty()).then(|| (name.to_ascii_lowercase(), value))
-    };
-    variables.into_iter().filter_map(option).collect()
 }
 
 impl Cloud {
@@ -167,8 +143,6 @@ pub(super) fn client(url: &str, environment: Options) -> Result<(Box<dyn ObjectS
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::ffi::OsStringExt;
-
     use object_store::aws::AmazonS3ConfigKey;
     use object_store::azure::AzureConfigKey;
     use object_store::gcp::GoogleConfigKey;
@@ -178,15 +152,6 @@ mod tests {
     fn options(words: &str) -> Options {
         let pairs = words.split(' ').filter_map(|pair| pair.split_once('='));
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-    }
-
-    #[test]
-    fn only_the_stores_own_variables_count() {
-        let text =
-            [("TOKEN", "t"), ("REGION", "r"), ("ENDPOINT", "e"), ("AWS_TOKEN", ""), ("AWS_REGION", "eu")];
-        let variables = text.map(|(name, value)| (name.into(), value.into()));
-        let not_text = ("NAME".into(), OsString::from_vec(vec![0xff]));
-        assert_eq!(of_stores(variables.into_iter().chain([not_text])), options("aws_region=eu"));
     }
 
     #[test]

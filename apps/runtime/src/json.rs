@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use clap::Args;
 use serde_json::Value;
 
-use crate::Failure;
+use crate::exit::Failure;
 
 /// A command's options, and the form of its output.
 #[derive(Args)]

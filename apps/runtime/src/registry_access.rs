@@ -3,13 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
+use loggos_boxed::boxed;
 use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
-use loggos_runtime::credentials::Access;
 use loggos_trust::{Mode, Trust};
 
-use crate::Failure;
+use crate::credentials::Access;
+use crate::exit::Failure;
 
 /// Opens a session. A guessed data directory may belong to another cluster, so its secret is tried last.
+#[boxed]
 pub async fn connect(
     ensemble: &str,
     timeout: Duration,
