@@ -1,20 +1,26 @@
-# Every target is safe to run twice; `make verify` is what CI runs.
+# Every target is safe to run twice. docs/internals/testing.md describes them.
 CARGO ?= cargo
+export CARGO
+# All tests, with those that link librdkafka.
+ALL_TESTS := --workspace --features librdkafka-tests
+E2E := --release -p loggos --features librdkafka-tests --test e2e
 
-.PHONY: verify check dist fmt lint docs test fix build setup sim interop chaos compose bench fuzz
+.PHONY: verify check dist fmt lint docs fix build setup sim interop chaos compose bench fuzz
 
-# What CI runs, read-only.
-verify: setup fmt lint lint-programs deny docs test
+# What CI runs. It needs root.
+verify:
+	.ci/run
 
-# Programs that the tests talk to: Debian's kcat and ZooKeeper, pinned client libraries. Says what it can't get.
+# The programs that test-peers, test-root and the lints need. Fails with the names of those that it can't get.
 setup:
 	tests/setup
 
 fmt:
 	$(CARGO) fmt --all --check
 
+# With all features, and so with the fuzz targets.
 lint:
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 
 # The test programs in other languages.
 .PHONY: lint-programs
@@ -27,28 +33,46 @@ deny:
 	tests/deny
 
 docs:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --quiet
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --all-features --no-deps --quiet
 
 # Before a commit: format, lints, unit tests, house rules. Installs nothing.
-check: fmt lint
-	$(CARGO) test --workspace --lib --bins --test tidy
+check: fmt
+	$(CARGO) clippy --all-targets -- -D warnings
+	$(CARGO) test --lib --bins --test tidy
 
-# Unit, property and crash tests, slices of every simulation, a round with each kind of real client; then three servers that
-# lose each other for three minutes, alone on the machine (root; skipped elsewhere).
-test: setup
-	$(CARGO) test --workspace --no-fail-fast -- $(TEST_FLAGS)
-	LOGGOS_CHAOS_SEED=$${LOGGOS_CHAOS_SEED:-1} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
-	$(CARGO) test --workspace --test e2e -- --ignored --show-output chaos_of_three
+# tests/targets assigns each test to one of these four. None of them skips a test.
+.PHONY: test test-system test-peers test-root test-lists build-tests
+
+# Needs Rust and a C compiler: unit and property tests, a slice of each simulation, end-to-end tests of each feature.
+test:
+	tests/run $@
+
+# Also needs a C++ compiler and git: the other end-to-end tests, more seeds, model checking.
+test-system:
+	tests/run $@
+
+# Clients and servers of other projects, and the data of each release.
+test-peers: setup
+	tests/run $@
+
+# Power cuts, full disks and network partitions; then three servers that lose each other for three minutes.
+test-root: setup
+	tests/run $@
+	LOGGOS_SKIPS_FAIL=true LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
+	$(CARGO) test $(ALL_TESTS) --test e2e -- --ignored --show-output chaos_of_three
+
+# Checks that the lists of these targets add up to the whole list.
+test-lists:
+	tests/run --check
 
 # Compiles the tests without running them.
-.PHONY: build-tests
 build-tests:
-	$(CARGO) test --workspace --no-run
+	$(CARGO) test --locked $(ALL_TESTS) --no-run
 
 # Mends what can be mended by a tool.
 fix:
 	$(CARGO) fmt --all
-	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
 build:
 	$(CARGO) build --release
@@ -66,15 +90,20 @@ deb: dist
 packages: build
 	tests/packages/run
 
-# The simulations with many seeds: journal and log crashes, groups, replicas, the coordinator's
-# ensemble.
+# The gate has a fixed seed for properties and generated data. The long runs draw one, and print it.
+RANDOM_SEED := $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
+sim interop chaos: export PROPTEST_RNG_SEED ?= $(RANDOM_SEED)
+PRINT_SEED = @echo "replay with PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
+
+# The simulations with many seeds, and every property with a new one.
 sim:
+	$(PRINT_SEED)
 	LOGGOS_SIM_SEEDS=$${LOGGOS_SIM_SEEDS:-200} LOGGOS_GROUP_SEEDS=$${LOGGOS_GROUP_SEEDS:-20000} \
 	LOGGOS_STREAMS_SEEDS=$${LOGGOS_STREAMS_SEEDS:-20000} \
 	LOGGOS_TRANSACTION_SEEDS=$${LOGGOS_TRANSACTION_SEEDS:-10000} LOGGOS_OWNERSHIP_SEEDS=$${LOGGOS_OWNERSHIP_SEEDS:-5000} \
 	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
 	LOGGOS_SHARE_SEEDS=$${LOGGOS_SHARE_SEEDS:-2000} \
-	$(CARGO) test --release -p loggos-share -p loggos-storage -p loggos-log -p loggos-control -p loggos-broker -p loggos-coordinator -- --nocapture
+	$(CARGO) test --release --workspace --exclude loggos --exclude loggos-benches --features loggos-coordinator/mutants -- --nocapture
 
 # These two are gates: a test that lacks a client or a privilege fails instead of being skipped.
 interop chaos: export LOGGOS_SKIPS_FAIL ?= true
@@ -82,34 +111,37 @@ interop chaos: export LOGGOS_SKIPS_FAIL ?= true
 # Hundreds of MB of real lines through every client and codec, byte by byte; thousands of random histories beside a
 # real ZooKeeper, and the coordinator's conformance cases on one.
 interop: setup build
+	$(PRINT_SEED)
 	benches/peers/fetch
 	tests/setup --interop
 	LOGGOS_DIFFERENTIAL_SEEDS=$${LOGGOS_DIFFERENTIAL_SEEDS:-3000} \
-	$(CARGO) test --release -p loggos-coordinator --test differential
+	$(CARGO) test --release -p loggos-coordinator --test integration differential::
 	tests/interop/conformance --release
 	$(CARGO) test --release -p loggos-schema --test schemas -- --ignored --nocapture interop_
 	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --features json-validation --lib
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
+	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
+	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
 
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
 # other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
 # for a new leader of the ensemble, groups for another broker, producers for a new leader of a partition; a hundred partitions
 # that move under load.
 chaos: setup build
+	$(PRINT_SEED)
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
-	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_under_load power_cut disk_full journal_bypass
+	$(CARGO) test $(E2E) -- --nocapture kill_under_load power_cut disk_full journal_bypass
 	LOGGOS_CHAOS_FAULTS=$${LOGGOS_CHAOS_FAULTS:-all} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 chaos_of_
+	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 chaos_of_
 	LOGGOS_CHAOS_SECONDS=$${LOGGOS_TRANSACTION_CHAOS_SECONDS:-600} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture transactional_copy
+	$(CARGO) test $(E2E) -- --ignored --nocapture transactional_copy
 	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 \
+	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 \
 	  group_faults how_soon_groups longest_gaps
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture no_letter_is_lost
+	$(CARGO) test $(E2E) -- --ignored --nocapture no_letter_is_lost
 	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture agent_soak
-	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test --release -p loggos --test e2e -- --nocapture --test-threads 1 fail_over_after
+	$(CARGO) test $(E2E) -- --ignored --nocapture agent_soak
+	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
 	$(CARGO) bench -p loggos-benches --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
 	$(CARGO) bench -p loggos-benches --bench scale -- moves
 
@@ -158,4 +190,4 @@ fuzz:
 	@cargo +nightly fuzz --version >/dev/null 2>&1 || { echo "fuzz: needs a nightly toolchain and cargo install cargo-fuzz"; exit 1; }
 	fuzz/seed
 	for target in $$(cargo +nightly fuzz list); do \
-	  cargo +nightly fuzz run $$target -- -max_total_time=$${FUZZ_SECONDS:-60} -rss_limit_mb=1024 -malloc_limit_mb=256 || exit 1; done
+	  cargo +nightly fuzz run --features libfuzzer $$target -- -max_total_time=$${FUZZ_SECONDS:-60} -rss_limit_mb=1024 -malloc_limit_mb=256 || exit 1; done

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
 
 /// A file longer than this has outgrown its name (tests and generated tables aside).
@@ -253,7 +254,8 @@ fn only_one_file_names_each_foreign_wire() {
 #[test]
 fn tools_print_through_the_escaping_writer() {
     // These print payloads, files, JSON, text that is escaped already, or nothing that a client chose.
-    let direct = "output json registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
+    let direct =
+        "output registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
     let mut broken = lines_naming("apps/tools/src", "io::stdout");
     broken.retain(|line| !direct.split(' ').any(|file| line.starts_with(&format!("apps/tools/src/{file}"))));
     broken.extend(lines_naming("src/access_tools", "io::stdout"));
@@ -526,4 +528,21 @@ fn errors_are_types_and_not_strings() {
         .collect();
     let broken: Vec<_> = found.symmetric_difference(&allowed).collect();
     assert!(broken.is_empty(), "use an error enum, or remove a stale entry of STRING_ERRORS: {broken:?}");
+}
+
+/// Each package of a plain build with these kinds of dependencies, and its features.
+fn packages_with_features(edges: &str) -> BTreeSet<String> {
+    let arguments = ["tree", "--offline", "--prefix", "none", "--format", "{p} {f}", "--edges", edges];
+    let output =
+        Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().expect("Cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn tests_share_their_build_with_cargo_run() {
+    let (binary, tests) =
+        (packages_with_features("normal,build"), packages_with_features("normal,build,dev"));
+    let rebuilt: Vec<_> = binary.difference(&tests).collect();
+    assert!(rebuilt.is_empty(), "a dev-dependency changes the features of {rebuilt:#?}");
 }

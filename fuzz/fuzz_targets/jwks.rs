@@ -6,7 +6,8 @@ use libfuzzer_sys::fuzz_target;
 use loggos_trust::jwt::{KeySet, Validator};
 
 fuzz_target!(|data: &[u8]| {
-    let Some(keys) = serde_json::from_slice(data).ok().and_then(|document| KeySet::from_json(&document)) else {
+    let Some(keys) = serde_json::from_slice(data).ok().and_then(|document| KeySet::from_json(&document))
+    else {
         return;
     };
     let validator =

@@ -2,6 +2,7 @@
 //! loopback ports, lives in a temporary directory, and ends with its test.
 
 #![expect(clippy::print_stderr, reason = "what a test skips, and what a server said, is for whoever runs it")]
+#![cfg_attr(not(feature = "librdkafka-tests"), expect(dead_code, reason = "fixtures serve those tests too"))]
 
 mod authentication;
 mod authorization;

@@ -64,7 +64,7 @@ async fn publish() -> String {
     package(&repository.join("empty"), json!({ "workspace": {} }), "lib.rs", "");
     git(&repository, &repository, "init").await;
     git(&repository, &repository, "add empty").await;
-    git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs protocol trust client").await;
+    git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs libs/boxed protocol trust client").await;
     git(&repository, &repository, "commit -m sources").await;
     // Offline, Cargo refuses even a local clone. Fetching a package without dependencies clones it and needs
     // no network.
@@ -83,8 +83,10 @@ async fn workspace_dependencies() -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
     for one in list(&metadata["packages"]).iter().flat_map(|package| list(&package["dependencies"])) {
         if one["path"].is_null() && one["optional"] == false {
-            let new = json!({ "version": one["req"], "default-features": one["uses_default_features"], "features": [] });
-            let entry = all.entry(one["name"].as_str().expect("a name").to_owned()).or_insert(new);
+            let defaults = &one["uses_default_features"];
+            let new = json!({ "package": one["name"], "version": one["req"], "default-features": defaults, "features": [] });
+            let name = one["rename"].as_str().or(one["name"].as_str()).expect("a name");
+            let entry = all.entry(name.to_owned()).or_insert(new);
             entry["features"].as_array_mut().expect("a list").extend(list(&one["features"]));
         }
     }
@@ -96,7 +98,7 @@ async fn workspace_dependencies() -> BTreeMap<String, Value> {
 async fn build() -> BTreeMap<String, String> {
     let _ = fs::remove_dir_all(SCRATCH);
     let dir = Path::new(SCRATCH).join("programs");
-    let tokio = json!({ "version": "1", "features": ["full"] });
+    let tokio = json!({ "version": "1", "features": ["macros", "rt-multi-thread", "time"] });
     let path = |name| json!({ "path": Path::new(ROOT).join(name) });
     let by_path = json!({ "loggos-client": path("client"), "loggos-protocol": path("protocol"), "tokio": tokio, "futures": "0.3" });
     package(

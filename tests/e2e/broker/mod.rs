@@ -8,11 +8,16 @@ mod configs;
 mod coordinator_outage;
 mod describe_requests;
 mod direct_reads;
+#[cfg(feature = "librdkafka-tests")]
 mod disk_faults;
+#[cfg(feature = "librdkafka-tests")]
 mod disk_full;
 mod fetch_fairness;
+#[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
+#[cfg(feature = "librdkafka-tests")]
 mod on_zookeeper;
+#[cfg(feature = "librdkafka-tests")]
 mod open_files;
 mod panics;
 mod partition_requests;

@@ -1,16 +1,27 @@
 //! Kills, power cuts and random faults under load.
 
 mod assignment;
+#[cfg(feature = "librdkafka-tests")]
 mod compacted_transactions;
 mod corrupt_files;
+#[cfg(feature = "librdkafka-tests")]
 mod dead_letters;
+#[cfg(feature = "librdkafka-tests")]
 mod group_faults;
+#[cfg(feature = "librdkafka-tests")]
 mod journal_bypass;
+#[cfg(feature = "librdkafka-tests")]
 mod kill_under_load;
+#[cfg(feature = "librdkafka-tests")]
 mod power_cut_cluster;
+#[cfg(feature = "librdkafka-tests")]
 mod power_cut_single;
+#[cfg(feature = "librdkafka-tests")]
 mod random_faults;
+#[cfg(feature = "librdkafka-tests")]
 mod scenarios;
 mod schedule;
+#[cfg(feature = "librdkafka-tests")]
 mod share_consumers;
+#[cfg(feature = "librdkafka-tests")]
 mod transactional_copy;

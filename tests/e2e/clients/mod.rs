@@ -1,8 +1,10 @@
 //! Third-party clients, and the Rust client's locks and sessions.
 
+#[cfg(feature = "librdkafka-tests")]
 mod librdkafka;
 mod lock_interruptions;
 mod locks;
 mod other_ensembles;
+#[cfg(feature = "librdkafka-tests")]
 mod real_input;
 mod third_party;

@@ -3,7 +3,9 @@
 mod connect;
 mod erasure;
 pub mod jvm;
+#[cfg(feature = "librdkafka-tests")]
 mod policies;
+#[cfg(feature = "librdkafka-tests")]
 mod readers;
 mod replicas;
 mod streams;

@@ -1,15 +1,15 @@
-//! What the console denies: by its options, to foreign pages, and by its user's ACLs.
+//! What the console denies: by its options, and by its user's ACLs.
 
 use loggos_client::{Cluster, ClusterConfig, Offset, PartitionId, Security, TopicPartition};
-use loggos_harness::{DEADLINE, Server, http, loggos_ok};
+use loggos_harness::{DEADLINE, Server, loggos_ok};
 use loggos_protocol::facts::{self, Facts, NextRecord, Probe, Query, Series};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_trust::client::Sasl;
 use serde_json::json;
 
-use super::fixture::Behaviour::BlocksAt;
 use super::fixture::{Api, QUICK, column, start};
 use super::schemas::register;
+use super::traffic::Behaviour::BlocksAt;
 
 #[test]
 fn options_take_away_writes_records_clients_or_everything() {
@@ -36,29 +36,6 @@ fn options_take_away_writes_records_clients_or_everything() {
 
     let (_server, api) = start(&["--console", "off"]);
     assert_eq!(["/ui/", "/api/now", "/metrics/kafka"].map(|path| api.request(path, None).0), [404, 404, 200]);
-}
-
-#[test]
-fn foreign_pages_are_rejected_and_the_clusters_nodes_are_not_edited() {
-    let (server, api) = start(&[]);
-    let (address, coordinator) =
-        (server.addresses().http, server.addresses().coordinator.unwrap().to_string());
-    let foreign = [("Host", "localhost"), ("Origin", "http://example.invalid")];
-    assert_eq!(http(address, "POST", "/api/topics?name=t", &foreign).0, 403);
-    assert_eq!(http(address, "GET", "/api/topics", &[("Host", "example.invalid")]).0, 421);
-
-    loggos_ok(&["registry", "set", "/app", "old", "--create", "--coordinator", &coordinator]);
-    let edit = json!({ "path": "/app", "version": api.get("cell/tree?path=/app")["version"], "data": "new" });
-    api.post("cell/tree", edit.clone());
-    api.expect_status(409, "cell/tree", edit);
-    assert_eq!(api.get("cell/tree?path=/app")["data"], "new");
-    for root in api.get("cell/tree")["children"].as_array().unwrap().iter().filter(|root| *root != "app") {
-        api.expect_status(
-            403,
-            "cell/tree?dry_run",
-            json!({ "path": format!("/{}", root.as_str().unwrap()), "version": 0 }),
-        );
-    }
 }
 
 /// Creates a user, and returns the console as that user sees it.

@@ -10,7 +10,8 @@ use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
 };
 use serde_json::{Value, json};
 
-use super::fixture::{Api, QUICK, column, fill, standalone, start};
+use super::fixture::{Api, QUICK, column, standalone, start};
+use super::traffic::fill;
 
 const PAGES: [&str; 11] = [
     "now",

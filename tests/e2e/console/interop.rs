@@ -12,8 +12,8 @@ use loggos_harness::{
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::json;
 
-use super::fixture::Behaviour::{BlocksAt, Healthy};
 use super::fixture::{Api, standalone, start};
+use super::traffic::Behaviour::{BlocksAt, Healthy};
 use super::{records, schemas, stuck_groups};
 
 fn java() -> Command {

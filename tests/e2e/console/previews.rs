@@ -4,7 +4,8 @@ use loggos_harness::DEADLINE;
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 
-use super::fixture::{Api, fill, start};
+use super::fixture::{Api, start};
+use super::traffic::fill;
 
 const DAY_MS: i64 = 86_400_000;
 

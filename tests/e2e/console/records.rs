@@ -6,7 +6,8 @@ use loggos_harness::{DEADLINE, eventually};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 
-use super::fixture::{Api, column, fill, start};
+use super::fixture::{Api, column, start};
+use super::traffic::fill;
 
 /// 600 records over three partitions, with the times 1000 to 1599, found by each kind of condition.
 pub fn search_orders(api: &Api) {

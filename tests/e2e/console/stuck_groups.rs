@@ -7,8 +7,9 @@ use loggos_harness::{DEADLINE, loggos_ok};
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 
-use super::fixture::Behaviour::{BlocksAt, Healthy, NeverCommits, Slow};
-use super::fixture::{Api, column, fill, start};
+use super::fixture::{Api, column, start};
+use super::traffic::Behaviour::{BlocksAt, Healthy, NeverCommits, Slow};
+use super::traffic::fill;
 
 #[track_caller]
 fn catches_up(api: &Api, group: &str) {

@@ -4,8 +4,10 @@ mod address_change;
 mod certificate_kinds;
 mod cluster_secret;
 mod election_time;
+#[cfg(feature = "librdkafka-tests")]
 mod full_disk;
 mod high_latency;
+#[cfg(feature = "librdkafka-tests")]
 mod kafka_on_zookeeper;
 mod lifecycle;
 mod linearizability;

@@ -1,11 +1,14 @@
 //! Consumer groups, run by brokers or by their members.
 
+#[cfg(feature = "librdkafka-tests")]
 mod broker_run;
 mod error_codes;
+#[cfg(feature = "librdkafka-tests")]
 mod member_run;
 mod paused_broker;
 mod pipelined_commits;
 mod rust_consumer;
 mod streams_groups;
 mod takeover;
+#[cfg(feature = "librdkafka-tests")]
 mod third_party_clients;

@@ -1,6 +1,8 @@
 //! Records over HTTP.
 
+#[cfg(feature = "librdkafka-tests")]
 mod access;
+#[cfg(feature = "librdkafka-tests")]
 mod consume;
 pub mod fixture;
 mod interop;

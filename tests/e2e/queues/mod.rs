@@ -1,12 +1,14 @@
 //! Share groups: delivery, retries and dead letters, with bare members and real clients.
 
 mod acknowledgements;
+#[cfg(feature = "librdkafka-tests")]
 mod beside_kafka;
 mod dead_letters;
 mod delivery;
 mod failover;
 pub mod fixture;
 mod group_configs;
+#[cfg(feature = "librdkafka-tests")]
 mod logs;
 pub mod membership;
 mod real_clients;

@@ -1,20 +1,32 @@
 //! Several brokers: replicas in sync, leader changes, reassignment, repair.
 
+#[cfg(feature = "librdkafka-tests")]
 mod broker_failover;
+#[cfg(feature = "librdkafka-tests")]
 mod broker_identity;
+#[cfg(feature = "librdkafka-tests")]
 mod combined_servers;
+#[cfg(feature = "librdkafka-tests")]
 mod corruption;
 mod elections;
 mod eligible_replicas;
+#[cfg(feature = "librdkafka-tests")]
 mod in_sync_replicas;
+#[cfg(feature = "librdkafka-tests")]
 mod metadata_consistency;
 mod paused_leader;
+#[cfg(feature = "librdkafka-tests")]
 mod reassignment;
+#[cfg(feature = "librdkafka-tests")]
 mod rolling_restart;
 mod safe_defaults;
 mod secured_faults;
+#[cfg(feature = "librdkafka-tests")]
 mod sick_disks;
+#[cfg(feature = "librdkafka-tests")]
 mod silent_broker;
+#[cfg(feature = "librdkafka-tests")]
 mod stale_fetch;
+#[cfg(feature = "librdkafka-tests")]
 mod topic_deletion;
 mod without_a_quorum;

@@ -12,4 +12,5 @@ mod rights;
 mod seams;
 mod secured;
 mod storage;
+#[cfg(feature = "librdkafka-tests")]
 mod validation;

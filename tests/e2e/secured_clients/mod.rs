@@ -10,4 +10,5 @@ mod streams_and_connect;
 mod third_party;
 mod token_endpoint;
 mod user_command;
+#[cfg(feature = "librdkafka-tests")]
 mod users_text;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use loggos_harness::{DEADLINE, Server, binary, eventually, have, loggos_ok, skip};
+use loggos_harness::{DEADLINE, Server, binary, eventually, have, loggos_ok};
 use rand::RngExt;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -18,6 +18,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
 
 use crate::support::agent::{Agent, shipped};
+use crate::support::random::seeded;
 
 #[path = "../../../benches/src/text.rs"]
 mod text;
@@ -91,8 +92,7 @@ fn once_ships_files_and_stdin_and_goes_on_where_it_stopped() {
 
 #[test]
 fn a_real_rsyslog_forwards_to_the_agent() {
-    if !Path::new("/usr/sbin/rsyslogd").exists() {
-        skip!("rsyslog isn't installed (make setup installs it)");
+    if !have("/usr/sbin/rsyslogd") {
         return;
     }
     let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
@@ -161,8 +161,7 @@ const JOURNAL_REMOTE: &str = "/lib/systemd/systemd-journal-remote";
 
 #[test]
 fn a_journal_is_followed_from_its_file_and_goes_on_after_a_kill() {
-    if !Path::new(JOURNAL_REMOTE).exists() || !have("journalctl") {
-        skip!("systemd-journal-remote isn't installed (make setup installs it)");
+    if !have(JOURNAL_REMOTE) || !have("journalctl") {
         return;
     }
     let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
@@ -207,9 +206,9 @@ fn a_journal_is_followed_from_its_file_and_goes_on_after_a_kill() {
 fn write_along(from: &Path, to: &Path) {
     let text = fs::read(from).expect("readable");
     let mut file = OpenOptions::new().create(true).append(true).open(to).expect("writable");
-    let mut rest = text.as_slice();
+    let (mut rest, mut random) = (text.as_slice(), seeded("pieces"));
     while !rest.is_empty() {
-        let (now, later) = rest.split_at(rand::rng().random_range(1..200_000).min(rest.len()));
+        let (now, later) = rest.split_at(random.random_range(1..200_000).min(rest.len()));
         file.write_all(now).expect("writable");
         rest = later;
     }

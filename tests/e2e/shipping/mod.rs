@@ -1,11 +1,15 @@
 //! The agent, the mirror and the loader.
 
+#[cfg(feature = "librdkafka-tests")]
 mod agent_faults;
 mod agent_files;
+#[cfg(feature = "librdkafka-tests")]
 mod agent_inputs;
 mod agent_rotation;
 mod agent_soak;
+#[cfg(feature = "librdkafka-tests")]
 mod load;
 mod load_layouts;
+#[cfg(feature = "librdkafka-tests")]
 mod mirror;
 mod mirror_changes;

@@ -30,7 +30,7 @@ pub fn has_module(module: &str) -> bool {
         .output()
         .is_ok_and(|output| output.status.success());
     if !found {
-        skip!("no {module} for Python (make setup fetches it)");
+        skip!("no {module} for Python (make setup or make interop fetches it)");
     }
     found
 }

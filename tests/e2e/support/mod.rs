@@ -2,14 +2,17 @@
 //! tests here are of the checks themselves.
 
 pub mod agent;
+#[cfg(feature = "librdkafka-tests")]
 pub mod chaos_workload;
 pub mod client_log;
+#[cfg(feature = "librdkafka-tests")]
 pub mod disk_image;
 pub mod epoch_check;
 pub mod faulty_disk;
 pub mod load;
 pub mod metadata_check;
 pub mod network;
+#[cfg(feature = "librdkafka-tests")]
 pub mod produce_load;
 pub mod random;
 pub mod replica_files;

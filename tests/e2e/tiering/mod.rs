@@ -1,9 +1,12 @@
 //! Tiered storage: uploads, cold reads, snapshots, restores and forks.
 
+#[cfg(feature = "librdkafka-tests")]
 mod cold_reads;
 mod configs;
 pub mod fixture;
+#[cfg(feature = "librdkafka-tests")]
 mod forks;
+#[cfg(feature = "librdkafka-tests")]
 mod replay;
 mod reports;
 mod restore;

@@ -3,7 +3,9 @@
 mod command_line;
 mod config_files;
 mod doctor;
+#[cfg(feature = "librdkafka-tests")]
 mod kafka_tools;
+#[cfg(feature = "librdkafka-tests")]
 mod monitoring;
 mod operations;
 mod perf;

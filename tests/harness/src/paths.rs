@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::skip;
+use crate::skip::needs_peer;
 
 /// The repository's root directory.
 pub fn root() -> PathBuf {
@@ -11,6 +12,7 @@ pub fn root() -> PathBuf {
 
 /// The path of something in `target/peers`, which need not exist.
 pub fn peer_path(name: impl AsRef<Path>) -> PathBuf {
+    needs_peer(&name.as_ref().display());
     let under = |target: &Path| root().join(target).join("peers").join(&name);
     // `tests/setup` obeys `CARGO_TARGET_DIR`, and `benches/peers/fetch` does not.
     let configured = std::env::var_os("CARGO_TARGET_DIR").map(|target| under(target.as_ref()));
@@ -29,5 +31,6 @@ pub fn fetched(name: &str) -> Option<PathBuf> {
 
 /// The Python that has the clients. If it is missing, the test is skipped.
 pub fn python() -> Option<PathBuf> {
-    fetched("python/bin/python")
+    // A failed `pip install` leaves the interpreter without them.
+    fetched("python/.complete").map(|marker| marker.with_file_name("bin/python"))
 }
