@@ -23,7 +23,7 @@ use crate::support::random::seeded;
 #[path = "../../../benches/src/text.rs"]
 mod text;
 
-/// Real lines in `make test`; `make interop` has two million.
+/// Real lines in the gate; `make interop` has two million.
 const LINES: u64 = 60_000;
 /// Files that they come in.
 const FILES: u64 = 8;
