@@ -56,7 +56,9 @@ test-peers: setup
 	tests/run $@
 
 # Power cuts, full disks and network partitions; then three servers that lose each other for three minutes.
-test-root: setup
+test-root:
+	@[ "$$(id -u)" -eq 0 ] || { echo "make $@ needs: root" >&2; exit 1; }
+	-tests/setup
 	tests/run $@
 	LOGGOS_SKIPS_FAIL=true LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
 	$(CARGO) test $(ALL_TESTS) --test e2e -- --ignored --show-output chaos_of_three
@@ -127,7 +129,8 @@ interop: setup build
 # other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
 # for a new leader of the ensemble, groups for another broker, producers for a new leader of a partition; a hundred partitions
 # that move under load.
-chaos: setup build
+chaos: build
+	-tests/setup
 	$(PRINT_SEED)
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
 	$(CARGO) test $(E2E) -- --nocapture kill_under_load power_cut disk_full journal_bypass
@@ -152,7 +155,7 @@ compose: build
 # Loggos beside Apache Kafka, the same client, the same machine; figures for benches/RESULTS.md.
 bench: build
 	benches/peers/fetch
-	tests/setup
+	-tests/setup
 	$(CARGO) bench -p loggos-benches --bench end_to_end -- $(BENCH)
 	$(CARGO) bench -p loggos-benches --bench registry -- $(BENCH_REGISTRY)
 	$(CARGO) bench -p loggos-benches --bench replication -- $(BENCH_REPLICATION)
@@ -186,6 +189,8 @@ semver:
 	tests/outside/semver
 
 # Each decoder for a minute, under a memory bound (nightly and cargo-fuzz).
+fuzz: export CARGO_PROFILE_RELEASE_STRIP = false
+fuzz: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 2
 fuzz:
 	@cargo +nightly fuzz --version >/dev/null 2>&1 || { echo "fuzz: needs a nightly toolchain and cargo install cargo-fuzz"; exit 1; }
 	fuzz/seed

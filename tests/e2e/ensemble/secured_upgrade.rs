@@ -78,12 +78,12 @@ fn upgrade_under_traffic(release: Release) {
         }
     };
     for upgraded in 0..3 {
-        let authority = std::fs::read(servers[upgraded].ca_file()).unwrap();
+        let authority = std::fs::read(servers[upgraded].ca_file()).expect("its authority");
         assert_eq!(servers[upgraded].stop(), Some(0));
         servers[upgraded].binary = binary();
         servers[upgraded].restart();
         wait_until_ready(&scratch.path("0"), 6);
-        assert_eq!(std::fs::read(servers[upgraded].ca_file()).unwrap(), authority);
+        assert_eq!(std::fs::read(servers[upgraded].ca_file()).expect("its authority"), authority);
         if upgraded == 0 {
             match release {
                 Release::Last => scratch.ok("secret replace --yes --data-dir 0"),
@@ -139,7 +139,7 @@ fn hand_each_other_the_secret(release: Release) {
         }
         assert!(succeeds(&second, &scratch, "secret rotate --data-dir b"));
         assert!(succeeds(&first, &scratch, "secret rotate --drop-old --data-dir a"));
-        let secret = |name: &str| ClusterSecret::read(&scratch.path(name)).unwrap();
+        let secret = |name: &str| ClusterSecret::read(&scratch.path(name)).expect("a secret");
         eventually("both have one secret", || secret("a/secret") == secret("b/secret"));
     }
 }

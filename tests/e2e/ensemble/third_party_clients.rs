@@ -85,6 +85,10 @@ fn go_zookeeper_keeps_its_session_and_its_lock_when_the_leader_is_killed() {
     let mut ensemble = Ensemble::form(&[]);
     let mut client = ClientProgram::start(Command::new(program).args(["zk", &ensemble.addresses()]));
     client.prints("held");
+    // go-zookeeper gives up a lock if it loses its connection before it has set its watch.
+    loggos_harness::eventually("the contender waits", || {
+        ensemble.nodes.iter().any(|node| node.four_letter("wchp").contains("/lock/"))
+    });
     for _ in 0..2 {
         let leader = ensemble.wait_for_leader();
         ensemble.nodes[leader].kill();

@@ -2,11 +2,12 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
-use super::fixture::{Http, NDJSON, Site, column, ok, piped};
+use super::fixture::{Http, NDJSON, Site, column, ok};
 
 #[test]
 fn records_are_produced_in_all_formats_and_bad_requests_write_nothing() {
@@ -99,7 +100,10 @@ fn schema_formats_are_encoded_and_decoded(http: &Http) {
 }
 
 fn plain_bodies(http: &Http) {
-    let gzip = |plain: &[u8]| piped(Command::new("gzip").arg("-1"), plain).stdout;
+    let gzip = |plain: &[u8]| {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(plain).and_then(|()| encoder.finish()).expect("it fits in memory")
+    };
     let packed = [NDJSON, ("Content-Encoding", "gzip")];
     ok(http.call("POST", "/topics/plain/records?key=k%20%C3%A9&header=a=1&header=a=2", &[], "one\nvalue"));
     ok(http.call("POST", "/topics/plain/records", &packed, gzip(b"a\r\n\nb")));

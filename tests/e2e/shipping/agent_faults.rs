@@ -233,13 +233,19 @@ fn shipping_goes_on_while_the_disk_is_full() {
         send(&dir, &format!("message {sent}"));
         status(&dir)["disk_full"] == 1
     });
-    dir.write("a.log", "a line\n");
-    records(&server.bootstrap(), "logs", sent + 1);
-    await_fault(&dir, "state-dir", "No space");
+    // The agent frees blocks of its own, in which one save of its positions may still fit.
+    let mut file = File::create(dir.path("a.log")).expect("a file");
+    eventually("the positions can't be saved", || {
+        while rest.write_all(&[0; 512]).is_ok() {}
+        file.write_all(b"a line\n").expect("writable");
+        sent += 1;
+        records(&server.bootstrap(), "logs", sent);
+        status(&dir)["faults"]["state-dir"].as_str().is_some_and(|reason| reason.contains("No space"))
+    });
     image.free();
     send(&dir, "the last");
     await_no_fault(&dir);
-    assert_eq!(records(&server.bootstrap(), "logs", sent + 2).len(), sent + 2);
+    assert_eq!(records(&server.bootstrap(), "logs", sent + 1).len(), sent + 1);
 }
 
 #[test]
