@@ -12,7 +12,7 @@
 //! }
 //! ```
 
-use proc_macro::TokenStream;
+use proc_macro::{TokenStream, TokenTree};
 use quote::{format_ident, quote};
 use syn::visit_mut::{self, VisitMut};
 use syn::{FnArg, ItemFn, Lifetime, Pat, ReturnType, Signature, parse_macro_input, parse_quote};
@@ -39,7 +39,12 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
         };
         let name = match &*typed.pat {
             Pat::Ident(pattern) => pattern.ident.clone(),
-            _ => format_ident!("argument_{index}"),
+            _ => {
+                let name = format_ident!("argument_{index}");
+                // A pattern such as `_` alone would leave the value outside the future.
+                bindings.push(quote!(let #name = #name;));
+                name
+            }
         };
         let pattern = std::mem::replace(&mut typed.pat, parse_quote!(#name));
         // The future owns every argument, used or not, and drops them in the usual order.
@@ -47,7 +52,7 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
         arguments.push(quote!(#name));
     }
     // A function that needs `Self` can't be nested, and one outside an `impl` can't be called through `Self`.
-    let is_method = sig.receiver().is_some() || quote!(#sig #block).to_string().contains("Self");
+    let is_method = sig.receiver().is_some() || names_self(quote!(#sig #block).into());
     let (inner, output) = boxed_signature(outer.clone(), is_method);
     if let Some(FnArg::Receiver(receiver)) = outer.inputs.first_mut()
         && receiver.reference.is_none()
@@ -71,12 +76,30 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
             })
         }
     };
+    let path = is_method.then(|| quote!(Self::));
+    // The mutex is never locked: it only keeps the future `Sync`, which callers may rely on.
+    let call = quote! {
+        let mut future = ::std::sync::Mutex::new(#path #name(#(#arguments),*));
+        ::std::future::poll_fn(|context| match future.get_mut() {
+            Ok(future) => future.as_mut().poll(context),
+            Err(_) => unreachable!(),
+        })
+        .await
+    };
     let rewritten = match is_method {
-        true => quote!(#outer { Self::#name(#(#arguments),*).await } #inner),
-        false => quote!(#outer { #inner #name(#(#arguments),*).await }),
+        true => quote!(#outer { #call } #inner),
+        false => quote!(#outer { #inner #call }),
     };
     // Clippy gets the function as it was written.
     quote!(#[cfg(clippy)] #original #[cfg(not(clippy))] #(#attrs)* #vis #rewritten).into()
+}
+
+fn names_self(tokens: TokenStream) -> bool {
+    tokens.into_iter().any(|token| match token {
+        TokenTree::Ident(name) => name.to_string() == "Self",
+        TokenTree::Group(group) => names_self(group.stream()),
+        TokenTree::Punct(_) | TokenTree::Literal(_) => false,
+    })
 }
 
 /// The signature of the plain function, whose future lives as long as all its arguments, and its output type.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use loggos_boxed::boxed;
 
-fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
+fn poll_once<F: Future + Send + Sync>(future: F) -> Poll<F::Output> {
     pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
@@ -20,7 +20,7 @@ impl Drop for Logged<'_> {
 }
 
 #[boxed]
-async fn never_ends(first: Logged<'_>, _unused: Logged<'_>) {
+async fn never_ends(first: Logged<'_>, _unused: Logged<'_>, _: Logged<'_>) {
     let _local = Logged(first.0, "local");
     std::future::pending::<()>().await;
 }
@@ -28,10 +28,20 @@ async fn never_ends(first: Logged<'_>, _unused: Logged<'_>) {
 #[test]
 fn a_cancelled_call_drops_its_values_as_an_async_fn_does() {
     let log = Mutex::default();
-    let future = never_ends(Logged(&log, "first"), Logged(&log, "unused"));
+    let future = never_ends(Logged(&log, "first"), Logged(&log, "unused"), Logged(&log, "unnamed"));
     assert!(log.lock().unwrap().is_empty());
     assert!(poll_once(future).is_pending());
-    assert_eq!(*log.lock().unwrap(), ["local", "unused", "first"]);
+    assert_eq!(*log.lock().unwrap(), ["local", "unnamed", "unused", "first"]);
+}
+
+#[boxed]
+async fn keyword() -> &'static str {
+    "Self"
+}
+
+#[test]
+fn a_string_makes_no_method_of_a_function() {
+    assert_eq!(poll_once(keyword()), Poll::Ready("Self"));
 }
 
 struct Sum(u32);
