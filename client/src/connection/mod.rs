@@ -7,6 +7,7 @@
 
 mod login;
 mod open;
+mod socket;
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -15,35 +16,23 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use loggos_boxed::boxed;
-use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
-use loggos_protocol::kafka::{
-    self, ApiKey, KafkaRequest, VersionRange, api, decode_response, encode_request,
-};
-use loggos_trust::client::explain;
-use loggos_trust::stream::{ReadHalf, Stream, WriteHalf};
+use loggos_protocol::kafka::{ApiKey, KafkaRequest, VersionRange, api, decode_response, encode_request};
+use loggos_trust::stream::Stream;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+use self::socket::{read_responses, write_requests};
 use crate::error::ClientError;
 
 /// The most requests in flight on one connection. Further ones wait.
 const IN_FLIGHT_LIMIT: usize = 64;
 /// Encoded requests that wait for the socket.
 const WRITE_QUEUE: usize = 16;
-/// A broker that reads nothing for this long is considered dead.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The least buffer space reserved for a read.
-const READ_RESERVE_MIN: usize = 16 * 1024;
-/// The most buffer space reserved for a read, so that a frame costs memory only as its bytes arrive.
-const READ_RESERVE_MAX: usize = 1024 * 1024;
 /// An idle connection is closed a minute before brokers would close it, and before a middlebox drops it
 /// silently.
 const IDLE_LIMIT: Duration = Duration::from_secs(9 * 60);
-/// The first bytes of a TLS alert, which Kafka's TLS ports send in response to a plaintext request.
-const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// From version 13, Produce and Fetch address topics by id only. This client doesn't track ids across a
 /// topic's deletion, so names suffice.
 const LAST_VERSION_WITH_NAMES: i16 = 12;
@@ -166,8 +155,7 @@ impl Connection {
         request: &T,
         timeout: Duration,
     ) -> Result<T::Response, ClientError> {
-        let version = self.agreed::<T>()?;
-        decode::<T>(self.exchange(self.encode(request, version)?, timeout).await?, version)
+        self.call_at(request, self.agreed::<T>()?, timeout).await
     }
 
     /// As [`call`](Self::call), in a specific version.
@@ -219,11 +207,15 @@ impl Connection {
 
     #[boxed]
     async fn exchange(&self, frame: Bytes, timeout: Duration) -> Result<Bytes, ClientError> {
-        self.send(frame, timeout).await?.response().await
+        self.enqueue_in_session(frame, timeout).await?.receive().await
     }
 
     #[boxed]
     async fn send(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
+        self.enqueue_in_session(frame, timeout).await
+    }
+
+    async fn enqueue_in_session(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
         let _session = self.hold_session(timeout).await?;
         self.enqueue(frame, timeout).await
     }
@@ -301,6 +293,10 @@ impl Sent {
     /// Waits for the frame of the response.
     #[boxed]
     pub(crate) async fn response(self) -> Result<Bytes, ClientError> {
+        self.receive().await
+    }
+
+    async fn receive(self) -> Result<Bytes, ClientError> {
         match timeout_at(self.deadline, self.response).await {
             Err(_) => {
                 let error = self.shared.late(self.timeout);
@@ -408,114 +404,11 @@ impl State {
     }
 }
 
-async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Duration) {
-    let idle = async {
-        let mut at = Instant::now() + idle_limit;
-        loop {
-            sleep_until(at).await;
-            match shared.close_if_idle(idle_limit) {
-                Ok(()) => return,
-                Err(later) => at = later,
-            }
-        }
-    };
-    let reason = tokio::select! {
-        read = read_until_broken(&shared, &mut socket) => match read {
-            Ok(()) => shared.state.lock().close_reason().to_owned(),
-            // A server that closes before it has read the first request resets the connection.
-            Err(ReadError::Io(error))
-                if error.kind() == std::io::ErrorKind::ConnectionReset && !shared.state.lock().has_response =>
-            {
-                shared.state.lock().close_reason().to_owned()
-            }
-            Err(error) => error.to_string(),
-        },
-        () = idle => "it was idle".to_owned(),
-    };
-    shared.fail(shared.disconnected(&reason));
-    shared.ended.notify_one();
-}
-
-/// Why responses can no longer be read.
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error("{}", explain(.0))]
-    Io(#[from] std::io::Error),
-    #[error("a response without a correlation id")]
-    NoCorrelationId,
-    #[error("a response to request {0}, which is not in flight")]
-    NotInFlight(i32),
-    #[error(
-        "this port speaks TLS: if it is a broker's, use a client config with security.protocol=SASL_SSL or SSL"
-    )]
-    Tls,
-    #[error("this is an HTTP port, such as the console's; use a broker's Kafka port, 9092 by default")]
-    Http,
-}
-
-async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), ReadError> {
-    let decoder = FrameDecoder::default();
-    let mut buffer = BytesMut::new();
-    loop {
-        while let Some(frame) = decoder.decode(&mut buffer)? {
-            let correlation = kafka::correlation_id(&frame).ok_or(ReadError::NoCorrelationId)?;
-            let waiting = {
-                let mut state = shared.state.lock();
-                (state.used, state.has_response) = (Instant::now(), true);
-                state.waiting.remove(&correlation)
-            };
-            match waiting {
-                // The caller may have stopped waiting.
-                Some(waiting) => drop(waiting.response.send(Ok(frame))),
-                None => return Err(ReadError::NotInFlight(correlation)),
-            }
-        }
-        let missing = decoder.missing(&buffer)?;
-        make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
-        if socket.read_buf(&mut buffer).await? == 0 {
-            return Ok(());
-        }
-        if buffer.starts_with(&TLS_ALERT) {
-            return Err(ReadError::Tls);
-        }
-        if buffer.starts_with(b"HTTP") {
-            return Err(ReadError::Http);
-        }
-    }
-}
-
-async fn write_requests(shared: Arc<Shared>, mut socket: WriteHalf, mut queue: mpsc::Receiver<Outgoing>) {
-    loop {
-        let outgoing = tokio::select! {
-            outgoing = queue.recv() => outgoing,
-            // The socket closes only when both halves are dropped.
-            () = shared.ended.notified() => return,
-        };
-        let Some(outgoing) = outgoing else { return };
-        let writing = async {
-            socket.write_all(&outgoing.frame).await?;
-            socket.flush().await
-        };
-        let reason = match timeout(WRITE_TIMEOUT, writing).await {
-            Ok(Ok(())) => {
-                if let Some(written) = outgoing.written {
-                    // The caller may have stopped waiting.
-                    let _ = written.send(());
-                }
-                continue;
-            }
-            Ok(Err(error)) => explain(&error),
-            Err(_) => format!("it read no bytes for {} s", WRITE_TIMEOUT.as_secs()),
-        };
-        shared.fail(shared.disconnected(&reason));
-        return;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::timeout;
+
     use super::*;
 
     #[tokio::test]

@@ -1,0 +1,134 @@
+//! The two tasks of a connection: one reads responses, the other writes requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
+use loggos_protocol::kafka;
+use loggos_trust::client::explain;
+use loggos_trust::stream::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{Outgoing, Shared};
+
+/// A broker that reads nothing for this long is considered dead.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The least buffer space reserved for a read.
+const READ_RESERVE_MIN: usize = 16 * 1024;
+/// The most buffer space reserved for a read, so that a frame costs memory only as its bytes arrive.
+const READ_RESERVE_MAX: usize = 1024 * 1024;
+/// The first bytes of a TLS alert, which Kafka's TLS ports send in response to a plaintext request.
+const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+
+pub(super) async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Duration) {
+    let idle = async {
+        let mut at = Instant::now() + idle_limit;
+        loop {
+            sleep_until(at).await;
+            match shared.close_if_idle(idle_limit) {
+                Ok(()) => return,
+                Err(later) => at = later,
+            }
+        }
+    };
+    let reason = tokio::select! {
+        read = read_until_broken(&shared, &mut socket) => match read {
+            Ok(()) => shared.state.lock().close_reason().to_owned(),
+            // A server that closes before it has read the first request resets the connection.
+            Err(ReadError::Io(error))
+                if error.kind() == std::io::ErrorKind::ConnectionReset && !shared.state.lock().has_response =>
+            {
+                shared.state.lock().close_reason().to_owned()
+            }
+            Err(error) => error.to_string(),
+        },
+        () = idle => "it was idle".to_owned(),
+    };
+    shared.fail(shared.disconnected(&reason));
+    shared.ended.notify_one();
+}
+
+/// Why responses can no longer be read.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error("{}", explain(.0))]
+    Io(#[from] std::io::Error),
+    #[error("a response without a correlation id")]
+    NoCorrelationId,
+    #[error("a response to request {0}, which is not in flight")]
+    NotInFlight(i32),
+    #[error(
+        "this port speaks TLS: if it is a broker's, use a client config with security.protocol=SASL_SSL or SSL"
+    )]
+    Tls,
+    #[error("this is an HTTP port, such as the console's; use a broker's Kafka port, 9092 by default")]
+    Http,
+}
+
+async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), ReadError> {
+    let decoder = FrameDecoder::default();
+    let mut buffer = BytesMut::new();
+    loop {
+        while let Some(frame) = decoder.decode(&mut buffer)? {
+            let correlation = kafka::correlation_id(&frame).ok_or(ReadError::NoCorrelationId)?;
+            let waiting = {
+                let mut state = shared.state.lock();
+                (state.used, state.has_response) = (Instant::now(), true);
+                state.waiting.remove(&correlation)
+            };
+            match waiting {
+                // The caller may have stopped waiting.
+                Some(waiting) => drop(waiting.response.send(Ok(frame))),
+                None => return Err(ReadError::NotInFlight(correlation)),
+            }
+        }
+        let missing = decoder.missing(&buffer)?;
+        make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
+        if socket.read_buf(&mut buffer).await? == 0 {
+            return Ok(());
+        }
+        if buffer.starts_with(&TLS_ALERT) {
+            return Err(ReadError::Tls);
+        }
+        if buffer.starts_with(b"HTTP") {
+            return Err(ReadError::Http);
+        }
+    }
+}
+
+pub(super) async fn write_requests(
+    shared: Arc<Shared>,
+    mut socket: WriteHalf,
+    mut queue: mpsc::Receiver<Outgoing>,
+) {
+    loop {
+        let outgoing = tokio::select! {
+            outgoing = queue.recv() => outgoing,
+            // The socket closes only when both halves are dropped.
+            () = shared.ended.notified() => return,
+        };
+        let Some(outgoing) = outgoing else { return };
+        let writing = async {
+            socket.write_all(&outgoing.frame).await?;
+            socket.flush().await
+        };
+        let reason = match timeout(WRITE_TIMEOUT, writing).await {
+            Ok(Ok(())) => {
+                if let Some(written) = outgoing.written {
+                    // The caller may have stopped waiting.
+                    let _ = written.send(());
+                }
+                continue;
+            }
+            Ok(Err(error)) => explain(&error),
+            Err(_) => format!("it read no bytes for {} s", WRITE_TIMEOUT.as_secs()),
+        };
+        shared.fail(shared.disconnected(&reason));
+        return;
+    }
+}
