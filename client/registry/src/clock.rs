@@ -1,20 +1,61 @@
 //! The two clocks of brokers and clients. Pure modules get the time as an argument.
 
+use std::cell::Cell;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use loggos_clock::{Reading, Reference};
 use loggos_protocol::ids::Timestamp;
 
 use crate::lease::Moment;
 
+static REFERENCE: AtomicI64 = AtomicI64::new(Reference::Unchecked.to_bits());
+
 thread_local! {
     /// The milliseconds that both clocks show on this thread, once a simulation has set them.
     #[doc(hidden)]
-    pub static VIRTUAL_MS: std::cell::Cell<Option<i64>> = const { std::cell::Cell::new(None) };
+    pub static VIRTUAL_MS: Cell<Option<i64>> = const { Cell::new(None) };
+    /// The milliseconds by which the simulated wall clock is ahead, and its reference.
+    #[doc(hidden)]
+    pub static VIRTUAL_WALL: Cell<(i64, Reference)> = const { Cell::new((0, Reference::Unchecked)) };
 }
 
-/// The wall-clock time.
+/// The wall-clock time, for timestamps. In a broker whose clock is wrong it is the majority's.
 pub fn now() -> Timestamp {
-    VIRTUAL_MS.get().map_or_else(system_time, Timestamp::new)
+    match reference() {
+        Reference::Unchecked => local(),
+        reference => Timestamp::new(reference.timestamp(reading())),
+    }
+}
+
+/// The wall-clock time, for expiry. `None` in a broker whose clock no majority confirms: nothing may be
+/// deleted for its age then.
+pub fn confirmed() -> Option<Timestamp> {
+    reference().confirmed(reading()).map(Timestamp::new)
+}
+
+/// This machine's wall clock, even if it is wrong.
+pub fn local() -> Timestamp {
+    VIRTUAL_MS.get().map_or_else(system_time, |ms| Timestamp::new(ms + VIRTUAL_WALL.get().0))
+}
+
+#[doc(hidden)]
+pub fn reading() -> Reading {
+    Reading { wall: local().raw(), monotonic: moment().since(Moment::new(0)) }
+}
+
+#[doc(hidden)]
+pub fn reference() -> Reference {
+    match VIRTUAL_MS.get() {
+        Some(_) => VIRTUAL_WALL.get().1,
+        None => Reference::from_bits(REFERENCE.load(Ordering::Relaxed)),
+    }
+}
+
+/// Sets what the whole process checks its wall clock against.
+#[doc(hidden)]
+pub fn set_reference(reference: Reference) {
+    REFERENCE.store(reference.to_bits(), Ordering::Relaxed);
 }
 
 /// The monotonic time, suspension included.
