@@ -5,6 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Driver;
+use super::lock_delays::LockDelays;
 use super::membership::{config_text, summary};
 use crate::error::DriverError;
 use crate::metrics;
@@ -76,6 +77,7 @@ impl Driver {
         };
         tracing::info!(%slot, zxid = tree.zxid().raw(), "caught up by a snapshot of another server");
         (self.replica.tree, self.replica.configs, self.replica.applied) = (tree, configs, slot);
+        self.lock_delays = LockDelays::restore(&self.replica.tree, self.replica.uptime());
         self.clients.disconnect_all();
         self.check_removal();
     }
@@ -116,6 +118,7 @@ impl Driver {
                 return tracing::error!(%error, %slot, "a log entry is malformed; every server skips it");
             }
         };
+        self.lock_delays.before_apply(&self.replica.tree, &entry.command, || self.replica.uptime());
         let applied = self.replica.tree.apply(&entry);
         self.sessions.on_applied(&self.replica, &entry.command, &applied);
         self.clients.on_applied(&self.replica, &entry.command, applied);

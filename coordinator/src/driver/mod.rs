@@ -9,6 +9,7 @@
 //! | `sessions`, `touch_batches` | owner of keep-alives and expiry |
 //! | `membership` | owner of membership changes, and of this server's removal |
 //! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
+//! | `clock_survey`, `lock_delays` | the time that the voters agree on; the timers of lingering nodes |
 //! | `policy_feed` | passes the members and the policy to the secret exchange |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
@@ -21,6 +22,8 @@
 
 mod actions;
 mod clients;
+mod clock_survey;
+mod lock_delays;
 mod membership;
 mod policy_feed;
 mod replica;
@@ -36,6 +39,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_protocol::ids::Timestamp;
 use loggos_protocol::zookeeper::ConnectRequest;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
@@ -55,6 +59,8 @@ use crate::wire::four_letter::{Report, Sizes, TRACE_MASK, Word};
 use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Transport};
 use clients::{Clients, Output};
+use clock_survey::ClockSurvey;
+use lock_delays::LockDelays;
 pub(crate) use membership::config_text;
 use membership::{Membership, PeerReply};
 pub(crate) use policy_feed::PolicyFeed;
@@ -135,6 +141,8 @@ struct Driver {
     replica: Replica,
     clients: Clients,
     sessions: Sessions,
+    clock_survey: ClockSurvey,
+    lock_delays: LockDelays,
     membership: Membership,
     storage: Storage,
     links: Links,
@@ -154,6 +162,8 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
     let (reply, mut replies) = mpsc::channel(RESULTS_MAX);
     let (durable, mut persisted) = watch::channel(Ok(Ticket(0)));
     let mut driver = Driver {
+        clock_survey: ClockSurvey::default(),
+        lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
         replica: start.replica,
         clients: Clients::new(start.client_log),
         sessions: Sessions::default(),
@@ -248,7 +258,10 @@ impl Driver {
     fn step(&mut self, event: Option<Event>) {
         let Some(event) = event.filter(|_| !self.membership.is_retired()) else { return };
         let mut actions = Actions::new();
-        self.replica.engine.step(clocks(), event, &mut actions);
+        let mut now = clocks();
+        let time_ms = self.clock_survey.time_ms(now).unwrap_or(now.wall.raw());
+        now.wall = Timestamp::new(time_ms.max(self.lock_delays.earliest_ms().unwrap_or(time_ms)));
+        self.replica.engine.step(now, event, &mut actions);
         actions.drain().for_each(|action| self.perform(action));
     }
 
@@ -354,12 +367,25 @@ impl Driver {
         self.policy_feed.tick(&self.replica);
         self.storage.tick(&self.replica);
         self.expire_sessions();
-        let removals = self.sessions.sweep(&self.replica);
-        self.propose(removals);
+        self.expire_nodes();
         if self.gauges_set.elapsed() >= GAUGES {
             self.gauges_set = Instant::now();
             self.set_gauges();
+            self.clock_survey.set_gauge(clocks());
             self.clients.disconnect_revoked(&self.replica);
+        }
+    }
+
+    fn expire_nodes(&mut self) {
+        let (replica, now) = (&self.replica, clocks());
+        if !self.membership.is_removed() {
+            self.clock_survey.tick(replica, now);
+        }
+        let mut entries = self.lock_delays.sweep(&replica.tree, replica.uptime());
+        entries.extend(self.clock_survey.rewind(replica, now));
+        entries.extend(self.sessions.sweep(replica, self.clock_survey.time_ms(now)));
+        if replica.leads_majority() {
+            self.propose(entries);
         }
     }
 

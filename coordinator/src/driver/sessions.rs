@@ -30,7 +30,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 const EXPIRE_AGAIN: Duration = Duration::from_secs(1);
 /// The most extra time that sessions get after an outage.
 const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(3);
-/// The most nodes of each kind that one sweep removes.
+/// The most nodes that one sweep removes.
 const SWEEP_NODES: usize = 10_000;
 
 /// A ping that waits for the leader to register its batch.
@@ -202,17 +202,15 @@ impl Sessions {
         (!entries.is_empty()).then_some(Event::Propose(entries))
     }
 
-    /// Entries that remove overdue lingering nodes and, at longer intervals, unused containers and TTL nodes.
-    pub fn sweep(&mut self, replica: &Replica) -> Vec<Bytes> {
-        if !replica.leads_majority() {
+    /// Entries that remove unused containers and TTL nodes. Without an agreed time, none goes for its age.
+    pub fn sweep(&mut self, replica: &Replica, time_ms: Option<i64>) -> Vec<Bytes> {
+        if !replica.leads_majority()
+            || replica.uptime().saturating_sub(self.swept) < replica.options.unused_check
+        {
             return Vec::new();
         }
-        let time_ms = clocks().wall.raw();
-        let mut paths = replica.tree.lingered(time_ms, SWEEP_NODES);
-        if replica.uptime().saturating_sub(self.swept) >= replica.options.unused_check {
-            self.swept = replica.uptime();
-            paths.extend(replica.tree.removable(time_ms, SWEEP_NODES));
-        }
+        self.swept = replica.uptime();
+        let paths = replica.tree.removable(time_ms.unwrap_or(i64::MIN), SWEEP_NODES);
         paths.into_iter().map(|path| Command::Remove { path }.encode()).collect()
     }
 

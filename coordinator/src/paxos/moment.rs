@@ -51,6 +51,6 @@ impl fmt::Debug for Moment {
 pub struct Now {
     /// The monotonic clock: durations, timeouts, leases.
     pub at: Moment,
-    /// The wall clock. It only goes into values, where it is kept from running backwards.
+    /// The wall clock. It only goes into values.
     pub wall: Timestamp,
 }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use loggos_protocol::ids::Timestamp;
 
 use super::ballot::{Ballot, ServerId, Slot, SlotRange};
 use super::event::Options;
@@ -75,8 +74,6 @@ pub(super) struct View<'a> {
     pub disk_free: bool,
     /// Whether new entries must wait, during a leadership transfer.
     pub paused: bool,
-    /// The time of the latest value known; times never run backwards.
-    pub latest: Timestamp,
     /// If idle, the proposer fills the slots up to here with no-ops, which brings a membership into force.
     pub push_upto: Slot,
 }
@@ -94,8 +91,6 @@ pub(super) struct Proposer {
     assigned: u64,
     /// A membership to be proposed before the queued entries.
     config: Option<Arc<Config>>,
-    /// The time of the latest value proposed.
-    latest: Timestamp,
     /// Where `LeaderStart` was proposed; 0 before.
     start: Slot,
     mutations: Mutations,
@@ -113,7 +108,6 @@ impl Proposer {
             queue: Queue::default(),
             assigned: 0,
             config: None,
-            latest: Timestamp::default(),
             start: Slot::ZERO,
             mutations,
         }
@@ -194,7 +188,6 @@ impl Proposer {
             Finding::Free if slot <= self.promises.highest_reported() => Value::Noop,
             Finding::Free => self.own_value(slot, now, view)?,
         };
-        self.latest = self.latest.max(value.time().unwrap_or(self.latest));
         self.next = slot.next();
         let proposal = InFlight { value: value.clone(), votes: Tally::new(), sent: now.at };
         let earlier = self.in_flight.insert(slot, proposal);
@@ -205,7 +198,7 @@ impl Proposer {
 
     /// The value for a slot that no earlier ballot constrains.
     fn own_value(&mut self, slot: Slot, now: Now, view: &View<'_>) -> Option<Value> {
-        let time = now.wall.max(view.latest).max(self.latest);
+        let time = now.wall;
         if self.start == Slot::ZERO {
             self.start = slot;
             return Some(Value::LeaderStart { ballot: self.ballot, time });

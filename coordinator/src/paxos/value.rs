@@ -17,13 +17,13 @@ pub enum Value {
     /// The first new value of each leadership; the latest applied one names the leadership epoch.
     LeaderStart {
         ballot: Ballot,
-        /// The leader's wall clock, never before that of an earlier value.
+        /// The leader's time.
         time: Timestamp,
     },
     /// A new membership, which governs from alpha slots later.
     Config {
         config: Arc<Config>,
-        /// The leader's wall clock, never before that of an earlier value.
+        /// The leader's time.
         time: Timestamp,
     },
     /// Clients' entries, in order.
@@ -33,7 +33,7 @@ pub enum Value {
 /// A batch of opaque entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Batch {
-    /// The leader's wall clock, never before that of an earlier value.
+    /// The leader's time.
     pub time: Timestamp,
     /// The entries, which only the state machine interprets.
     pub entries: Vec<Bytes>,
@@ -42,15 +42,6 @@ pub struct Batch {
 impl Value {
     pub fn batch(time: Timestamp, entries: Vec<Bytes>) -> Self {
         Self::Batch(Arc::new(Batch { time, entries }))
-    }
-
-    /// The wall clock that it carries; a no-op carries none.
-    pub fn time(&self) -> Option<Timestamp> {
-        match self {
-            Self::Noop => None,
-            Self::LeaderStart { time, .. } | Self::Config { time, .. } => Some(*time),
-            Self::Batch(batch) => Some(batch.time),
-        }
     }
 
     pub fn config(&self) -> Option<&Arc<Config>> {

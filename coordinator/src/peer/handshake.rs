@@ -64,6 +64,8 @@ pub(crate) enum PeerRequest {
     Unauthenticated,
     /// Requests a chunk of the seed of a server without an ensemble. The chunk at its end is empty.
     Seed { offset: u64 },
+    /// Requests the server's wall clock.
+    Clock,
 }
 
 /// Identifies an imported tree.
@@ -200,6 +202,7 @@ impl PeerRequest {
             Self::Announcement { needs_secret } => out.put_slice(&[5, u8::from(*needs_secret)]),
             Self::Policy { for_witness } => out.put_slice(&[6, u8::from(*for_witness)]),
             Self::Unauthenticated => out.put_u8(7),
+            Self::Clock => out.put_u8(9),
             Self::Seed { offset } => {
                 out.put_u8(8);
                 out.put_u64(*offset);
@@ -231,6 +234,7 @@ impl PeerRequest {
             6 => Self::Policy { for_witness: reader.flag()? },
             7 => Self::Unauthenticated,
             8 => Self::Seed { offset: reader.u64()? },
+            9 => Self::Clock,
             _ => return Err(CodecError::Range("a request")),
         };
         reader.end(request)
@@ -424,6 +428,7 @@ mod tests {
             PeerRequest::Policy { for_witness: true },
             PeerRequest::Seed { offset: 7 },
             PeerRequest::Unauthenticated,
+            PeerRequest::Clock,
             PeerRequest::Transfer(None),
             PeerRequest::Transfer(Some(server)),
             PeerRequest::Reconfig(request),

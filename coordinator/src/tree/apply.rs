@@ -28,8 +28,8 @@ impl Tree {
     /// Applies the next entry of the log.
     pub fn apply(&mut self, entry: &Entry) -> Applied {
         self.time_ms = self.time_ms.max(entry.time_ms);
-        if let Some(outcome) = self.apply_uncounted(&entry.command) {
-            let skipped = !matches!(entry.command, Command::Attach { .. } | Command::Noop);
+        if let Some(outcome) = self.apply_uncounted(entry) {
+            let skipped = !matches!(entry.command, Command::Attach { .. } | Command::Noop | Command::Rewind);
             return Applied {
                 zxid: self.zxid,
                 outcome,
@@ -58,7 +58,7 @@ impl Tree {
                 self.write(&Caller { session: *session, ids }, write, &mut events)
             }
             Command::Remove { path } => self.remove_if_unused(path, &mut events),
-            Command::Attach { .. } | Command::Noop => Ok(Outcome::Done),
+            Command::Attach { .. } | Command::Noop | Command::Rewind => Ok(Outcome::Done),
         };
         assert_eq!(self.zxid, zxid, "I18: an entry takes one zxid, even if it is rolled back");
         assert!(outcome.is_ok() || events.is_empty(), "I22: a failed command fires no watch");
@@ -68,10 +68,14 @@ impl Tree {
         Applied { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
 
-    /// The outcome of an entry that takes no zxid: a session's move, a no-op, a duplicate, or a stale entry.
-    /// `None` for all others.
-    fn apply_uncounted(&mut self, command: &Command) -> Option<Result<Outcome, ErrorCode>> {
-        match command {
+    /// The outcome of an entry that takes no zxid: a session's move, a no-op, a rewind, a duplicate, or a
+    /// stale entry. `None` for all others.
+    fn apply_uncounted(&mut self, entry: &Entry) -> Option<Result<Outcome, ErrorCode>> {
+        match &entry.command {
+            Command::Rewind => {
+                self.rewind(entry.time_ms);
+                Some(Ok(Outcome::Done))
+            }
             Command::Noop => Some(Ok(Outcome::Done)),
             Command::Attach { session, before, fence } => Some(self.attach(*session, *before, *fence)),
             Command::CreateSession { password, .. } => {

@@ -159,12 +159,14 @@ pub enum Command {
         path: String,
     },
     Noop,
+    /// Sets the tree's time back to the entry's. Version 0.2.0 would skip it and diverge.
+    Rewind,
 }
 
 /// A command with its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The proposer's clock, in milliseconds since 1970; the tree never lets time go back.
+    /// The proposer's clock, in milliseconds since 1970; only `Rewind` lets the tree's time go back.
     pub time_ms: i64,
     pub command: Command,
 }
@@ -207,6 +209,7 @@ impl Command {
                 put_text(&mut out, path);
             }
             Self::Noop => out.put_u8(7),
+            Self::Rewind => out.put_u8(8),
         }
         out.into()
     }
@@ -232,6 +235,7 @@ impl Command {
             }
             6 => Self::Remove { path: reader.text()? },
             7 => Self::Noop,
+            8 => Self::Rewind,
             _ => return Err(TreeError::Malformed),
         };
         if reader.0.is_empty() { Ok(command) } else { Err(TreeError::Malformed) }

@@ -4,16 +4,35 @@
 //! A session opts in through `setting`. Waiters, including stock recipes, just see the node stay. A delete or
 //! a clean close removes it at once.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use loggos_protocol::ids::SessionId;
 
 use super::Tree;
 use super::node::Owner;
 
 impl Tree {
-    /// At most `limit` nodes whose lock-delay has ended at `now_ms`.
-    pub fn lingered(&self, now_ms: i64, limit: usize) -> Vec<String> {
-        let over = self.lingering.iter().take_while(|(until_ms, _)| *until_ms <= now_ms);
-        over.take(limit).map(|(_, path)| path.to_string()).collect()
+    /// The lock-delay of a live session that has one, and its nodes.
+    pub(crate) fn lock_delay(&self, session: SessionId) -> Option<(Duration, Vec<Arc<str>>)> {
+        let session = self.sessions.get(&session).filter(|session| session.linger_ms > 0)?;
+        Some((Duration::from_millis(session.linger_ms.into()), session.ephemerals.iter().cloned().collect()))
+    }
+
+    /// The lingering nodes, with what was left of their delay at the last entry.
+    pub(crate) fn lingering(&self) -> impl Iterator<Item = (SessionId, Arc<str>, Duration)> {
+        self.lingering.iter().filter_map(|(until_ms, path)| {
+            let left = until_ms.saturating_sub(self.time_ms).max(0).unsigned_abs();
+            Some((self.stat(path)?.ephemeral_owner, Arc::clone(path), Duration::from_millis(left)))
+        })
+    }
+
+    /// The time from which `Remove` deletes a node that `holder` has left.
+    pub(crate) fn lingers_until(&self, path: &str, holder: SessionId) -> Option<i64> {
+        match self.find(path)?.owner {
+            Owner::Lingering { session, until_ms } if session == holder => Some(until_ms),
+            _ => None,
+        }
     }
 
     /// Starts the lock-delay of an ephemeral node whose session has expired.

@@ -10,6 +10,7 @@
 //! | `linger` | ephemeral nodes that outlive their session for a while |
 //! | `quota` | how much a subtree may hold |
 //! | `recovery` | offline changes after the loss of a majority |
+//! | `rewind` | sets back a time that a wrong clock has put ahead |
 //! | `sessions` | to which connection a session is attached, and which of its entries is the next |
 //! | `snapshot` | all of it as bytes, and the digest that compares two trees |
 //! | `setting` | per-session settings |
@@ -25,6 +26,7 @@ mod node;
 mod path;
 mod quota;
 mod recovery;
+mod rewind;
 mod sessions;
 mod setting;
 mod snapshot;

@@ -393,13 +393,26 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
     // A client with permission to delete it need not wait.
     bench.write(Write::Delete { path: "/b".to_owned(), version: -1 }).expect("gone");
-    assert_eq!(bench.tree.lingered(ends - 1, 9), Vec::<String>::new());
-    assert_eq!(bench.tree.lingered(ends, 9), ["/a"]);
+    assert_eq!(["/a", "/b"].map(|path| bench.tree.lingers_until(path, dead)), [Some(ends), None]);
     let early = bench.apply(Command::Remove { path: "/a".to_owned() });
     assert_eq!(early.outcome, Err(ErrorCode::NOT_EMPTY));
     bench.time_ms = ends;
     bench.apply(Command::Remove { path: "/a".to_owned() }).outcome.expect("it goes");
-    assert_eq!((bench.tree.stat("/a"), bench.tree.lingered(i64::MAX, 9)), (None, vec![]));
+    assert_eq!((bench.tree.stat("/a"), bench.tree.lingering().count()), (None, 0));
+}
+
+#[test]
+fn after_a_rewind_nodes_get_the_true_time_and_expire_by_it() {
+    let mut bench = Bench::new();
+    bench.time_ms = 86_400_000;
+    bench.create("/ttl", CreateKind::Ttl(500)).expect("a node");
+    bench.time_ms = 1999;
+    let zxid = bench.tree.zxid();
+    assert_eq!(bench.apply(Command::decode(&Command::Rewind.encode()).expect("valid")).zxid, zxid);
+    bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
+    bench.create("/new", CreateKind::Persistent).expect("a node");
+    assert_eq!(bench.tree.stat("/new").expect("it exists").ctime_ms, 2001);
+    assert_eq!([2500, 2501].map(|now| bench.tree.removable(now, 9).len()), [0, 1]);
 }
 
 #[test]

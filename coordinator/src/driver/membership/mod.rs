@@ -95,6 +95,7 @@ impl Membership {
             PeerRequest::Announcement { .. } | PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => {
                 None
             }
+            PeerRequest::Clock => respond(response, PeerResponse::json(&clocks().wall.raw())),
             PeerRequest::Seed { .. } => {
                 respond(response, PeerResponse::Rejected("this server belongs to an ensemble".to_owned()))
             }

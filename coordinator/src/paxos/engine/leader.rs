@@ -180,7 +180,6 @@ impl Engine {
                 options: &self.options,
                 disk_free: self.outbox.is_idle(),
                 paused: leading.transfer.is_some(),
-                latest: self.latest,
                 push_upto,
             };
             let Some((slot, value)) = leading.proposer.next_proposal(step.now, &view) else { return Ok(()) };

@@ -47,8 +47,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::Timestamp;
-
 use self::addressing::{Addressing, Admission};
 use self::catch_up::Fetch;
 use self::election::Candidacy;
@@ -149,8 +147,6 @@ pub struct Engine {
     deferred: bool,
     /// Candidacies that failed since a leader was last heard.
     failures: u32,
-    /// The time of the latest value applied.
-    latest: Timestamp,
     touches: Touches,
     /// The ballot and round of the last acknowledged heartbeat.
     acknowledged: (Ballot, u64),
@@ -205,7 +201,6 @@ impl Engine {
             stall_postponed: false,
             deferred: false,
             failures: 0,
-            latest: Timestamp::default(),
             touches: Touches::default(),
             acknowledged: (Ballot::NONE, 0),
             fetch: None,

@@ -64,7 +64,6 @@ impl Engine {
         let before = self.learner.chosen_upto();
         let mut membership_changed = self.configs.pending(before);
         while let Some((slot, value)) = self.learner.advance() {
-            self.latest = self.latest.max(value.time().unwrap_or(self.latest));
             if let Value::Config { config, .. } = &value
                 && self.configs.admits(slot)
             {

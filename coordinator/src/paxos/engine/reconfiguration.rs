@@ -148,7 +148,7 @@ impl Engine {
     pub(super) fn inform_witness(&mut self, step: &mut Step<'_>, to: ServerId, config_slot: Slot) {
         let (slot, latest) = self.configs.latest();
         if slot > config_slot && latest.role(to).is_some_and(|role| !role.holds_state()) {
-            let values = vec![Value::Config { config: latest.clone(), time: self.latest }];
+            let values = vec![Value::Config { config: latest.clone(), time: step.now.wall }];
             let chosen_upto = self.learner.chosen_upto();
             self.addressing.send(step.actions, to, Message::Chosen { first: slot, values, chosen_upto });
         }

@@ -1,0 +1,78 @@
+//! The ensemble's time, from surveys of the voters' wall clocks (docs/decisions/0055). Every server keeps it,
+//! so that a new leader has it at once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use loggos_clock::{Agreement, Reading, TOLERANCE_MS};
+use tokio::task::JoinSet;
+
+use super::replica::Replica;
+use crate::metrics;
+use crate::paxos::ballot::ServerId;
+use crate::paxos::membership::Config;
+use crate::paxos::moment::Now;
+use crate::peer::handshake::{PeerRequest, PeerResponse};
+use crate::peer::send_request;
+use crate::tree::Command;
+
+#[derive(Default)]
+pub(super) struct ClockSurvey {
+    agreement: Agreement,
+    /// The membership of the latest survey.
+    config: Arc<Config>,
+    requests: JoinSet<Option<(ServerId, i64)>>,
+    /// The servers that have ever responded, which shows that their version applies [`Command::Rewind`].
+    responders: BTreeSet<ServerId>,
+}
+
+fn reading(now: Now) -> Reading {
+    Reading { wall: now.wall.raw(), monotonic: (now.at.as_micros() / 1000).cast_signed() }
+}
+
+impl ClockSurvey {
+    /// The ensemble's time, once a majority has agreed.
+    pub fn time_ms(&self, now: Now) -> Option<i64> {
+        self.agreement.reference().time(reading(now))
+    }
+
+    /// Takes the responses, and begins a survey if one is due.
+    pub fn tick(&mut self, replica: &Replica, now: Now) {
+        let (now, identity) = (reading(now), replica.identity);
+        while let Some(response) = self.requests.try_join_next() {
+            let Ok(Some((server, wall))) = response else { continue };
+            self.responders.insert(server);
+            if self.config.voters().contains(&server) {
+                self.agreement.record(wall, now);
+            }
+        }
+        if !self.requests.is_empty() || (self.config == *replica.config() && !self.agreement.is_due(now)) {
+            return;
+        }
+        self.config = Arc::clone(replica.config());
+        let peers = self.config.members.iter().filter(|member| member.id != identity.server);
+        self.agreement.begin(1 + peers.clone().filter(|member| member.role.votes()).count(), now);
+        for member in peers {
+            let (trust, server, address) = (replica.trust.clone(), member.id, member.peer.clone());
+            self.requests.spawn(async move {
+                let response = send_request(&trust, &address, Some(identity), &PeerRequest::Clock).await;
+                let (PeerResponse::Data(json), _) = response.ok()? else { return None };
+                Some((server, serde_json::from_slice(&json).ok()?))
+            });
+        }
+    }
+
+    /// The entry that sets the tree's time back, if a wrong clock has put it ahead.
+    pub fn rewind(&self, replica: &Replica, now: Now) -> Option<Bytes> {
+        let is_ahead = replica.tree.time_ms().saturating_sub(self.time_ms(now)?) > TOLERANCE_MS;
+        let mut peers = replica.config().members.iter().filter(|member| member.id != replica.identity.server);
+        (is_ahead && replica.leads_majority() && peers.all(|member| self.responders.contains(&member.id)))
+            .then(|| Command::Rewind.encode())
+    }
+
+    pub fn set_gauge(&self, now: Now) {
+        let confirmed = self.agreement.reference().confirmed(reading(now));
+        metrics::CLOCK_UNCONFIRMED.set(f64::from(confirmed.is_none()));
+    }
+}

@@ -1,0 +1,110 @@
+//! Times lock-delays by the monotonic clock. Every server does, so that a new leader continues them. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_protocol::ids::SessionId;
+
+use crate::tree::{Command, Tree};
+
+/// The most nodes that one sweep removes.
+const SWEEP_NODES: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct LockDelays {
+    /// The lingering nodes of each session, by the uptime at which their delay ends.
+    ends: BTreeMap<(Duration, SessionId), Vec<Arc<str>>>,
+    earliest_ms: Option<i64>,
+}
+
+impl LockDelays {
+    /// Resumes the delays in a snapshot.
+    pub fn restore(tree: &Tree, now: Duration) -> Self {
+        let mut delays = Self::default();
+        for (session, path, left) in tree.lingering() {
+            delays.ends.entry((now + left, session)).or_default().push(path);
+        }
+        delays
+    }
+
+    /// Starts the delay of a session that `command` is about to expire.
+    pub fn before_apply(&mut self, tree: &Tree, command: &Command, now: impl FnOnce() -> Duration) {
+        if let Command::Expire { session, epoch } = *command
+            && epoch == tree.epoch()
+            && let Some((delay, paths)) = tree.lock_delay(session)
+        {
+            self.ends.insert((now() + delay, session), paths);
+        }
+    }
+
+    /// The entries that remove the nodes whose delay has ended.
+    pub fn sweep(&mut self, tree: &Tree, now: Duration) -> Vec<Bytes> {
+        let mut due = Vec::new();
+        let ended = self.ends.extract_if(..=(now, SessionId::new(i64::MAX)), |(_, session), paths| {
+            let before = due.len();
+            let until = |path: &Arc<str>| Some((tree.lingers_until(path, *session)?, Arc::clone(path)));
+            due.extend(paths.iter().filter_map(until));
+            due.len() == before
+        });
+        ended.for_each(drop);
+        due.truncate(SWEEP_NODES);
+        self.earliest_ms = due.iter().map(|(until_ms, _)| *until_ms).max();
+        due.into_iter().map(|(_, path)| Command::Remove { path: path.to_string() }.encode()).collect()
+    }
+
+    /// The time that the last sweep's entries must carry for the tree to accept them.
+    pub const fn earliest_ms(&self) -> Option<i64> {
+        self.earliest_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::zookeeper::Acl;
+
+    use super::*;
+    use crate::tree::{CreateKind, Entry, Fence, Stamp, Write};
+
+    const DAY_MS: i64 = 86_400_000;
+
+    fn holder(tree: &mut Tree) -> SessionId {
+        let (mut apply, fence) = (|command| tree.apply(&Entry { time_ms: DAY_MS, command }), Fence(1));
+        let created = apply(Command::CreateSession { timeout_ms: 4000, password: [1; 16], fence });
+        let session = created.session().expect("a session");
+        let writes = [
+            Write::SetData { path: "/zookeeper/loggos/linger".into(), data: Some("500".into()), version: -1 },
+            Write::Create { path: "/lock".into(), data: None, acl: Acl::open(), kind: CreateKind::Ephemeral },
+        ];
+        for (number, write) in (1..).zip(writes) {
+            let stamp = Stamp { fence, number };
+            apply(Command::Write { session, stamp, ids: Vec::new(), write }).outcome.expect("written");
+        }
+        session
+    }
+
+    #[test]
+    fn a_delay_keeps_its_length_whatever_the_trees_time_does() {
+        let steps = [(0, Command::Noop), (0, Command::Rewind), (2 * DAY_MS, Command::Noop)];
+        for ((time_ms, command), restarts) in
+            steps.into_iter().flat_map(|step| [(step.clone(), false), (step, true)])
+        {
+            let (mut tree, mut delays) = (Tree::default(), LockDelays::default());
+            let expire = Command::Expire { session: holder(&mut tree), epoch: 0 };
+            delays.before_apply(&tree, &expire, Duration::default);
+            tree.apply(&Entry { time_ms: DAY_MS, command: expire });
+            if restarts {
+                delays = LockDelays::restore(&tree, Duration::ZERO);
+            }
+            tree.apply(&Entry { time_ms, command });
+            assert!(delays.sweep(&tree, Duration::from_millis(499)).is_empty());
+            let command =
+                Command::decode(&delays.sweep(&tree, Duration::from_millis(500))[0]).expect("valid");
+            tree.apply(&Entry { time_ms: delays.earliest_ms().expect("a time"), command });
+            assert_eq!(tree.stat("/lock"), None);
+            delays.sweep(&tree, Duration::from_millis(501));
+            assert!(delays.ends.is_empty() && delays.earliest_ms().is_none());
+        }
+    }
+}
