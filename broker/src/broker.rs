@@ -21,6 +21,7 @@ use crate::api::{Context, SchemaValidator, Validation};
 use crate::authentication::Reloadable;
 use crate::authentication::{Authentication, Settings};
 use crate::cleaner;
+use crate::clock_survey;
 use crate::cluster_policy;
 use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
 use crate::controller::{Admin, Controller};
@@ -166,6 +167,8 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let is_standalone = options.local_coordinator.is_none();
     tasks.spawn("lease", lease_renewer.run(session));
     tasks.spawn("security", securing);
+    let peers = Peers::new(dialer.clone(), metadata.clone());
+    tasks.spawn("clock-survey", clock_survey::start(id, metadata.clone(), peers));
     tasks.spawn_finite("authentication", Arc::clone(&authentication).run(registry.clone()));
     tasks.spawn_finite(
         "security-policy",
@@ -178,7 +181,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     tier.spawn(&mut tasks);
     let backup = Backup::new(Arc::clone(&tier), id, metadata.clone(), trust.clone());
     tasks.spawn("backup", backup.run(options.tier.is_some()));
-    await_ready(&metadata, &table, id, epoch).await;
+    tokio::join!(await_ready(&metadata, &table, id, epoch), clock_survey::await_first());
     let configured = Arc::clone(&table);
     let configs = Box::new(move || configured.configs());
     let lease = Arc::clone(table.lease());

@@ -8,6 +8,7 @@
 //! | `server` | sockets, framing and response order |
 //! | [`delegation`] | requests that a broker sends for a user of its console |
 //! | `cluster_policy` | follows the cluster's security mode and secret |
+//! | [`clock_survey`] | checks the wall clock against the other brokers' |
 //! | `cleaner` | schedules log compaction |
 //! | `repair` | finds and repairs corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
@@ -25,6 +26,7 @@
 pub mod api;
 pub mod broker;
 mod cleaner;
+pub mod clock_survey;
 mod cluster_policy;
 pub mod delegation;
 pub mod disk_health;

@@ -95,6 +95,9 @@ pub struct ExtraFacts {
     pub lacks_quorum: bool,
     /// Whether it has yet to measure its traffic for the first time.
     pub lacks_rates: bool,
+    /// Whether it expires nothing by time, because no majority of brokers confirms its clock.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unconfirmed_clock: bool,
     /// How the requested groups commit, in the partitions where it has seen an offset move.
     pub paces: BTreeMap<GroupId, Vec<(TopicPartition, Pace)>>,
     /// The partitions of the requested share groups that this broker delivers.

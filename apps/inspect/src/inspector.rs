@@ -227,7 +227,8 @@ impl Inspector {
         facts_of(&self.send(broker, &facts_request(query)).await?)
     }
 
-    pub(super) async fn extra_facts(&self, broker: BrokerId, query: &Query) -> Option<ExtraFacts> {
+    #[boxed]
+    pub async fn extra_facts(&self, broker: BrokerId, query: &Query) -> Option<ExtraFacts> {
         self.extra.get(&broker)?;
         let request =
             DescribeClusterRequest::default().with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
 
-use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
 use parking_lot::Mutex;
 
@@ -220,9 +220,9 @@ impl Commit {
     }
 
     /// Performs the timed flushes that are due; returns whether any log still waits.
-    pub(super) fn tick(&self, now: Timestamp) -> bool {
+    pub(super) fn tick(&self) -> bool {
         let mut waiting = std::mem::take(&mut *self.watched.lock());
-        waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick(now)));
+        waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick()));
         let mut watched = self.watched.lock();
         watched.append(&mut waiting);
         !watched.is_empty()

@@ -12,8 +12,9 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Lsn;
 
 use crate::entry::Written;
@@ -38,7 +39,7 @@ pub(super) struct Unflushed {
     bytes: usize,
     /// The records for which no flush was requested yet, and when the first of them came.
     records: u64,
-    since: Timestamp,
+    since: Option<Instant>,
     /// Whether a flush was requested and has not begun.
     is_due: bool,
     /// Whether it is registered for timed flushes.
@@ -70,6 +71,10 @@ enum SegmentSync {
 impl Unflushed {
     pub(super) fn new(reset_at: Lsn) -> Self {
         Self { reset_at, ..Self::default() }
+    }
+
+    fn waited(&self) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Takes all held batches, also from a running sync.
@@ -120,13 +125,13 @@ impl Log {
     }
 
     /// Keeps an appended batch until its flush.
-    pub(super) fn hold(unflushed: &mut Unflushed, written: Written, config: &TopicConfig, now: Timestamp) {
+    pub(super) fn hold(unflushed: &mut Unflushed, written: Written, config: &TopicConfig) {
         let header = &written.batch.header;
         if config.never_flushes() {
             return unflushed.leave_to_checkpoint(header.next_offset());
         }
         if unflushed.records == 0 {
-            unflushed.since = now;
+            unflushed.since = (!config.flushes_each_append()).then(Instant::now);
         }
         // A batch that compaction has emptied must be flushed too.
         unflushed.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
@@ -134,12 +139,12 @@ impl Log {
         unflushed.held.push(written);
     }
 
-    pub(super) fn flush_if_due(&self, writer: &mut Writer, config: &TopicConfig, now: Timestamp) {
+    pub(super) fn flush_if_due(&self, writer: &mut Writer, config: &TopicConfig) {
         let unflushed = &mut writer.unflushed;
         if unflushed.records == 0 {
             return;
         }
-        if config.flush_due(unflushed.records, unflushed.since, now) || unflushed.bytes > HELD_BYTES_MAX {
+        if config.flush_due(unflushed.records, unflushed.waited()) || unflushed.bytes > HELD_BYTES_MAX {
             self.start_flush(unflushed);
         } else if config.flush_ms != i64::MAX && !std::mem::replace(&mut unflushed.is_watched, true) {
             self.commit.watch(self.me.clone());
@@ -152,10 +157,10 @@ impl Log {
     }
 
     /// Flushes if that is due; returns whether it still waits.
-    pub(super) fn tick(&self, now: Timestamp) -> bool {
+    pub(super) fn tick(&self) -> bool {
         let config = self.config();
         let unflushed = &mut self.writer.lock().unflushed;
-        if unflushed.records > 0 && config.flush_in(unflushed.since, now).is_some_and(|left| left.is_zero()) {
+        if unflushed.records > 0 && config.flush_due(unflushed.records, unflushed.waited()) {
             self.start_flush(unflushed);
         }
         unflushed.is_watched = unflushed.records > 0;

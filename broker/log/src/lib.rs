@@ -388,7 +388,7 @@ impl Log {
         batch.header.leader_epoch = epoch;
         self.plan_append(&mut writer.unflushed, batch.len(), config);
         self.write(writer, &batch, Origin::Producer, config, now)?;
-        self.flush_if_due(writer, config, now);
+        self.flush_if_due(writer, config);
         Ok(Appended {
             base_offset: batch.header.base_offset,
             end: batch.header.next_offset(),
@@ -407,7 +407,7 @@ impl Log {
         self.plan_append(&mut writer.unflushed, batches.iter().map(Batch::len).sum(), &config);
         let written = batches.iter().try_for_each(|batch| self.follow(&mut writer, batch, &config, now));
         // Flush after a partial write on a full disk too: a follower fetches no more until then.
-        self.flush_if_due(&mut writer, &config, now);
+        self.flush_if_due(&mut writer, &config);
         written
     }
 
@@ -467,7 +467,7 @@ impl Log {
         writer.changes += 1;
         self.tail.lock().push(header, segment.base, position);
         let written = Written { segment: segment.base, position, batch: batch.clone(), time };
-        Self::hold(&mut writer.unflushed, written, config, now);
+        Self::hold(&mut writer.unflushed, written, config);
         self.core.end.store(header.next_offset().raw(), Ordering::Release);
         Ok(())
     }

@@ -7,21 +7,19 @@ use loggos_protocol::ids::{Offset, Timestamp};
 
 /// When a topic's configs make a flush due.
 pub(super) trait FlushPolicy {
-    /// Whether `records` that wait since `since` are to be flushed now.
-    fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool;
+    /// Whether `records` that have `waited` so long are to be flushed now.
+    fn flush_due(&self, records: u64, waited: Duration) -> bool;
     /// Whether flushing is left to the checkpoints.
     fn never_flushes(&self) -> bool;
     /// Whether each append is flushed at once, and is not exposed before.
     fn flushes_each_append(&self) -> bool;
-    /// How long until records that wait since `since` are due; `None` when only more records decide.
-    fn flush_in(&self, since: Timestamp, now: Timestamp) -> Option<Duration>;
 }
 
 impl FlushPolicy for TopicConfig {
-    fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool {
+    fn flush_due(&self, records: u64, waited: Duration) -> bool {
         self.flushes_each_append()
             || records >= self.flush_messages
-            || now.raw().saturating_sub(since.raw()) >= self.flush_ms
+            || waited >= Duration::from_millis(self.flush_ms.unsigned_abs())
     }
 
     fn never_flushes(&self) -> bool {
@@ -31,11 +29,6 @@ impl FlushPolicy for TopicConfig {
     fn flushes_each_append(&self) -> bool {
         // With a count and no time, producers and consumers could wait for the last records for ever.
         (self.flush_messages <= 1 || matches!(self.flush_ms, 0 | i64::MAX)) && !self.exposes_appended()
-    }
-
-    fn flush_in(&self, since: Timestamp, now: Timestamp) -> Option<Duration> {
-        let due = since.raw().checked_add(self.flush_ms)?;
-        Some(Duration::from_millis(due.saturating_sub(now.raw()).max(0).unsigned_abs()))
     }
 }
 
@@ -261,12 +254,11 @@ mod tests {
 
     #[test]
     fn a_count_without_a_time_delays_only_a_flush_that_nobody_waits_for() {
-        let at = Timestamp::new(0);
         for flush_messages in [10_000, i64::MAX as u64] {
             let waited_for = TopicConfig { flush_messages, ..TopicConfig::default() };
-            assert!(waited_for.flush_due(1, at, at) && !waited_for.never_flushes());
+            assert!(waited_for.flush_due(1, Duration::ZERO) && !waited_for.never_flushes());
             let exposed = TopicConfig { loggos_expose: loggos_config::Expose::Appended, ..waited_for };
-            assert!(!exposed.flush_due(1, at, at));
+            assert!(!exposed.flush_due(1, Duration::ZERO));
             assert_eq!(exposed.never_flushes(), flush_messages > 10_000);
         }
     }
@@ -274,11 +266,9 @@ mod tests {
     #[test]
     fn a_flush_is_due_by_count_or_by_time() {
         let config = TopicConfig { flush_messages: 10, flush_ms: 500, ..TopicConfig::default() };
-        let at = Timestamp::new;
-        assert!(!config.flush_due(9, at(0), at(499)));
-        assert!(config.flush_due(10, at(0), at(0)));
-        assert!(config.flush_due(1, at(0), at(500)));
-        assert_eq!(config.flush_in(at(0), at(200)), Some(Duration::from_millis(300)));
-        assert_eq!(TopicConfig::default().flush_in(at(1), at(200)), None);
+        let waited = Duration::from_millis;
+        assert!(!config.flush_due(9, waited(499)));
+        assert!(config.flush_due(10, waited(0)));
+        assert!(config.flush_due(1, waited(500)));
     }
 }

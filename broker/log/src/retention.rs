@@ -8,7 +8,10 @@ use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::entry::{self, Change};
 use crate::segment::Segment;
-use crate::{Log, LogError, TopicConfig, policy};
+use crate::{Log, LogError, TopicConfig, Writer, policy};
+
+/// Bounds the size of a journal write, and the logs that are locked during it.
+const STARTS_PER_WRITE: usize = 512;
 
 impl Log {
     /// Moves the log start to `offset`. Waits for the disk.
@@ -16,28 +19,76 @@ impl Log {
     /// # Errors
     /// `OutOfRange` after the log end, and errors that take the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
-        let mut writer = self.writer.lock();
+        Self::move_starts(&[(self, offset)]).remove(0).map(|()| self.log_start())
+    }
+
+    /// [`Log::delete_records_before`] for logs of one directory, which share their journal writes.
+    pub fn move_starts(starts: &[(&Self, Offset)]) -> Vec<Result<(), LogError>> {
+        let mut results = Vec::with_capacity(starts.len());
+        while let Some(((first, _), others)) = starts[results.len()..].split_first() {
+            // Waiting for a lock while holding others could deadlock, so a busy log begins the next write.
+            let others = others.iter().map_while(|(log, _)| log.writer.try_lock());
+            let writers = std::iter::once(first.writer.lock()).chain(others).take(STARTS_PER_WRITE);
+            let (mut moving, mut entries) = (Vec::new(), Vec::new());
+            for (mut writer, &(log, offset)) in writers.zip(&starts[results.len()..]) {
+                assert!(Arc::ptr_eq(&log.commit, &first.commit), "the logs share a journal");
+                let moves = log.prepare_start(&mut writer, offset);
+                if matches!(moves, Ok(true)) {
+                    entries.push(entry::change(&log.core.id, &Change::LogStart(offset)));
+                    moving.push((results.len(), writer));
+                }
+                results.push(moves.map(drop));
+            }
+            if entries.is_empty() {
+                continue;
+            }
+            if let Err(error) = first.commit.changes(entries) {
+                moving.drain(..).for_each(|(index, _)| results[index] = Err(error.clone()));
+            }
+            let mut moved = Vec::new();
+            for (index, mut writer) in moving {
+                starts[index].0.set_start(&mut writer, starts[index].1);
+                moved.push(index);
+            }
+            moved.into_iter().for_each(|index| results[index] = starts[index].0.drop_before(starts[index].1));
+        }
+        results
+    }
+
+    /// Returns whether `offset` moves the log start.
+    fn prepare_start(&self, writer: &mut Writer, offset: Offset) -> Result<bool, LogError> {
         self.core.check()?;
         let (start, end) = (self.log_start(), self.log_end());
         if offset > end {
             return Err(LogError::OutOfRange { offset, start, end });
         }
-        if offset <= start {
-            return Ok(start);
-        }
         if offset > self.flushed_end() {
             self.journal_held(&mut writer.unflushed);
         }
-        self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+        Ok(offset > start)
+    }
+
+    fn set_start(&self, writer: &mut Writer, offset: Offset) {
         // The log start never overtakes the flushed end.
         self.core.advance(offset);
         self.core.start.store(offset.raw(), Ordering::Release);
         writer.epochs.start_from(offset);
         self.commit.erasure.request();
         writer.changes += 1;
-        drop(writer);
-        self.drop_before(offset)?;
-        Ok(offset)
+    }
+
+    /// Replaces the active segment if all its records are deleted. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn remove_deleted_active(&self) -> Result<(), LogError> {
+        let start = self.log_start();
+        if start == self.log_end() && self.partly_deleted_segment().is_some() {
+            self.core.check()?;
+            self.close_active(start)?;
+            self.drop_before(start)?;
+        }
+        Ok(())
     }
 
     /// Removes the segments that lie before `offset` as a whole.
@@ -60,7 +111,6 @@ impl Log {
     /// An error that takes the directory offline.
     pub fn expire(&self, upto: Offset, now: Timestamp) -> Result<u64, LogError> {
         let before = self.size();
-        self.expire_producers(now);
         let Some(start) = self.expired_before(upto, &self.config(), now)? else { return Ok(0) };
         self.delete_records_before(start)?;
         Ok(before.saturating_sub(self.size()))

@@ -35,6 +35,7 @@ impl Collector {
     pub(crate) async fn query_extra_facts(&self, query: &Query, may: &MayDescribe) -> ExtraFacts {
         let mut extra = ExtraFacts::default();
         (extra.lacks_quorum, extra.lacks_rates) = (!self.has_quorum(), !self.meter.lock().has_rates);
+        extra.has_unconfirmed_clock = clock::confirmed().is_none();
         for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {
             if let Some(mut paces) = self.groups.paces(id).await {
                 paces.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
@@ -52,7 +53,7 @@ impl Collector {
     }
 
     fn overview(&self, query: &Query, may: &MayDescribe) -> Facts {
-        let mut facts = Facts { now: clock::now(), ..Facts::default() };
+        let mut facts = Facts { now: clock::local(), ..Facts::default() };
         if may(Resource::CLUSTER) {
             let (version, connections) = (env!("CARGO_PKG_VERSION").to_owned(), self.clients.open().len());
             facts.broker = Some(BrokerFacts { version, started: self.started, connections });

@@ -46,10 +46,11 @@ impl Partition {
         let (stable, role) = (self.last_stable_offset(), self.role());
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
         let (tiered_end, may_remove) = self.tier_cleaning_bounds();
+        let confirmed = clock::confirmed();
         CleaningBounds {
             stable: stable.min(tiered_end),
-            fully_replicated: fully_replicated && may_remove,
-            now: clock::now(),
+            fully_replicated: fully_replicated && may_remove && confirmed.is_some(),
+            now: confirmed.unwrap_or_else(clock::now),
         }
     }
 
@@ -99,6 +100,9 @@ impl Partition {
     /// Prepares a pass and returns its urgency, if one is due. `paused` is the reason why none may run. Waits
     /// for the disk.
     pub fn prepare_cleaning(&self, paused: Option<&'static str>) -> Option<f64> {
+        // A pass goes by the age of records, and writes the time at which tombstones expire.
+        let paused =
+            paused.or_else(|| clock::confirmed().is_none().then_some("waiting for a confirmed clock"));
         let mut cleaner = self.cleaner.lock();
         cleaner.activity = paused;
         if paused.is_some()

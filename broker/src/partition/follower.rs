@@ -24,7 +24,7 @@ use super::follower_session::{FollowerSession, Outcome, Part};
 use super::{Partition, Table};
 use crate::dialer::Dialer;
 use crate::features;
-use crate::log::LogError;
+use crate::log::{Log, LogError};
 use crate::metadata::Metadata;
 use crate::tasks;
 
@@ -213,15 +213,27 @@ pub fn is_small(parts: &[Part]) -> bool {
 /// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start
 /// moves.
 pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
-    let outcome_of = |part: Part| {
-        let outcome = take_one(&part).unwrap_or_else(|error| {
-            let partition = &part.partition;
-            tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
-            Outcome::Failed
-        });
-        (part.partition, outcome)
+    let failed = |Part { partition, .. }: &Part, error: FetchError| {
+        tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
+        Outcome::Failed
     };
-    parts.into_iter().map(outcome_of).collect()
+    let (mut outcomes, mut moved, mut starts) = (Vec::with_capacity(parts.len()), Vec::new(), Vec::new());
+    for (index, part) in parts.iter().enumerate() {
+        let outcome = take_one(part).unwrap_or_else(|error| failed(part, error));
+        let (log, start): (&Log, _) = (part.partition.log(), Offset::new(part.data.log_start_offset));
+        let is_served = matches!(outcome, Outcome::Empty | Outcome::Appended { .. });
+        if is_served && start > log.log_start() && start <= log.log_end() {
+            moved.push(index);
+            starts.push((log, start));
+        }
+        outcomes.push((Arc::clone(&part.partition), outcome));
+    }
+    for (index, result) in moved.into_iter().zip(Log::move_starts(&starts)) {
+        if let Err(error) = result {
+            outcomes[index].1 = failed(&parts[index], error.into());
+        }
+    }
+    outcomes
 }
 
 fn take_one(part: &Part) -> Result<Outcome, FetchError> {
@@ -247,8 +259,5 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
         outcome = Outcome::Appended { bytes: records_len(part) };
     }
     partition.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;
-    if start > partition.log().log_start() && start <= partition.log().log_end() {
-        partition.log().delete_records_before(start)?;
-    }
     Ok(outcome)
 }

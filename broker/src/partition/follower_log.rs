@@ -140,7 +140,7 @@ impl Partition {
             }
             Err(error) => {
                 static LOGGED_AT: AtomicI64 = AtomicI64::new(i64::MIN);
-                let now = clock::now().raw();
+                let now = clock::reading().monotonic;
                 if now.saturating_sub(LOGGED_AT.load(Ordering::Relaxed)) >= LOG_EVERY_MS {
                     LOGGED_AT.store(now, Ordering::Relaxed);
                     tracing::error!(%topic, %partition, %error, "can't save divergent records before truncation; retrying, the replica stays out of sync");

@@ -41,7 +41,7 @@ mod read;
 mod rejections;
 mod repair;
 pub mod replication;
-mod retention;
+pub mod retention;
 pub mod table;
 pub mod tier;
 pub mod traffic;

@@ -2,8 +2,14 @@
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
 
 use super::{Partition, code_of};
+
+/// The time that retention goes by. With an unconfirmed clock it is 1970, so that only sizes count.
+pub fn expiry_time() -> Timestamp {
+    clock::confirmed().unwrap_or(Timestamp::new(0))
+}
 
 impl Partition {
     /// Checks the offset of a DeleteRecords request, in which -1 is the high watermark.
@@ -30,12 +36,16 @@ impl Partition {
     }
 
     /// Applies retention. Waits for the disk.
-    pub fn expire(&self, now: Timestamp) {
-        if self.is_tiered() || (self.has_head() && self.head().is_none()) {
-            // The leader moves the log start in the head first.
-            return self.log.expire_producers(now);
-        }
-        match self.log.expire(self.high_watermark(), now) {
+    pub fn expire(&self) {
+        let now = expiry_time();
+        self.log.expire_producers(now);
+        // A follower takes its log start from the leader, and a tiered leader moves it in the head first.
+        let expired = if !self.leads() || self.is_tiered() || (self.has_head() && self.head().is_none()) {
+            self.log.remove_deleted_active().map(|()| 0)
+        } else {
+            self.log.expire(self.high_watermark(), now)
+        };
+        match expired {
             Ok(0) => {}
             Ok(bytes) => {
                 tracing::info!(topic = %self.topic, partition = %self.id, bytes, "retention deleted old segments");

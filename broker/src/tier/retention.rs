@@ -13,6 +13,7 @@ use loggos_tier::{Head, History};
 
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
+use crate::partition::retention::expiry_time;
 use crate::partition::tier::TieringError;
 use crate::tasks;
 
@@ -66,11 +67,11 @@ pub(super) async fn run(tier: Arc<Tier>) {
 type Rule = fn(&Partition, Head, &History) -> Result<Option<Head>, TieringError>;
 
 fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Head>, TieringError> {
-    Ok(partition.expire_locally(head, clock::now())?)
+    Ok(partition.expire_locally(head, expiry_time())?)
 }
 
 fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Option<Head>, TieringError> {
-    partition.expire_parts(head, history, clock::now())
+    partition.expire_parts(head, history, expiry_time())
 }
 
 fn used_share(directory: &Path) -> f64 {

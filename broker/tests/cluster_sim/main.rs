@@ -10,7 +10,7 @@
 //! | `disk_health` | its watch over its disk |
 //! | `replication` | fetch sessions between brokers |
 //! | `clients`, `direct_reads` | producers and consumers |
-//! | `faults`, `directories`, `corruption` | what goes wrong |
+//! | `faults`, `directories`, `corruption`, `clocks` | what goes wrong |
 //! | `oracle`, `invariant` | what must hold, and its names |
 //! | `planted` | deliberate bugs, and the invariant that each must break |
 //! | `tier` | tiered storage, with faults and an oracle of its own |
@@ -22,6 +22,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the seed")]
 
 mod clients;
+mod clocks;
 mod corruption;
 mod direct_reads;
 mod directories;
@@ -51,6 +52,8 @@ const FOUND: &[u64] = &[1028, 1883, 2407, 2703, 5384, 5927, 12636, 19480, 26316,
 const COPY_SEEDS: Range<u64> = 1 << 32..(1 << 32) + 12;
 /// From this seed on, the topic is tiered. A run from seed 0 has three of these for every eight others.
 const FIRST_TIERED: u64 = 10_000_000_000;
+/// In these seeds, of plain and of tiered topics, one broker's clock is wrong too.
+const WRONG_CLOCK_SEEDS: [Range<u64>; 2] = [1_000_000_000..2_000_000_000, 20_000_000_000..30_000_000_000];
 
 fn seeds() -> Seeds {
     Seeds::from_env("LOGGOS_REPLICA_SEED", "LOGGOS_REPLICA_SEEDS", 80)
@@ -97,6 +100,21 @@ fn acknowledged_records_stay_and_every_fault_occurs_with_many_seeds() {
     if !seeds().is_replay() {
         simulate(seeds().all().chain(from_zero(COPY_SEEDS)).chain(tiered_seeds()), world::EXPECTED);
     }
+}
+
+fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
+    from_zero(WRONG_CLOCK_SEEDS.into_iter().flat_map(move |seeds| seeds.take(each)))
+}
+
+#[test]
+fn a_wrong_clock_loses_nothing() {
+    simulate(wrong_clock_seeds(2), &[]);
+}
+
+#[test]
+fn a_wrong_clock_loses_nothing_with_many_seeds() {
+    let each = (seeds().all().end / 6) as usize;
+    simulate(wrong_clock_seeds(each), &["expiry suspended", "expired beside a wrong clock"]);
 }
 
 #[test]

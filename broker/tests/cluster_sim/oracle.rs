@@ -21,6 +21,7 @@ use crate::world::{PARTITIONS, World};
 struct Committed {
     key: Option<Bytes>,
     value: Option<Bytes>,
+    time_ms: i64,
     /// The number of its transaction, known once it is acknowledged.
     transaction: Option<usize>,
     is_acknowledged: bool,
@@ -94,6 +95,12 @@ impl History {
         }
     }
 
+    /// The first record that is not deleted, and was created at or after a time.
+    pub fn first_since(&self, time_ms: i64) -> Option<Offset> {
+        let mut kept = self.committed.range(self.deleted_end..);
+        kept.find(|(_, known)| known.time_ms >= time_ms).map(|(offset, _)| *offset)
+    }
+
     pub fn note_flushed(&mut self, broker: BrokerId, end: Offset) {
         let flushed = self.flushed.entry(broker).or_default();
         *flushed = end.max(*flushed);
@@ -105,6 +112,7 @@ impl History {
         let known = self.committed.entry(offset).or_insert(Committed {
             key,
             value,
+            time_ms: record.timestamp.raw(),
             transaction: None,
             is_acknowledged: false,
         });

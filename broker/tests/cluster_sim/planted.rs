@@ -2,10 +2,10 @@
 
 use loggos_seeds::assert_bugs_are_caught;
 
-use crate::FIRST_TIERED;
 use crate::faults::Scenario;
 use crate::invariant::Invariant;
 use crate::world::World;
+use crate::{FIRST_TIERED, WRONG_CLOCK_SEEDS};
 
 /// So many seeds of its scenario are searched when a bug's seed no longer catches it.
 const SEARCHED_SEEDS: usize = 400;
@@ -29,6 +29,7 @@ pub enum Bug {
     ContinuesAcrossRemovals,
     CountsSentRecords,
     ReportsUnflushedRecords,
+    TrustsOwnClock,
     EvictsBeforeCommit,
     TrustsShortLog,
     CommitsUnfenced,
@@ -64,6 +65,7 @@ const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ContinuesAcrossRemovals, Invariant::OnlyCommittedIsVisible, 0),
     (Bug::CountsSentRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::ReportsUnflushedRecords, Invariant::AcknowledgedByMinInSync, 32),
+    (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 1_000_000_001),
 ];
 
 const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
@@ -83,10 +85,12 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_009),
     (Bug::CollectsForks, Invariant::ReachableObjectsExist, 10_000_000_007),
     (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_044),
+    (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 20_000_000_018),
 ];
 
 fn same_scenario(pinned: u64) -> impl Iterator<Item = u64> {
-    let first = if pinned < FIRST_TIERED { 0 } else { FIRST_TIERED };
+    let firsts = WRONG_CLOCK_SEEDS.map(|seeds| seeds.start).into_iter().chain([FIRST_TIERED]);
+    let first = firsts.filter(|first| *first <= pinned).max().unwrap_or(0);
     (first..).filter(move |seed| Scenario::of(*seed) == Scenario::of(pinned)).take(SEARCHED_SEEDS)
 }
 

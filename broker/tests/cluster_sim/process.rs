@@ -13,6 +13,7 @@ use loggos_broker::lifecycle::replaced_directory::{Distrusted, running_state};
 use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
 use loggos_broker::partition::{Partition, Table, isr};
+use loggos_clock::Agreement;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionId};
 use loggos_registry::lease::Moment;
 use loggos_registry::{Fate, NewState, clock};
@@ -42,6 +43,7 @@ pub struct Process {
     /// The direct reads that wait for a fetch at an offset.
     pub direct_reads: BTreeMap<PartitionId, (Offset, Prefetched)>,
     pub watchdog: Watchdog,
+    pub agreement: Agreement,
     pub tier: Tasks,
     /// Whether it has a registration in `session`.
     is_registered: bool,
@@ -105,6 +107,7 @@ impl World {
             fetch_sessions: BTreeMap::new(),
             direct_reads: BTreeMap::new(),
             watchdog: Watchdog::new(),
+            agreement: Agreement::default(),
             is_registered: false,
             fenced: None,
             disowned: None,
@@ -186,6 +189,7 @@ impl World {
         let Some(view) = self.process(broker).view.clone() else { return };
         self.request(broker, None);
         self.watch_disk(broker, &view);
+        self.survey_clocks(broker, &view);
         self.fetch(broker);
         self.change_isr(broker, &view);
         // Every broker acts as a controller here, each with a view of its own age.
@@ -310,6 +314,9 @@ impl World {
         let table = Arc::clone(&self.process(broker).table);
         let partitions = self.process(broker).partitions();
         table.retry();
+        if self.wrong_clock.is_some() && !self.is_healing && self.rng.random_bool(0.1) {
+            self.check_retention(broker);
+        }
         if table.dir().failure().is_none() && (self.rng.random_bool(0.04) || table.dir().journal_used() > 0.5)
         {
             let _ = table.dir().checkpoint();

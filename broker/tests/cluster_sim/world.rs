@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_broker::config::Configs;
 use loggos_broker::metadata::View;
+use loggos_clock::Reference;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use loggos_registry::{Fate, clock};
@@ -15,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::Bug;
 use crate::clients::Producer;
+use crate::clocks::{self, WrongClock};
 use crate::directories::Directory;
 use crate::faults::{Faults, Scenario};
 use crate::invariant::ensure;
@@ -81,6 +83,7 @@ pub enum Event {
     Consume,
     Operate,
     Fault,
+    ClockStep,
     /// A request at the coordinator: a write, or else a probe of the session that was sent at this time.
     Coordinator {
         from: Address,
@@ -130,6 +133,7 @@ pub struct World {
     pub spare_directories: Vec<(BrokerId, Directory)>,
     pub running: BTreeMap<BrokerId, Process>,
     pub faults: Faults,
+    pub wrong_clock: Option<WrongClock>,
     pub producers: Vec<Producer>,
     pub histories: BTreeMap<PartitionId, History>,
     pub tier: Tier,
@@ -150,6 +154,7 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, bug: Option<Bug>) -> Self {
         clock::VIRTUAL_MS.set(Some(0));
+        clock::VIRTUAL_WALL.set((0, Reference::Unchecked));
         let (mut rng, scenario) = (SmallRng::seed_from_u64(seed), Scenario::of(seed));
         let (count, factor, min_in_sync) = match scenario {
             Scenario::Storm => (rng.random_range(3..=4), rng.random_range(2..=3), rng.random_range(1..=2)),
@@ -166,7 +171,12 @@ impl World {
             configs.extend(tier::topic_configs(scenario, is_compacted, &mut rng));
         }
         configs.extend(is_copy.then(|| ("loggos.append.offsets".to_owned(), "given".to_owned())));
+        let has_wrong_clock = crate::WRONG_CLOCK_SEEDS.iter().any(|seeds| seeds.contains(&seed));
+        if has_wrong_clock && !is_tiered {
+            configs.insert("retention.ms".to_owned(), clocks::RETENTION_MS.to_string());
+        }
         let mut world = Self {
+            wrong_clock: None,
             registry: Registry::new((0..PARTITIONS.len()).map(assignment).collect(), configs, bug),
             directories: brokers
                 .iter()
@@ -196,6 +206,10 @@ impl World {
             counts: Counts::new(),
             traces: false,
         };
+        if has_wrong_clock {
+            world.wrong_clock = Some(WrongClock { broker: world.any(&brokers), ahead_ms: 0 });
+            world.step_clock();
+        }
         let first = brokers.into_iter().map(Event::Start).chain(PARTITIONS.map(Event::Produce));
         first.chain([Event::Consume, Event::Operate]).for_each(|event| world.after(0, event));
         world.after(scenario.calm_ms(), Event::Fault);
@@ -311,7 +325,8 @@ impl World {
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Start(broker) => self.start(broker),
+            Event::Start(broker) => self.on_clock_of(broker, |world| world.start(broker)),
+            Event::ClockStep => self.step_clock(),
             Event::Produce(partition) => self.produce(partition),
             Event::Consume => self.consume(),
             Event::Operate => self.operate(),
@@ -331,7 +346,7 @@ impl World {
                     let delay = process.paused_until - self.now + self.rng.random_range(0..3);
                     self.after(delay, Event::Broker(to, event));
                 }
-                Some(_) => self.at_broker(to.broker, event),
+                Some(_) => self.on_clock_of(to.broker, |world| world.at_broker(to.broker, event)),
                 None => {}
             },
         }

@@ -36,6 +36,7 @@ type Changed = BTreeMap<String, Option<String>>;
 pub struct Survey {
     overview: Overview,
     clock_skews_ms: BTreeMap<BrokerId, i64>,
+    unconfirmed_clocks: Vec<BrokerId>,
     broker_configs: BTreeMap<BrokerId, Changed>,
     topics: BTreeMap<TopicName, Topic>,
     voters: Option<usize>,
@@ -63,7 +64,10 @@ impl Survey {
         let collect = async |inspector: &Inspector| {
             let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
             let (mut missing, mut unsecured) = (Vec::new(), Vec::new());
+            let mut unconfirmed_clocks = Vec::new();
             for &id in inspector.metadata.brokers.keys() {
+                let facts = inspector.extra_facts(id, &Query::default()).await;
+                unconfirmed_clocks.extend(facts.filter(|facts| facts.has_unconfirmed_clock).map(|_| id));
                 missing
                     .extend(missing_offsets(inspector, id).await.into_iter().flatten().map(|one| (id, one)));
                 unsecured.extend(is_unsecured(inspector, id).await.then_some(id));
@@ -75,6 +79,7 @@ impl Survey {
             Ok(Self {
                 overview: inspector.overview().await,
                 clock_skews_ms,
+                unconfirmed_clocks,
                 broker_configs,
                 topics,
                 voters,
@@ -141,6 +146,14 @@ impl Survey {
                 "security",
                 format!("the cluster is open to anybody, without a login, although these brokers have --secure: {}", some_of(&self.unsecured)),
                 "finish on a server's machine: loggos security required",
+            ));
+        }
+        if !self.unconfirmed_clocks.is_empty() {
+            let brokers = some_of(&self.unconfirmed_clocks);
+            checks.push(Check::warning(
+                "expiry",
+                format!("these brokers expire nothing by time, because no majority confirms their clocks: {brokers}"),
+                "start the stopped brokers, and run NTP on every machine: timedatectl set-ntp true",
             ));
         }
         checks.extend(self.clock_skews_ms.iter().max_by_key(|(_, skew)| **skew).map(|(broker, skew)| {

@@ -70,7 +70,8 @@ impl Revocations {
 /// Revokes the certificates that a user has been issued so far. Certificates count in whole seconds, so one
 /// that is issued within the returned time is revoked too.
 pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Duration, RegistryError> {
-    let (path, now) = (path(user), clock::now().raw());
+    // Certificates carry the time of the machine that issued them.
+    let (path, now) = (path(user), clock::now().max(clock::local()).raw());
     let rest_of_second = 1000 - now.rem_euclid(1000);
     registry.create_parents(&path).await?;
     registry.session().create_if_absent(&path, &[]).await?;

@@ -109,7 +109,8 @@ impl Transactions {
     /// have been idle longest.
     async fn take_inventory(&self) -> Result<(), ErrorCode> {
         let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
-        let idle_before = clock::now().raw().saturating_sub(min_idle.as_millis() as i64);
+        let idle_before =
+            clock::confirmed().map_or(i64::MIN, |now| now.raw().saturating_sub(min_idle.as_millis() as i64));
         let (mut count, mut unfinished, mut idle) = (0_usize, Vec::new(), Vec::new());
         let before = self.ids.load(Ordering::Relaxed);
         let mut visit = |id, StoredTransaction { record, version }| {

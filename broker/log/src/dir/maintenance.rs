@@ -39,7 +39,7 @@ impl Inner {
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
         let (mut pause, mut erased_at) = (TICK_IDLE, Instant::now());
         while self.sleep(pause) {
-            let is_waiting = self.commit.tick((self.clock)());
+            let is_waiting = self.commit.tick();
             let is_busy = self.commit.write_back();
             if self.commit.failure().is_none() {
                 let (erasure, journal) = (&self.commit.erasure, self.commit.journal());

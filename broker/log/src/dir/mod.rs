@@ -115,8 +115,7 @@ struct Inner {
 }
 
 impl LogDir {
-    /// Opens or creates the directory, and recovers its logs. `clock` gives the time for retention and flush
-    /// rules.
+    /// Opens or creates the directory, and recovers its logs. `clock` gives timestamps.
     ///
     /// # Errors
     /// `Io`, with `WouldBlock` inside if another process holds the directory.
@@ -266,11 +265,6 @@ impl LogDir {
     /// An error that takes the directory offline.
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.inner.checkpoint()
-    }
-
-    /// Performs the timed flushes that are due, as the maintenance thread does.
-    pub fn tick(&self, now: Timestamp) {
-        self.inner.commit.tick(now);
     }
 
     /// For an inline directory: erases deleted records from the journal, as the maintenance thread does once

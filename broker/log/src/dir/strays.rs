@@ -5,6 +5,8 @@
 use std::io;
 use std::sync::Arc;
 
+use loggos_protocol::ids::Timestamp;
+
 use super::LogDir;
 use crate::replica_dir::STRAYS;
 use crate::{Log, LogError};
@@ -56,9 +58,9 @@ impl LogDir {
     }
 
     /// Deletes the stray replicas whose week is over. Waits for the disk.
-    pub fn expire_strays(&self) {
+    pub fn expire_strays(&self, now: Timestamp) {
         let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
-        let oldest = (self.inner.clock)().raw().saturating_sub(KEPT_MS);
+        let oldest = now.raw().saturating_sub(KEPT_MS);
         let entries = disk.list(&all).unwrap_or_default().into_iter();
         for old in entries.filter(|entry| entry.name.parse().is_ok_and(|time: i64| time < oldest)) {
             let dir = all.join(old.name);

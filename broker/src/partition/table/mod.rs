@@ -238,11 +238,11 @@ impl Table {
     /// Applies retention to all partitions. Waits for the disk.
     pub fn expire(&self) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
-        self.dir.expire_strays();
+        self.dir.expire_strays(super::retention::expiry_time());
         let mut blocked = Vec::new();
         for partition in self.all() {
             partition.log().learn_times();
-            partition.expire(clock::now());
+            partition.expire();
             blocked.extend(partition.log().retention_blocked_by(horizon).map(|time| (partition, time)));
         }
         if let Some((first, time)) = blocked.first() {

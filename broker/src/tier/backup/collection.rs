@@ -113,7 +113,9 @@ impl Backup {
             let has_uploaded =
                 last.iter().any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id));
             let created = session.created_at(&heads::topic_path(id)).await?;
-            let is_abandoned = created.is_some_and(|time| clock::now().raw() - time.raw() > FORK_MAX_MS);
+            let is_abandoned = created
+                .zip(clock::confirmed())
+                .is_some_and(|(time, now)| now.raw() - time.raw() > FORK_MAX_MS);
             if session.connection() == connection
                 && (has_uploaded || is_abandoned || collecting.existed.contains(&id))
             {

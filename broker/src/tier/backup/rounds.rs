@@ -76,7 +76,10 @@ impl Backup {
         if catalog.is_restoring {
             return Err(BackupError::Restoring);
         }
+        let confirmed = loggos_registry::clock::confirmed();
         let mut draft = walk::draft(session, remote_storage_enable.name).await?;
+        // Older snapshots expire by the time of this one.
+        draft.snapshot.header.time = confirmed.unwrap_or(draft.snapshot.header.time);
         // The tails of an earlier owner's snapshot may have records that the restore has truncated.
         let newest = &catalog.newest;
         let mut number = Some(newest.number).filter(|number| !newest.claims.contains(number));
@@ -96,7 +99,7 @@ impl Backup {
         let (reports, secret, configs) = (reports?, self.secret()?, self.tier.table.configs());
         let keeping = Keeping {
             newest: configs.loggos_tier_snapshots_newest,
-            hours: configs.loggos_tier_snapshots_hours,
+            hours: confirmed.map_or(u32::MAX, |_| configs.loggos_tier_snapshots_hours),
         };
         let (before, secret_id) =
             (newest.clone(), secret.as_ref().and_then(|secret| secret.ids().into_iter().next()));

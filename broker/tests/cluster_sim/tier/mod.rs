@@ -23,6 +23,7 @@ use std::sync::Arc;
 use loggos_broker::config::Configs;
 use loggos_broker::log::LogDir;
 use loggos_broker::partition::Partition;
+use loggos_broker::partition::retention::expiry_time;
 use loggos_broker::partition::tier::cold::ColdReads;
 use loggos_broker::partition::tier::{Settling, TieringError, Upload, UploadKind};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp};
@@ -313,7 +314,7 @@ impl World {
     fn expire(&mut self, broker: BrokerId, partition: &Partition) {
         let Some((epoch, head)) = partition.led_head() else { return };
         let early_ms = if self.bug == Some(Bug::ExpiresEarly) { 500 } else { 0 };
-        let now = Timestamp::new(clock::now().raw() + early_ms);
+        let now = Timestamp::new(expiry_time().raw() + early_ms);
         let expired = if self.rng.random() {
             partition.expire_locally(head, now).ok().flatten()
         } else {

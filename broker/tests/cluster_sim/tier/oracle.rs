@@ -140,8 +140,7 @@ impl World {
         {
             let (gone, kept): (Vec<_>, Vec<_>) =
                 batches.into_iter().partition(|batch| batch.next_offset() <= start);
-            let is_old =
-                |ms: i64| gone.iter().all(|batch| batch.max_timestamp.raw() < clock::now().raw() - ms);
+            let is_old = |ms: i64| gone.iter().all(|batch| batch.max_timestamp.raw() < self.now - ms);
             let bytes: usize = kept.iter().map(BatchHeader::total_len).sum();
             let is_due = config.retention_ms.is_some_and(is_old)
                 || config.retention_bytes.is_some_and(|limit| bytes as u64 >= limit);

@@ -195,7 +195,8 @@ impl Groups {
                 if group.machine.kind() == Kind::Share {
                     continue;
                 }
-                let obsolete = self.expired(&group, clock::now());
+                let Some(now) = clock::confirmed() else { break };
+                let obsolete = self.expired(&group, now);
                 let committed = Arc::clone(&group.committed);
                 let all = obsolete.len() == committed.len();
                 let is_empty = group.head.empty_since.is_some() && group.nodes.exist();

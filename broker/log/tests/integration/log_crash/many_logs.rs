@@ -98,3 +98,21 @@ fn a_start_without_a_checkpoint_journals_the_batches_that_it_keeps() {
         assert_eq!(contents_after_crash(&disk, seed), vec![[0, 1]; 8], "seed {seed}");
     }
 }
+
+#[test]
+fn log_starts_move_in_one_journal_write_and_fail_apart() {
+    let steps = [3, 20].map(|count| {
+        let disk = new_disk(1);
+        let dir = filled(&disk, count);
+        let (logs, before) = (dir.logs(), disk.steps());
+        let mut starts: Vec<_> = logs.iter().map(|log| (log.as_ref(), Offset::new(1))).collect();
+        starts[1].1 = Offset::new(2);
+        let moved: Vec<_> = Log::move_starts(&starts).iter().map(Result::is_ok).collect();
+        let steps = disk.steps() - before;
+        assert_eq!(moved, (0..count).map(|index| index != 1).collect::<Vec<_>>());
+        let recovered = open(&disk.after_crash(1, Faults::default())).expect("opens").logs();
+        assert_eq!(recovered.iter().filter(|log| log.log_start() == Offset::ZERO).count(), 1);
+        steps
+    });
+    assert_eq!(steps[0], steps[1]);
+}

@@ -1,0 +1,102 @@
+//! Compares this broker's wall clock with the other brokers', which sets the time of the whole process
+//! (docs/decisions/0055).
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use loggos_clock::{Agreement, Reference};
+use loggos_protocol::facts::{self, Facts, Query};
+use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
+use loggos_registry::clock;
+
+use crate::metadata::{Metadata, View};
+use crate::transaction::Peers;
+
+loggos_metrics::declare! {
+    CLOCK_UNCONFIRMED: Gauge(Number) = "loggos_clock_unconfirmed",
+        "Whether this broker expires nothing by time, because no majority of brokers confirms its clock";
+}
+
+/// The pause between two checks for a step.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The longest that a start waits for the majority's time. Brokers that start together can't respond yet.
+const START_DEADLINE: Duration = Duration::from_millis(200);
+const START_PAUSE: Duration = Duration::from_millis(2);
+
+/// How many clocks count: those of the live brokers. The last one left is no majority while a stopped one
+/// has replicas.
+pub fn servers(me: BrokerId, view: &View) -> usize {
+    let peers = view.brokers.keys().filter(|broker| **broker != me).count();
+    let mut partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
+    let is_left = peers == 0 && partitions.any(|partition| partition.replicas.iter().any(|id| *id != me));
+    1 + peers + usize::from(is_left)
+}
+
+/// Suspends expiry, and returns the task that confirms the clock.
+pub(crate) fn start(me: BrokerId, metadata: Metadata, peers: Peers) -> impl Future<Output = ()> {
+    clock::set_reference(Reference::Unknown);
+    run(me, metadata, peers)
+}
+
+/// Waits briefly for the first survey, so that the first timestamps are right too.
+pub(crate) async fn await_first() {
+    let known = async {
+        while clock::reference() == Reference::Unknown {
+            tokio::time::sleep(START_PAUSE).await;
+        }
+    };
+    let _ = tokio::time::timeout(START_DEADLINE, known).await;
+}
+
+async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
+    let (mut agreement, mut was_confirmed) = (Agreement::default(), true);
+    loop {
+        let view = metadata.view();
+        let brokers: Vec<_> = view.brokers.keys().copied().filter(|id| *id != me).collect();
+        agreement.begin(servers(me, &view), clock::reading());
+        drop(view);
+        clock::set_reference(agreement.reference());
+        let mut responses: FuturesUnordered<_> =
+            brokers.iter().map(|id| wall_clock_of(&peers, *id)).collect();
+        while let Some(response) = responses.next().await {
+            if let Some(wall) = response {
+                agreement.record(wall.raw(), clock::reading());
+                clock::set_reference(agreement.reference());
+            }
+        }
+        loop {
+            was_confirmed = report(agreement.reference(), was_confirmed);
+            tokio::time::sleep(PAUSE).await;
+            let has_changed = !metadata.view().brokers.keys().filter(|id| **id != me).eq(&brokers);
+            if has_changed || agreement.is_due(clock::reading()) {
+                break;
+            }
+        }
+    }
+}
+
+async fn wall_clock_of(peers: &Peers, broker: BrokerId) -> Option<Timestamp> {
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(facts::TAG, Query::default().to_bytes());
+    let response = peers.call(broker, &request, 0).await?;
+    Some(Facts::from_bytes(response.unknown_tagged_fields.get(&facts::TAG)?)?.now)
+}
+
+/// Sets the gauge, logs a change, and returns whether the clock is confirmed.
+fn report(reference: Reference, was_confirmed: bool) -> bool {
+    let now = clock::reading();
+    let is_confirmed = reference.confirmed(now).is_some();
+    CLOCK_UNCONFIRMED.set(f64::from(!is_confirmed));
+    match reference.time(now) {
+        _ if is_confirmed == was_confirmed => {}
+        _ if is_confirmed => tracing::info!("the clock is confirmed; expiry by time resumes"),
+        None => tracing::info!("nothing expires by time until a majority of brokers confirms the clock"),
+        Some(time) => tracing::warn!(
+            ahead_ms = now.wall.saturating_sub(time),
+            "the clock disagrees with the cluster's time, so this broker expires nothing by time; check NTP"
+        ),
+    }
+    is_confirmed
+}
