@@ -153,6 +153,13 @@ groups:
         annotations:
           summary: '{{ $value }} replicas cannot be compacted. The log and loggos topic describe have the reason.'
           console: 'http://127.0.0.1:9644/ui/topics'
+      - alert: LoggosClockUnconfirmed
+        expr: loggos_clock_unconfirmed > 0 or loggos_coordinator_clock_unconfirmed > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'No majority confirms the clock of {{ $labels.instance }}. A broker there expires nothing by time. Check NTP.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosTierSnapshotStale
         expr: min by (job) (loggos_tier_exact_snapshot_age_seconds) > 600
         for: 5m

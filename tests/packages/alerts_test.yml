@@ -228,6 +228,19 @@ tests:
             exp_annotations:
               summary: Consumers of a need a missing or corrupt object. loggos tier verify names it.
               console: http://127.0.0.1:9644/ui/
+  # A combined server with a wrong clock raises one alert.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_clock_unconfirmed{job="loggos",instance="a"}', values: 1x20}
+      - {series: 'loggos_coordinator_clock_unconfirmed{job="loggos",instance="a"}', values: 1x20}
+    alert_rule_test:
+      - alertname: LoggosClockUnconfirmed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: No majority confirms the clock of a. A broker there expires nothing by time. Check NTP.
+              console: http://127.0.0.1:9644/ui/brokers
   # Records of a queue are lost: one counter grows, and the other is above 0 in its first sample.
   - interval: 1m
     input_series:
