@@ -30,3 +30,4 @@ mod stale_fetch;
 #[cfg(feature = "librdkafka-tests")]
 mod topic_deletion;
 mod without_a_quorum;
+mod wrong_clocks;

@@ -1,0 +1,208 @@
+//! Servers whose wall clock is wrong or steps, by libfaketime. Their monotonic clocks stay true.
+
+use std::fs;
+
+use loggos_harness::brokers::{Brokers, batch_of, now, produce_request};
+use loggos_harness::wire::Client;
+use loggos_harness::{Addresses, STEADY, Server, eventually, free_address, have, http_get, loggos, until};
+use loggos_protocol::kafka::messages::ProduceRequest;
+use tempfile::TempDir;
+use zookeeper_client::{Acls, CreateMode};
+
+use crate::support::tree_client::{OPEN, connect, runtime};
+
+const DAY: i64 = 86_400;
+const OFTEN: [&str; 6] = [
+    "--set",
+    "log.retention.check.interval.ms=100",
+    "--set",
+    "offsets.retention.check.interval.ms=100",
+    "--unused-check-ms",
+    "100",
+];
+
+struct Machine {
+    server: Server,
+    dir: TempDir,
+}
+
+impl Machine {
+    /// Its server is not started yet.
+    fn new(extra: &[&str]) -> Self {
+        let dir = TempDir::new().expect("a directory");
+        let wrapper = [
+            "env",
+            "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1",
+            "FAKETIME_DONT_FAKE_MONOTONIC=1",
+            "NO_FAKE_STAT=1",
+            "FAKETIME_CACHE_DURATION=1",
+            &format!("FAKETIME_TIMESTAMP_FILE={}/clock", dir.path().display()),
+        ]
+        .map(str::to_owned);
+        let arguments = [&STEADY[..], &OFTEN, extra].concat();
+        let server = Server::at(&dir.path().join("data"), Addresses::free(), wrapper.into(), &arguments);
+        let machine = Self { server, dir };
+        machine.set_clock(0);
+        machine
+    }
+
+    fn set_clock(&self, ahead_seconds: i64) {
+        let new = self.dir.path().join("clock.new");
+        fs::write(&new, format!("{ahead_seconds:+}\n")).expect("written");
+        fs::rename(new, self.dir.path().join("clock")).expect("renamed");
+    }
+
+    /// Sets the clock, and waits until the broker and the coordinator have noticed.
+    fn step(&self, ahead_seconds: i64) {
+        self.set_clock(ahead_seconds);
+        let gauge = format!("_clock_unconfirmed {}", u8::from(ahead_seconds != 0));
+        eventually("both gauges show the step", || {
+            let metrics = http_get(self.server.addresses().http, "/metrics").1;
+            metrics.lines().filter(|line| line.ends_with(&gauge)).count() == 2
+        });
+    }
+
+    fn bytes(&self, topic: &str) -> u64 {
+        let files = fs::read_dir(self.server.data_dir().join(format!("broker/{topic}-0")))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let segments = files.filter(|file| file.file_name().to_string_lossy().ends_with(".log"));
+        segments.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+    }
+
+    fn coordinator(&self) -> String {
+        self.server.addresses().coordinator.expect("a combined server").to_string()
+    }
+
+    /// Whether a new node gets the true time.
+    fn stamps_nodes_right(&self) -> bool {
+        runtime().block_on(async {
+            let client = connect(&self.coordinator()).await;
+            let created = client.create(&format!("/at-{}", now()), b"", &OPEN).await;
+            created.is_ok_and(|(stat, _)| (stat.ctime - now().raw()).abs() < DAY * 100)
+        })
+    }
+}
+
+fn three() -> Vec<Machine> {
+    let peers = [(); 3].map(|()| free_address().to_string());
+    let machine = |(peer, id): (&String, &str)| {
+        let servers = peers.join(",");
+        Machine::new(&[
+            "--servers",
+            &servers,
+            "--peer-listen",
+            peer,
+            "--bulk-listen",
+            "127.0.0.1:0",
+            "--broker-id",
+            id,
+        ])
+    };
+    let mut machines: Vec<_> = peers.iter().zip(["1", "2", "3"]).map(machine).collect();
+    let logs: Vec<_> = machines.iter_mut().map(|machine| machine.server.spawn()).collect();
+    machines.iter_mut().zip(logs).for_each(|(machine, log)| machine.server.wait_up(log));
+    machines.iter().for_each(|machine| machine.step(0));
+    machines
+}
+
+/// Waits for a whole retention check on the leader of a topic that keeps no bytes.
+fn await_retention_check(brokers: &Brokers, topic: &str) {
+    for _ in 0..3 {
+        let offset = brokers.produce(topic, 0, &batch_of(["excess"]));
+        eventually("retention by size goes on", || brokers.list_offset(topic, 0, -2) > offset);
+    }
+}
+
+#[test]
+fn one_wrong_clock_of_three_expires_nothing_and_is_reported() {
+    if !have("faketime") {
+        return;
+    }
+    let machines = three();
+    let bootstrap = machines[0].server.bootstrap();
+    let (brokers, mut client) = (Brokers::new(&bootstrap), Client::connect(&machines[0].server));
+    client.create(
+        "shared",
+        &[1, 2, 3],
+        &[("retention.ms", "3600000"), ("message.timestamp.type", "LogAppendTime")],
+    );
+    brokers.produce("shared", 0, &batch_of(["first"]));
+    until("an offset is committed", || {
+        (brokers.try_coordinator("g")?.commit("g", &[0]) == [0]).then_some(())
+    });
+    for (id, machine) in (1..).zip(&machines) {
+        let sized = format!("sized-{id}");
+        client.create(&sized, &[id], &[("retention.bytes", "0")]);
+        machine.step(30 * DAY);
+        await_retention_check(&brokers, &sized);
+        let doctor = loggos(&["doctor", "--bootstrap", &bootstrap]);
+        let report = String::from_utf8_lossy(&doctor.stdout);
+        assert!(report.contains(&format!("no majority confirms their clocks: {id}")), "{report}");
+        assert!(!doctor.status.success() && machine.stamps_nodes_right());
+        eventually("the replica has the record", || machine.bytes("shared") > 0);
+        machine.step(0);
+    }
+    assert!(
+        loggos_harness::loggos_ok(&["group", "list", "--bootstrap", &bootstrap])
+            .split_whitespace()
+            .any(|word| word == "g")
+    );
+
+    machines[0].step(-30 * DAY);
+    brokers.produce("shared", 0, &batch_of(["second"]));
+    let records = brokers.read("shared", 0);
+    assert!(records.len() >= 2 && records.is_sorted_by_key(|record| record.timestamp), "{records:?}");
+
+    // The follower whose clock is true takes its log start from the leader.
+    machines[..2].iter().for_each(|machine| machine.set_clock(DAY));
+    eventually("the majority's time counts", || machines.iter().all(|machine| machine.bytes("shared") == 0));
+}
+
+#[test]
+fn a_single_server_rides_out_short_steps() {
+    if !have("faketime") {
+        return;
+    }
+    let mut machine = Machine::new(&[]);
+    machine.server.restart();
+    let brokers = Brokers::new(&machine.server.bootstrap());
+    brokers.create(
+        "shared",
+        1,
+        1,
+        &[("retention.ms", "3600000"), ("flush.messages", "10000"), ("flush.ms", "3000")],
+    );
+    brokers.create("sized", 1, 1, &[("retention.bytes", "0")]);
+    let mut client = Client::connect(&machine.server);
+    client.send(9, &produce_request("shared", 0, batch_of(["waits"]))).expect("sent");
+    machine.step(-DAY);
+    let response = client.receive::<ProduceRequest>(9).expect("a response");
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0, "the flush timer is monotonic");
+    machine.step(0);
+    machine.step(DAY);
+    await_retention_check(&brokers, "sized");
+    assert_eq!(brokers.list_offset("shared", 0, -2), 0);
+}
+
+#[test]
+fn a_clock_that_was_ahead_does_not_stay_in_the_tree() {
+    if !have("faketime") {
+        return;
+    }
+    let (mut machine, runtime) = (Machine::new(&[]), runtime());
+    machine.set_clock(DAY);
+    machine.server.restart();
+    runtime.block_on(async {
+        let options =
+            CreateMode::Persistent.with_acls(Acls::anyone_all()).with_ttl(std::time::Duration::from_secs(3));
+        connect(&machine.coordinator()).await.create("/ttl", b"", &options).await.expect("created");
+    });
+    machine.server.stop();
+    machine.set_clock(0);
+    machine.server.restart();
+    eventually("new nodes get the true time", || machine.stamps_nodes_right());
+    let client = runtime.block_on(connect(&machine.coordinator()));
+    eventually("the node expires", || matches!(runtime.block_on(client.check_stat("/ttl")), Ok(None)));
+}
