@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use loggos_protocol::batch::{self, TimestampType};
+use loggos_protocol::batch::TimestampType;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::reader::scan_error;
@@ -92,10 +92,10 @@ pub(super) fn record_at(
     }
     let batch = segment.batch_at(located).map_err(|error| scan_error(segment, error))?;
     let corrupt = || LogError::Corrupt { path: segment.path().to_owned(), position: located.position };
-    for record in batch::records(&batch).map_err(|_| corrupt())? {
-        let record = record.map_err(|_| corrupt())?;
-        if record.timestamp >= time && record.offset >= start {
-            return Ok(Some(found(record.offset, record.timestamp)));
+    for record in batch.timestamps().map_err(|_| corrupt())? {
+        let (offset, timestamp) = record.map_err(|_| corrupt())?;
+        if timestamp >= time && offset >= start {
+            return Ok(Some(found(offset, timestamp)));
         }
     }
     Ok(None)

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use loggos_protocol::batch::{self, Batch, BatchHeader, HEADER_LEN, TimestampType};
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, TimestampType};
 use loggos_protocol::facts::{ITEMS_MAX, NextRecord};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 use parking_lot::Mutex;
@@ -101,10 +101,10 @@ fn within(slice: &LogSlice, header: &BatchHeader, from: Offset) -> Option<NextRe
             timestamp: header.max_timestamp,
         });
     }
-    for record in batch::records(&Batch::from_bytes(&slice.read().ok()?).ok()?).ok()? {
-        let record = record.ok()?;
-        if record.offset >= from {
-            return Some(NextRecord::Found { offset: record.offset, timestamp: record.timestamp });
+    for record in Batch::from_bytes(&slice.read().ok()?).ok()?.timestamps().ok()? {
+        let (offset, timestamp) = record.ok()?;
+        if offset >= from {
+            return Some(NextRecord::Found { offset, timestamp });
         }
     }
     Some(NextRecord::None)

@@ -17,41 +17,87 @@ const XERIAL_MAGIC: usize = 8;
 const XERIAL_BLOCK: usize = 32 * 1024;
 /// Kafka's default level for zstd; for gzip it's zlib's own default.
 const ZSTD_LEVEL: i32 = 3;
+/// No snappy block expands by more: three bytes copy at most 64.
+const SNAPPY_RATIO_MAX: usize = 22;
+const IN_MEMORY: &str = "writing to memory and compressing valid settings don't fail";
 
 /// Compresses `plain`. `level` is what `compression.gzip.level` and `compression.zstd.level` mean; codecs
 /// without levels ignore it.
 pub(crate) fn compress(codec: Compression, level: Option<i32>, plain: Vec<u8>) -> Vec<u8> {
-    const IN_MEMORY: &str = "writing to memory and compressing valid settings don't fail";
     match codec {
         Compression::None => plain,
-        Compression::Gzip => {
-            let level = level
-                .and_then(|level| u32::try_from(level).ok())
-                .map_or_else(Default::default, |level| flate2::Compression::new(level.min(9)));
-            let mut encoder = flate2::write::GzEncoder::new(Vec::with_capacity(plain.len() / 2), level);
-            encoder.write_all(&plain).expect(IN_MEMORY);
-            encoder.finish().expect(IN_MEMORY)
-        }
-        Compression::Snappy => compress_xerial(&plain),
-        Compression::Lz4 => {
-            let info = lz4_flex::frame::FrameInfo::new()
-                .block_size(lz4_flex::frame::BlockSize::Max64KB)
-                .block_mode(lz4_flex::frame::BlockMode::Independent);
-            let out = Vec::with_capacity(plain.len() / 2);
-            let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, out);
-            encoder.write_all(&plain).expect(IN_MEMORY);
-            encoder.finish().expect(IN_MEMORY)
-        }
-        Compression::Zstd => {
-            let range = zstd::compression_level_range();
-            let level = level.unwrap_or(ZSTD_LEVEL).clamp(*range.start(), *range.end());
-            zstd::bulk::compress(&plain, level).expect(IN_MEMORY)
+        // This form states the decompressed size, which saves readers a guess.
+        Compression::Zstd => zstd::bulk::compress(&plain, zstd_level(level)).expect(IN_MEMORY),
+        _ => {
+            let mut encoder = Encoder::new(codec, level, plain.len() / 2);
+            encoder.write(&plain);
+            encoder.finish()
         }
     }
 }
 
-fn compress_xerial(plain: &[u8]) -> Vec<u8> {
-    let mut out = XERIAL_HEADER.to_vec();
+fn zstd_level(level: Option<i32>) -> i32 {
+    let range = zstd::compression_level_range();
+    level.unwrap_or(ZSTD_LEVEL).clamp(*range.start(), *range.end())
+}
+
+/// Compresses in steps.
+pub(super) enum Encoder {
+    None(Vec<u8>),
+    Gzip(Box<flate2::write::GzEncoder<Vec<u8>>>),
+    Snappy(Vec<u8>),
+    Lz4(Box<lz4_flex::frame::FrameEncoder<Vec<u8>>>),
+    Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
+}
+
+impl Encoder {
+    pub(super) fn new(codec: Compression, level: Option<i32>, capacity: usize) -> Self {
+        let mut out = Vec::with_capacity(capacity);
+        match codec {
+            Compression::None => Self::None(out),
+            Compression::Gzip => {
+                let level = level
+                    .and_then(|level| u32::try_from(level).ok())
+                    .map_or_else(Default::default, |level| flate2::Compression::new(level.min(9)));
+                Self::Gzip(Box::new(flate2::write::GzEncoder::new(out, level)))
+            }
+            Compression::Snappy => {
+                out.extend_from_slice(&XERIAL_HEADER);
+                Self::Snappy(out)
+            }
+            Compression::Lz4 => {
+                let info = lz4_flex::frame::FrameInfo::new()
+                    .block_size(lz4_flex::frame::BlockSize::Max64KB)
+                    .block_mode(lz4_flex::frame::BlockMode::Independent);
+                Self::Lz4(Box::new(lz4_flex::frame::FrameEncoder::with_frame_info(info, out)))
+            }
+            Compression::Zstd => {
+                Self::Zstd(zstd::stream::write::Encoder::new(out, zstd_level(level)).expect(IN_MEMORY))
+            }
+        }
+    }
+
+    pub(super) fn write(&mut self, plain: &[u8]) {
+        match self {
+            Self::None(out) => out.extend_from_slice(plain),
+            Self::Gzip(encoder) => encoder.write_all(plain).expect(IN_MEMORY),
+            Self::Snappy(out) => put_xerial_blocks(out, plain),
+            Self::Lz4(encoder) => encoder.write_all(plain).expect(IN_MEMORY),
+            Self::Zstd(encoder) => encoder.write_all(plain).expect(IN_MEMORY),
+        }
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        match self {
+            Self::None(out) | Self::Snappy(out) => out,
+            Self::Gzip(encoder) => encoder.finish().expect(IN_MEMORY),
+            Self::Lz4(encoder) => encoder.finish().expect(IN_MEMORY),
+            Self::Zstd(encoder) => encoder.finish().expect(IN_MEMORY),
+        }
+    }
+}
+
+fn put_xerial_blocks(out: &mut Vec<u8>, plain: &[u8]) {
     let mut encoder = snap::raw::Encoder::new();
     let mut block = vec![0; snap::raw::max_compress_len(XERIAL_BLOCK)];
     for chunk in plain.chunks(XERIAL_BLOCK) {
@@ -59,7 +105,6 @@ fn compress_xerial(plain: &[u8]) -> Vec<u8> {
         out.extend_from_slice(&(length as u32).to_be_bytes());
         out.extend_from_slice(&block[..length]);
     }
-    out
 }
 
 /// Decompresses `packed`; data that isn't compressed is shared, not copied.
@@ -67,62 +112,86 @@ fn compress_xerial(plain: &[u8]) -> Vec<u8> {
 /// # Errors
 /// `Decompress` for bytes that the codec can't read, `Bomb` once more than `limit` bytes come out.
 pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<Bytes, BatchError> {
-    match codec {
-        Compression::None => Ok(packed.clone()),
-        Compression::Gzip => {
-            read_limited(flate2::read::MultiGzDecoder::new(&packed[..]), packed.len(), limit)
-        }
-        Compression::Snappy => decompress_snappy(packed, limit),
-        Compression::Lz4 => {
-            read_limited(lz4_flex::frame::FrameDecoder::new(&packed[..]), packed.len(), limit)
-        }
-        Compression::Zstd => {
-            let decoder =
-                zstd::stream::read::Decoder::with_buffer(&packed[..]).map_err(|_| BatchError::Decompress)?;
-            read_limited(decoder, packed.len(), limit)
-        }
+    if codec == Compression::None {
+        return Ok(packed.clone());
     }
-}
-
-fn read_limited(reader: impl Read, packed: usize, limit: usize) -> Result<Bytes, BatchError> {
-    // An estimate saves copies while growing, and is capped so that it can't exhaust memory itself.
-    let mut plain = Vec::with_capacity(packed.saturating_mul(4).min(limit).min(1 << 20));
-    let mut reader = reader.take(limit as u64 + 1);
-    reader.read_to_end(&mut plain).map_err(|_| BatchError::Decompress)?;
-    if plain.len() > limit { Err(BatchError::Bomb { limit }) } else { Ok(plain.into()) }
-}
-
-fn decompress_snappy(packed: &[u8], limit: usize) -> Result<Bytes, BatchError> {
-    let mut plain = Vec::new();
-    if !packed.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC]) {
-        append_block(packed, limit, &mut plain)?;
-        return Ok(plain.into());
-    }
-    let mut rest = packed;
-    while !rest.is_empty() {
-        // Streams that were concatenated repeat the header between blocks.
-        if rest.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC]) {
-            rest = rest.get(XERIAL_HEADER.len()..).ok_or(BatchError::Decompress)?;
-            continue;
-        }
-        let (length, behind) = rest.split_first_chunk::<4>().ok_or(BatchError::Decompress)?;
-        let length = u32::from_be_bytes(*length) as usize;
-        let block = behind.get(..length).ok_or(BatchError::Decompress)?;
-        append_block(block, limit, &mut plain)?;
-        rest = &behind[length..];
-    }
+    let (mut decoder, mut plain) = (Decoder::new(codec, packed, limit)?, Vec::new());
+    while decoder.append(&mut plain, usize::MAX)? {}
     Ok(plain.into())
 }
 
-fn append_block(block: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), BatchError> {
-    let length = snap::raw::decompress_len(block).map_err(|_| BatchError::Decompress)?;
-    let start = plain.len();
-    if length > limit.saturating_sub(start) {
-        return Err(BatchError::Bomb { limit });
+/// Decompresses in steps.
+pub(super) struct Decoder<'a> {
+    source: Source<'a>,
+    /// An estimate of the output, which saves copies while it grows.
+    estimate: usize,
+    limit: usize,
+    /// What is left of the limit.
+    left: usize,
+}
+
+enum Source<'a> {
+    Stream(Box<dyn Read + 'a>),
+    SnappyBlock(&'a [u8]),
+    Xerial(&'a [u8]),
+}
+
+impl<'a> Decoder<'a> {
+    pub(super) fn new(codec: Compression, packed: &'a [u8], limit: usize) -> Result<Self, BatchError> {
+        let source = match codec {
+            Compression::None => Source::Stream(Box::new(packed)),
+            Compression::Gzip => Source::Stream(Box::new(flate2::bufread::MultiGzDecoder::new(packed))),
+            Compression::Snappy if packed.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC]) => {
+                Source::Xerial(packed)
+            }
+            Compression::Snappy => Source::SnappyBlock(packed),
+            Compression::Lz4 => Source::Stream(Box::new(lz4_flex::frame::FrameDecoder::new(packed))),
+            Compression::Zstd => {
+                let decoder = zstd::stream::read::Decoder::with_buffer(packed);
+                Source::Stream(Box::new(decoder.map_err(|_| BatchError::Decompress)?))
+            }
+        };
+        Ok(Self { source, estimate: packed.len().saturating_mul(4).min(1 << 20), limit, left: limit })
     }
-    plain.resize(start + length, 0);
-    snap::raw::Decoder::new().decompress(block, &mut plain[start..]).map_err(|_| BatchError::Decompress)?;
-    Ok(())
+
+    /// Appends up to `step` bytes, or one block of snappy. Returns false after the last.
+    pub(super) fn append(&mut self, plain: &mut Vec<u8>, step: usize) -> Result<bool, BatchError> {
+        let (block, has_more) = match &mut self.source {
+            Source::Stream(reader) => {
+                let step = step.min(self.left.saturating_add(1));
+                plain.reserve(step.min(self.estimate));
+                let count =
+                    reader.take(step as u64).read_to_end(plain).map_err(|_| BatchError::Decompress)?;
+                return self.spend(count).map(|()| count == step);
+            }
+            Source::SnappyBlock(block) => (*block, false),
+            // Streams that were concatenated repeat the header between blocks.
+            Source::Xerial(rest) if rest.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC]) => {
+                *rest = rest.get(XERIAL_HEADER.len()..).ok_or(BatchError::Decompress)?;
+                return Ok(!rest.is_empty());
+            }
+            Source::Xerial(rest) => {
+                let length = bytes::Buf::try_get_u32(rest).map_err(|_| BatchError::Decompress)? as usize;
+                (rest.split_off(..length).ok_or(BatchError::Decompress)?, !rest.is_empty())
+            }
+        };
+        let length = snap::raw::decompress_len(block).map_err(|_| BatchError::Decompress)?;
+        self.spend(length)?;
+        if length / SNAPPY_RATIO_MAX > block.len() {
+            return Err(BatchError::Decompress);
+        }
+        let start = plain.len();
+        plain.resize(start + length, 0);
+        snap::raw::Decoder::new()
+            .decompress(block, &mut plain[start..])
+            .map_err(|_| BatchError::Decompress)?;
+        Ok(has_more)
+    }
+
+    fn spend(&mut self, bytes: usize) -> Result<(), BatchError> {
+        self.left = self.left.checked_sub(bytes).ok_or(BatchError::Bomb { limit: self.limit })?;
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -178,8 +247,8 @@ mod tests {
         let bare = snap::raw::Encoder::new().compress_vec(b"librdkafka writes no frame").expect("in memory");
         let read = decompress(Compression::Snappy, &bare.into(), LIMIT).expect("a bare block");
         assert_eq!(&read[..], b"librdkafka writes no frame");
-        let mut joined = compress_xerial(b"one ");
-        joined.extend(compress_xerial(b"two"));
+        let mut joined = compress(Compression::Snappy, None, b"one ".to_vec());
+        joined.extend(compress(Compression::Snappy, None, b"two".to_vec()));
         assert_eq!(
             &decompress(Compression::Snappy, &joined.into(), LIMIT).expect("two streams")[..],
             b"one two"

@@ -6,6 +6,7 @@
 //! | `scan` | walking many batches, and the checks that a produced one must pass |
 //! | `builder` | records into one batch |
 //! | `records` | one batch into records |
+//! | `stream` | the same while it is decompressed, in bounded memory |
 //! | `marker` | the control batch that ends a transaction |
 //! | `rewrite` | a stored batch with fewer records |
 //! | `legacy` | message formats 0 and 1, for reading |
@@ -22,6 +23,7 @@ mod marker;
 mod records;
 mod rewrite;
 mod scan;
+mod stream;
 mod validate;
 mod varint;
 
@@ -39,6 +41,7 @@ pub use marker::Marker;
 pub use records::{DEFAULT_RECORDS_LIMIT, Record, RecordHeader, Records, records, records_within};
 pub use rewrite::{Decompressed, RawRecord};
 pub use scan::{BatchView, Scan, Split, scan, split};
+pub use stream::RecordStream;
 pub use validate::{Limits, validate};
 
 use crate::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
@@ -105,7 +108,7 @@ impl Batch {
         if self.header.has_max_timestamp() {
             return Ok(self.header.max_timestamp);
         }
-        records(self)?.try_fold(Timestamp::NONE, |greatest, record| Ok(greatest.max(record?.timestamp)))
+        self.timestamps()?.try_fold(Timestamp::NONE, |greatest, record| Ok(greatest.max(record?.1)))
     }
 
     /// Sets the header's max timestamp from the records if the client omitted it, and recomputes the

@@ -3,12 +3,15 @@
 
 use bytes::Bytes;
 
-use super::codec::{compress, decompress};
+use super::codec::{Encoder, compress, decompress};
 use super::{
     Batch, BatchBuilder, BatchError, BatchHeader, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT,
     TimestampType, varint,
 };
 use crate::ids::{LeaderEpoch, Offset, Timestamp};
+
+/// More rewritten bytes than this are compressed in steps, and zstd then omits their size, as in Kafka.
+const WHOLE_BYTES_MAX: usize = 4 << 20;
 
 /// A record of which only the key is decoded.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +28,26 @@ pub struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
+    /// Parses what follows a record's length, of which the last `missing` bytes aren't at hand.
+    pub(super) fn parse(header: &BatchHeader, fields: &'a [u8], missing: usize) -> Option<Self> {
+        // The first byte is the record's attributes, which have no meaning yet.
+        let mut fields = fields.get(1..)?;
+        let created = Timestamp::new(header.base_timestamp.raw().wrapping_add(varint::take(&mut fields)?));
+        let offset =
+            Offset::new(header.base_offset.raw().wrapping_add(varint::take_i32(&mut fields)?.into()));
+        let content = fields;
+        let key = take_bytes(&mut fields)?;
+        let value_len = usize::try_from(varint::take_i32(&mut fields)?).ok();
+        let record = Self { offset, key, is_tombstone: value_len.is_none(), created, content };
+        (value_len <= Some(fields.len() + missing)).then_some(record)
+    }
+
+    /// Whether its offset is in the batch's range, and after that of the previous record.
+    pub(super) fn follows(&self, header: &BatchHeader, previous: Option<Offset>) -> bool {
+        let delta = self.offset.raw().wrapping_sub(header.base_offset.raw());
+        (0..=i64::from(header.last_offset_delta)).contains(&delta) && Some(self.offset) > previous
+    }
+
     /// Its value.
     pub fn value(&self) -> Option<&'a [u8]> {
         let mut fields = self.content;
@@ -83,8 +106,8 @@ impl Decompressed {
             if index >= self.header.record_count {
                 return (!bytes.is_empty()).then_some(Err(BatchError::Record { index }));
             }
-            let Some(record) = self.take_record(&mut bytes).filter(|record| Some(record.offset) > previous)
-            else {
+            let record = take_bytes(&mut bytes).and_then(|fields| RawRecord::parse(&self.header, fields?, 0));
+            let Some(record) = record.filter(|record| record.follows(&self.header, previous)) else {
                 return Some(Err(BatchError::Record { index }));
             };
             (rest, index, previous) = (Some(bytes), index + 1, Some(record.offset));
@@ -92,52 +115,72 @@ impl Decompressed {
         })
     }
 
-    fn take_record<'a>(&self, bytes: &mut &'a [u8]) -> Option<RawRecord<'a>> {
-        let header = &self.header;
-        // The first byte is the record's attributes, which have no meaning yet.
-        let mut fields = take_bytes(bytes)??.get(1..)?;
-        let created = Timestamp::new(header.base_timestamp.raw().wrapping_add(varint::take(&mut fields)?));
-        let delta =
-            varint::take_i32(&mut fields).filter(|delta| (0..=header.last_offset_delta).contains(delta))?;
-        let offset = Offset::new(header.base_offset.raw().wrapping_add(delta.into()));
-        let content = fields;
-        let key = take_bytes(&mut fields)?;
-        let is_tombstone = take_bytes(&mut fields)?.is_none();
-        Some(RawRecord { offset, key, is_tombstone, created, content })
-    }
-
     /// This batch with only `records`, and with a delete horizon (KIP-534) if one is given.
     pub fn rewrite(&self, records: &[RawRecord<'_>], delete_horizon: Option<Timestamp>) -> Batch {
         self.encode(self.header, records, delete_horizon)
     }
 
-    fn encode(
-        &self,
-        mut header: BatchHeader,
-        records: &[RawRecord<'_>],
-        horizon: Option<Timestamp>,
-    ) -> Batch {
-        let Some(first) = records.first() else { return Batch::without_records(header) };
+    fn encode(&self, header: BatchHeader, records: &[RawRecord<'_>], horizon: Option<Timestamp>) -> Batch {
+        let mut rewriter = Rewriter::new(header, self.codec, horizon);
+        records.iter().for_each(|record| rewriter.push(record));
+        rewriter.finish()
+    }
+}
+
+/// Builds a batch out of some records of another.
+pub(super) struct Rewriter {
+    header: BatchHeader,
+    codec: Compression,
+    horizon: Option<Timestamp>,
+    /// The records that the encoder doesn't have yet.
+    plain: Vec<u8>,
+    encoder: Option<Encoder>,
+}
+
+impl Rewriter {
+    pub(super) fn new(mut header: BatchHeader, codec: Compression, horizon: Option<Timestamp>) -> Self {
         header.attributes = header.attributes.with_delete_horizon(horizon.is_some());
-        header.base_timestamp = horizon.unwrap_or(first.created);
-        header.record_count = records.len() as i32;
-        if header.timestamp_type() == TimestampType::CreateTime {
-            header.max_timestamp = records.iter().map(|record| record.created).fold(first.created, Ord::max);
+        header.record_count = 0;
+        Self { header, codec, horizon, plain: Vec::new(), encoder: None }
+    }
+
+    pub(super) fn push(&mut self, record: &RawRecord<'_>) {
+        let Self { header, plain, .. } = self;
+        let is_first = header.record_count == 0;
+        header.record_count += 1;
+        if is_first {
+            header.base_timestamp = self.horizon.unwrap_or(record.created);
         }
-        let mut body = Vec::with_capacity(self.data.len());
-        for record in records {
-            let time = record.created.raw().wrapping_sub(header.base_timestamp.raw());
-            let offset = record.offset.raw().wrapping_sub(header.base_offset.raw());
-            varint::put(
-                &mut body,
-                (1 + varint::len(time) + varint::len(offset) + record.content.len()) as i64,
-            );
-            body.push(0);
-            varint::put(&mut body, time);
-            varint::put(&mut body, offset);
-            body.extend_from_slice(record.content);
+        if header.timestamp_type() == TimestampType::CreateTime
+            && (is_first || record.created > header.max_timestamp)
+        {
+            header.max_timestamp = record.created;
         }
-        let mut batch = Batch { header, payload: compress(self.codec, None, body).into() };
+        let time = record.created.raw().wrapping_sub(header.base_timestamp.raw());
+        let offset = record.offset.raw().wrapping_sub(header.base_offset.raw());
+        varint::put(plain, (1 + varint::len(time) + varint::len(offset) + record.content.len()) as i64);
+        plain.push(0);
+        varint::put(plain, time);
+        varint::put(plain, offset);
+        if plain.len() + record.content.len() <= WHOLE_BYTES_MAX {
+            return plain.extend_from_slice(record.content);
+        }
+        let encoder = self.encoder.get_or_insert_with(|| Encoder::new(self.codec, None, 0));
+        encoder.write(plain);
+        encoder.write(record.content);
+        plain.clear();
+    }
+
+    pub(super) fn finish(self) -> Batch {
+        let payload = match self.encoder {
+            _ if self.header.record_count == 0 => return Batch::without_records(self.header),
+            None => compress(self.codec, None, self.plain),
+            Some(mut encoder) => {
+                encoder.write(&self.plain);
+                encoder.finish()
+            }
+        };
+        let mut batch = Batch { header: self.header, payload: payload.into() };
         batch.seal();
         batch
     }

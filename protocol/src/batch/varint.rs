@@ -1,7 +1,7 @@
 //! The zigzag varints inside records (protocol buffers' `sint32` and `sint64`).
 
 /// The longest number in bytes: ten groups of seven bits.
-const VARLONG_LIMIT: usize = 10;
+pub(super) const VARLONG_LIMIT: usize = 10;
 
 /// Appends `value`.
 pub(super) fn put(out: &mut Vec<u8>, value: i64) {

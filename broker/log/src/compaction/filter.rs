@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::batch::{self, Batch, BatchHeader, Decompressed, RawRecord};
+use loggos_protocol::batch::{self, Batch, BatchError, BatchHeader, DEFAULT_RECORDS_LIMIT, RecordStream};
 use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 
 use super::offset_map::LatestOffsets;
@@ -123,37 +123,38 @@ impl Filter {
 
     /// Filters committed records, or a marker that nothing needs, which expires like a tombstone.
     fn filter_records(&mut self, batch: &Batch) -> Verdict {
+        self.try_filter_records(batch).unwrap_or_else(|_| self.pin(batch))
+    }
+
+    fn try_filter_records(&mut self, batch: &Batch) -> Result<Verdict, BatchError> {
         let (header, expiry) = (&batch.header, self.expiry);
-        let Ok(decompressed) = Decompressed::new(batch) else { return self.pin(batch) };
-        let Ok(mut records) = decompressed.records().collect::<Result<Vec<_>, _>>() else {
-            return self.pin(batch);
-        };
-        if !header.is_control() {
-            records.retain(|record| {
-                !record.key.is_some_and(|key| self.latest.is_superseded(key, record.offset))
-            });
-        }
-        let is_free = |key: &[u8]| self.pinned.as_ref().is_some_and(|pinned| !pinned.contains(key));
-        let expires = |record: &RawRecord<'_>| {
-            (header.is_control() || (record.is_tombstone && record.key.is_some_and(is_free)))
-                && record.offset != expiry.last_visible
-        };
         let horizon = header.delete_horizon().filter(|_| header.base_offset < expiry.first_dirty);
-        if horizon.is_some_and(|horizon| horizon <= expiry.now)
-            && header.base_offset < expiry.removable_before
-        {
-            records.retain(|record| !expires(record));
+        let has_expired = horizon.is_some_and(|horizon| horizon <= expiry.now)
+            && header.base_offset < expiry.removable_before;
+        let is_free = |key: &[u8]| self.pinned.as_ref().is_some_and(|pinned| !pinned.contains(key));
+        let mut records = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
+        let (mut retained, mut needs_horizon) = (Vec::new(), false);
+        while let Some(record) = records.next_record()? {
+            let is_superseded = !header.is_control()
+                && record.key.is_some_and(|key| self.latest.is_superseded(key, record.offset));
+            let expires = (header.is_control() || (record.is_tombstone && record.key.is_some_and(is_free)))
+                && record.offset != expiry.last_visible;
+            if !(is_superseded || (expires && has_expired)) {
+                retained.push(record.offset);
+                needs_horizon |= expires;
+            }
         }
+        drop(records);
         let new_horizon = Timestamp::new(expiry.now.raw().saturating_add(expiry.delete_retention_ms));
-        let horizon = records.iter().any(expires).then(|| horizon.unwrap_or(new_horizon));
+        let horizon = needs_horizon.then(|| horizon.unwrap_or(new_horizon));
         self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
-        if records.is_empty() {
+        Ok(if retained.is_empty() {
             Verdict::Remove
-        } else if records.len() == header.record_count as usize && horizon == header.delete_horizon() {
+        } else if retained.len() == header.record_count as usize && horizon == header.delete_horizon() {
             Verdict::Keep
         } else {
-            Verdict::Replace(decompressed.rewrite(&records, horizon))
-        }
+            Verdict::Replace(batch.retain(&retained, horizon)?)
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Range;
 
-use loggos_protocol::batch::{Batch, BatchHeader, Decompressed};
+use loggos_protocol::batch::{Batch, BatchError, BatchHeader, DEFAULT_RECORDS_LIMIT, RecordStream};
 use loggos_protocol::ids::Offset;
 use siphasher::sip128::SipHasher13;
 
@@ -70,15 +70,21 @@ impl OffsetMap {
     pub(super) fn add(&mut self, batch: &Batch) {
         let start = self.range.as_ref().map_or(batch.header.base_offset, |range| range.start);
         self.range = Some(start..batch.header.next_offset());
-        let decompressed = Decompressed::new(batch).ok();
-        let records = decompressed.as_ref().and_then(|all| all.records().collect::<Result<Vec<_>, _>>().ok());
-        self.has_unmapped |= records.is_none();
-        for record in records.unwrap_or_default() {
-            self.has_unmapped |= record.key.is_none();
-            if let Some(key) = record.key {
-                self.latest.insert(self.digest(key), (record.offset.raw() - start.raw()) as u32);
-            }
+        let keys = self.keys_of(batch, start);
+        self.has_unmapped |=
+            !keys.as_ref().is_ok_and(|keys| keys.len() == batch.header.record_count as usize);
+        for (digest, offset) in keys.unwrap_or_default() {
+            self.latest.insert(digest, offset);
         }
+    }
+
+    /// They are collected first, because a record of an undecodable batch supersedes none.
+    fn keys_of(&self, batch: &Batch, start: Offset) -> Result<Vec<(Digest, u32)>, BatchError> {
+        let (mut records, mut keys) = (RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?, Vec::new());
+        while let Some(record) = records.next_record()? {
+            keys.extend(record.key.map(|key| (self.digest(key), (record.offset.raw() - start.raw()) as u32)));
+        }
+        Ok(keys)
     }
 
     fn digest(&self, key: &[u8]) -> Digest {

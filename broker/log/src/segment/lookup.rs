@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use loggos_protocol::batch::{Batch, BatchHeader, Decompressed, HEADER_LEN};
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::DiskFile;
 
@@ -130,8 +130,9 @@ impl Segment {
             if header.base_offset >= offset || !header.is_sparse() {
                 return Ok(true);
             }
-            let Ok(batch) = Decompressed::new(&self.batch_at(located)?) else { return Ok(true) };
-            Ok(!batch.records().all(|record| record.is_ok_and(|record| record.offset < offset)))
+            let batch = self.batch_at(located)?;
+            let Ok(mut records) = batch.timestamps() else { return Ok(true) };
+            Ok(!records.all(|record| record.is_ok_and(|(found, _)| found < offset)))
         })
     }
 
@@ -177,10 +178,10 @@ impl Segment {
             }
             // The batch's remaining records may be older than its deleted ones.
             let batch = self.batch_at(located)?;
-            for record in loggos_protocol::batch::records(&batch).map_err(corrupt)? {
-                let record = record.map_err(corrupt)?;
-                if record.offset >= start && record.offset < upto {
-                    greatest = greatest.max(record.timestamp);
+            for record in batch.timestamps().map_err(corrupt)? {
+                let (offset, timestamp) = record.map_err(corrupt)?;
+                if offset >= start && offset < upto {
+                    greatest = greatest.max(timestamp);
                 }
             }
             Ok(header.next_offset() >= upto)
