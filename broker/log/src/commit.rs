@@ -13,7 +13,7 @@ use crate::break_even::BreakEven;
 use crate::entry::Written;
 use crate::journal_erasure::JournalErasure;
 use crate::sync_pool::{self, SyncPool};
-use crate::{Core, Log, LogDirOptions, LogError};
+use crate::{Core, Log, LogDirOptions, LogError, ProducerGrowth};
 
 loggos_metrics::declare! {
     FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
@@ -40,6 +40,7 @@ pub(super) struct Commit {
     journal: Journal,
     syncs: Arc<SyncPool>,
     pub break_even: BreakEven,
+    pub producer_growth: Arc<ProducerGrowth>,
     pub erasure: JournalErasure,
     /// The replay fence: no replay applies an entry before it to the segments.
     fence: Mutex<Lsn>,
@@ -68,7 +69,13 @@ impl Backpressure {
         CONNECTION_BYTES_MIN + 2 * self.0.break_even.bandwidth_delay_product()
     }
 
-    /// Returns when the directory takes more appends.
+    /// Whether the directory takes more appends now.
+    #[inline]
+    pub fn has_capacity(&self) -> bool {
+        self.0.syncs.has_capacity() && self.0.journal.has_capacity()
+    }
+
+    /// Returns when the directory has had capacity.
     pub async fn wait(&self) {
         self.0.syncs.wait_for_capacity().await;
         if !self.0.journal.has_capacity() {
@@ -91,6 +98,7 @@ impl Commit {
             journal,
             syncs,
             break_even: BreakEven::new(fixed),
+            producer_growth: Arc::default(),
             erasure: JournalErasure::default(),
             fence: Mutex::new(fence),
             bypassed: AtomicUsize::new(0),

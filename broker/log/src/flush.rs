@@ -223,7 +223,8 @@ impl Log {
             unflushed.sync = SegmentSync::Running(unflushed.held.len());
             (unflushed.records, unflushed.is_due) = (0, false);
             if let Some(active) = self.active_segment().filter(|_| unflushed.is_direct) {
-                active.reserve_ahead((unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX) as u64);
+                let bytes = (unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX);
+                active.reserve_ahead(bytes as u64, self.config().segment_bytes);
             }
             first
         };

@@ -20,6 +20,7 @@
 //! | `direct_read` | the first read of a backlog, around the page cache |
 //! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
 //! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
+//! | `producer_limit` | the bound on the producer state of all logs |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
 //! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
@@ -51,6 +52,7 @@ mod open_files;
 mod parallel;
 mod policy;
 mod producer_files;
+mod producer_limit;
 mod producers;
 mod progress;
 mod reader;
@@ -91,6 +93,7 @@ pub use integrity::Uncertain;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
+pub use producer_limit::{ProducerCensus, ProducerGrowth, limit_producers};
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,
@@ -446,19 +449,24 @@ impl Log {
     ) -> Result<(), LogError> {
         let header = &batch.header;
         assert_eq!(header.base_offset, self.log_end(), "{}: a batch doesn't continue the log", self.id());
-        // A leader of an older version replicates headers without the maximum timestamp. Undecodable records
-        // have none.
-        let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+        // Validation completes a producer's header, but a leader of an older version replicates headers
+        // without the maximum timestamp. Undecodable records have none.
+        let time = if header.has_max_timestamp() || origin == Origin::Producer {
+            header.max_timestamp
+        } else {
+            batch.greatest_time().unwrap_or(Timestamp::NONE)
+        };
         let last_offset = header.last_offset();
         let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
         let failed = |error: &LogError| self.note_failure(error);
         let segment = self.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
-        let piece = Piece { batch, time, is_direct: writer.unflushed.is_direct };
+        let piece =
+            Piece { batch, time, is_direct: writer.unflushed.is_direct, segment_bytes: config.segment_bytes };
         let appended = segment.append(piece, now, config.index_interval_bytes);
         let position =
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
         writer.epochs.appended(header);
-        self.producers.lock().appended(batch, now);
+        self.update_producers(batch, now);
         // A mirror's gaps are the same in every replica. Counting them would make a follower that is joining
         // the ISR empty its log.
         if header.is_sparse() && origin == Origin::Leader {

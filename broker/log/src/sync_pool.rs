@@ -117,7 +117,7 @@ impl SyncPool {
         }
     }
 
-    fn has_capacity(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.backlog.load(Ordering::Acquire) <= BACKLOG_BYTES_MAX
     }
 

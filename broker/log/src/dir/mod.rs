@@ -249,6 +249,11 @@ impl LogDir {
         self.inner.journal_used()
     }
 
+    /// Counts the producer states that appends add to its logs.
+    pub fn producer_growth(&self) -> Arc<crate::ProducerGrowth> {
+        Arc::clone(&self.inner.commit.producer_growth)
+    }
+
     /// The journal's backpressure, for the connections of producers.
     pub fn backpressure(&self) -> Backpressure {
         Backpressure(Arc::clone(&self.inner.commit))

@@ -74,6 +74,12 @@ impl Producers {
         self.states.iter()
     }
 
+    /// How many producers have a state.
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.states.len()
+    }
+
     /// One producer's state.
     #[inline]
     pub fn state(&self, id: ProducerId) -> Option<&ProducerState> {
@@ -217,11 +223,16 @@ impl Producers {
     /// Removes the producers that were last seen before `before` and have no open transaction; whether there
     /// were any.
     pub fn expire(&mut self, before: Timestamp) -> bool {
+        self.remove_where(|state| state.seen < before) > 0
+    }
+
+    /// Removes the producers that meet `condition` and have no open transaction, and returns their number.
+    pub(super) fn remove_where(&mut self, mut condition: impl FnMut(&ProducerState) -> bool) -> usize {
         let count = self.states.len();
-        self.states.retain(|_, state| state.seen >= before || state.transaction.is_some());
+        self.states.retain(|_, state| state.transaction.is_some() || !condition(state));
         self.unreplicated.shrink_to_fit();
         self.is_saved &= self.states.len() == count;
-        self.states.len() < count
+        count - self.states.len()
     }
 
     /// Whether the state is incomplete, and has to be replaced by one built from all batches of the log.

@@ -187,6 +187,12 @@ impl ProducerState {
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
+        // Many producers write only once, and none needs more than `BATCHES_KEPT`.
+        self.batches.reserve_exact(if self.batches.is_empty() {
+            1
+        } else {
+            BATCHES_KEPT.saturating_sub(self.batches.len())
+        });
         self.batches.push_back(BatchMetadata {
             first: header.base_sequence,
             last: header.last_sequence(),

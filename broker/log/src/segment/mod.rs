@@ -118,6 +118,8 @@ pub(super) struct Piece<'a> {
     pub is_direct: bool,
     /// The greatest time of its records, or `NONE`.
     pub time: Timestamp,
+    /// The size at which the segment rolls.
+    pub segment_bytes: u64,
 }
 
 pub(super) fn file_name(base: Offset, suffix: &str) -> String {
@@ -136,6 +138,8 @@ impl Segment {
     pub(super) fn open(files: &Arc<OpenFiles>, dir: &Path, base: Offset, found: &DirEntry) -> Self {
         let mut segment = Self::bare(files, dir, base, found.len);
         segment.name_changes = AtomicU32::new(0);
+        // An earlier process may have reserved more, which the roll has to give back.
+        segment.reserved = AtomicU64::new(found.len);
         segment.unchecked.get_mut().end = found.len;
         let known = segment.index.get_mut();
         known.index = Index::trust_sealed(segment.index_path.clone());
@@ -203,6 +207,7 @@ impl Segment {
     /// Sets where it ends in its file, to which Kafka may have appended. The file stays as it is.
     pub(super) fn end_at(&self, len: u64) {
         self.file.set_synced(len);
+        self.reserved.store(0, Ordering::Relaxed);
     }
 
     /// Replaces a file that was removed from outside by an empty one.
@@ -220,7 +225,9 @@ impl Segment {
         let (position, len) = (self.len(), piece.batch.len() as u64);
         let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
         if position + len > self.reserved.load(Ordering::Relaxed) {
-            self.file.after_direct_write(&file, || self.reserve(file.as_ref(), position + len))?;
+            self.file.after_direct_write(&file, || {
+                self.reserve(file.as_ref(), position + len, piece.segment_bytes)
+            })?;
         }
         if piece.is_direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
@@ -252,11 +259,11 @@ impl Segment {
 
     /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct
     /// write in flight.
-    pub(super) fn reserve_ahead(&self, bytes: u64) {
+    pub(super) fn reserve_ahead(&self, bytes: u64, segment_bytes: u64) {
         if let Ok(file) = self.file()
             && !self.file.is_shared()
         {
-            let _ = self.reserve(file.as_ref(), self.len() + bytes);
+            let _ = self.reserve(file.as_ref(), segment_bytes.min(self.len() + bytes), segment_bytes);
         }
     }
 
@@ -265,13 +272,13 @@ impl Segment {
         self.file.drain()
     }
 
-    fn reserve(&self, file: &dyn DiskFile, needed: u64) -> io::Result<()> {
-        let reserved = self.reserved.load(Ordering::Relaxed);
-        if needed <= reserved {
+    fn reserve(&self, file: &dyn DiskFile, needed: u64, segment_bytes: u64) -> io::Result<()> {
+        let from = self.reserved.load(Ordering::Relaxed).max(self.len());
+        if needed <= from {
             return Ok(());
         }
-        let from = reserved.max(self.len());
-        let step = from.clamp(RESERVE_MIN, RESERVE_MAX).max(needed - from);
+        let step =
+            from.clamp(RESERVE_MIN, RESERVE_MAX).min(segment_bytes.saturating_sub(from)).max(needed - from);
         if file.reserve(from, step).is_err() {
             // There may still be space for this one alone.
             file.reserve(from, needed - from)?;

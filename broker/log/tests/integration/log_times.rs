@@ -41,8 +41,10 @@ fn new(codec: Compression, times: &[i64]) -> Batch {
     builder.build()
 }
 
-fn append(log: &Log, batch: Batch) {
-    log.append_as_leader(batch, LeaderEpoch::new(0), NOW).expect("appended");
+/// Only a leader of an older version sends headers without the greatest time.
+fn append(log: &Log, mut batch: Batch) {
+    (batch.header.base_offset, batch.header.leader_epoch) = (log.log_end(), LeaderEpoch::new(0));
+    log.append_as_follower(&[batch], NOW).expect("appended");
 }
 
 fn segments(disk: &SimDisk) -> usize {

@@ -1,0 +1,153 @@
+//! Bounds the producer state of all logs of a directory, by evicting the longest idle.
+//!
+//! The retry of an evicted producer is appended twice. So producers that keep writing have a limit of their
+//! own, and a flood of short-lived ones evicts none of them.
+
+use std::cmp::Reverse;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
+
+use futures::task::AtomicWaker;
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{Offset, Timestamp};
+
+use crate::{Log, ProducerState};
+
+/// How long a producer retries a batch: Java's `delivery.timeout.ms`.
+const RETRY_MS: i64 = 120_000;
+/// A marker must be remembered for longer than the verification of a late batch can take.
+const MARKER_MS: i64 = 10_000;
+/// The limit of active producers, as a multiple of the others'.
+const ACTIVE_FACTOR: usize = 4;
+
+/// Counts new producer states for one waiting task.
+#[derive(Default)]
+pub struct ProducerGrowth {
+    added: AtomicUsize,
+    awaited: AtomicUsize,
+    waker: AtomicWaker,
+}
+
+impl ProducerGrowth {
+    /// Waits until `count` states have been added since the last wait ended.
+    pub async fn wait(&self, count: usize) {
+        self.awaited.store(count, Ordering::SeqCst);
+        poll_fn(|task| {
+            self.waker.register(task.waker());
+            if self.added.load(Ordering::SeqCst) < count { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+        self.added.store(0, Ordering::SeqCst);
+    }
+
+    fn add(&self) {
+        if self.added.fetch_add(1, Ordering::SeqCst) + 1 >= self.awaited.load(Ordering::SeqCst) {
+            self.waker.wake();
+        }
+    }
+}
+
+/// The outcome of [`limit_producers`].
+#[derive(Debug, Default)]
+pub struct ProducerCensus {
+    pub remaining: usize,
+    pub evicted: usize,
+    /// Whether an evicted producer may still retry.
+    pub has_evicted_recent: bool,
+}
+
+/// Among states that are equally active, the greater is evicted first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_active: bool,
+    idle_ms: i64,
+    /// After a rebuild all states are equally old.
+    last_offset: Reverse<Offset>,
+    /// One request may write to many logs at once.
+    log: u32,
+}
+
+impl Rank {
+    /// `None` if the state must stay.
+    fn of(state: &ProducerState, log: usize, high_watermark: Offset, now: Timestamp) -> Option<Self> {
+        let idle_ms = now.raw().saturating_sub(state.seen.raw());
+        // A state from a clock that was ahead must not outlast all others.
+        let idle_ms = if idle_ms < -RETRY_MS { idle_ms.saturating_neg() } else { idle_ms };
+        let (batch, marker) = (state.batches.back(), state.last_marker.map(|marker| marker.offset));
+        let last_offset = marker.max(batch.map(|batch| batch.last_offset)).unwrap_or(Offset::ZERO);
+        let must_stay = state.transaction.is_some()
+            || last_offset >= high_watermark
+            || (marker.is_some() && idle_ms < MARKER_MS);
+        let is_active = idle_ms < RETRY_MS && batch.is_some_and(|batch| batch.first.raw() > 0);
+        (!must_stay).then_some(Self {
+            is_active,
+            idle_ms,
+            last_offset: Reverse(last_offset),
+            log: log as u32,
+        })
+    }
+}
+
+/// Evicts the states beyond `limit` from `logs`, each given with its high watermark.
+pub fn limit_producers(logs: &[(Arc<Log>, Offset)], limit: usize, now: Timestamp) -> ProducerCensus {
+    let remaining = logs.iter().map(|(log, _)| log.producers().count()).sum();
+    let mut census = ProducerCensus { remaining, ..ProducerCensus::default() };
+    if remaining <= limit {
+        return census;
+    }
+    let rank = |state: &ProducerState, index: usize| Rank::of(state, index, logs[index].1, now);
+    let (mut others, mut active) = (Vec::new(), Vec::new());
+    for (index, (log, _)) in logs.iter().enumerate() {
+        for rank in log.producers().states().filter_map(|(_, state)| rank(state, index)) {
+            if rank.is_active { active.push(rank) } else { others.push(rank) }
+        }
+    }
+    let cutoffs = [(others, limit), (active, limit.saturating_mul(ACTIVE_FACTOR))]
+        .map(|(mut ranks, limit)| (ranks.len() > limit).then(|| *ranks.select_nth_unstable(limit).1));
+    let is_excess = |rank: &Rank| cutoffs[usize::from(rank.is_active)].is_some_and(|cutoff| *rank >= cutoff);
+    for (index, (log, _)) in logs.iter().enumerate() {
+        let mut writer = log.writer.lock();
+        let evicted = log.producers.lock().remove_where(|state| {
+            let excess = rank(state, index).filter(is_excess);
+            census.has_evicted_recent |= excess.is_some_and(|rank| rank.idle_ms < RETRY_MS);
+            excess.is_some()
+        });
+        writer.changes += u64::from(evicted > 0);
+        census.evicted += evicted;
+    }
+    ProducerCensus { remaining: remaining.saturating_sub(census.evicted), ..census }
+}
+
+impl Log {
+    pub(super) fn update_producers(&self, batch: &Batch, now: Timestamp) {
+        let mut producers = self.producers.lock();
+        let before = producers.count();
+        producers.appended(batch, now);
+        if producers.count() > before {
+            self.commit.producer_growth.add();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LastMarker, OpenTransaction};
+
+    #[test]
+    fn an_open_transaction_and_a_fresh_or_unreplicated_marker_stay() {
+        let rank = |state: &ProducerState, high_watermark, now| {
+            Rank::of(state, 0, Offset::new(high_watermark), Timestamp::new(now))
+        };
+        let (offset, seen) = (Offset::new(5), Timestamp::new(0));
+        let last_marker = Some(LastMarker { offset, coordinator_epoch: 0, ended_earlier_epoch: false });
+        let mut state = ProducerState { last_marker, seen, ..ProducerState::default() };
+        assert!(rank(&state, 6, MARKER_MS).is_some());
+        assert_eq!((rank(&state, 5, MARKER_MS), rank(&state, 6, MARKER_MS - 1)), (None, None));
+        assert!(rank(&state, 6, -2 * RETRY_MS) > rank(&state, 6, RETRY_MS), "the clock was ahead");
+        state.transaction = Some(OpenTransaction { first_offset: offset, since: seen });
+        assert_eq!(rank(&state, 6, i64::MAX), None);
+    }
+}
