@@ -116,6 +116,9 @@ impl Broker {
 
 async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result<BrokerHandle, BrokerError> {
     let configs = BrokerConfig::from_startup(options.startup_configs())?;
+    if let Ok(bytes @ 1..) = usize::try_from(configs.queued_max_request_bytes) {
+        loggos_budget::Budget::of_process().set_limit(bytes);
+    }
     let store = options.store()?;
     for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
         tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
@@ -230,6 +233,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         tier,
         facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),
+        disk_queue: tokio::sync::Mutex::default(),
         groups,
         shares,
         offsets_topic,
@@ -315,6 +319,7 @@ fn spawn_replicas(
     tasks.spawn("log-cleaner", cleaner::run(metadata.clone(), Arc::clone(table)));
     tasks.spawn("scrubber", repair::scrub(Arc::clone(table)));
     tasks.spawn("repair", repairer.run());
+    tasks.spawn("producer-limit", crate::producer_limit::run(Arc::clone(table)));
     tasks.spawn("replica-fetchers", follower::run(id, metadata.clone(), Arc::clone(table), dialer.clone()));
     tasks.spawn("isr", isr::run(registry.clone(), metadata.clone(), Arc::clone(table)));
 }

@@ -10,6 +10,7 @@
 //! | `cluster_policy` | follows the cluster's security mode and secret |
 //! | [`clock_survey`] | checks the wall clock against the other brokers' |
 //! | `cleaner` | schedules log compaction |
+//! | `producer_limit` | evicts the longest idle producers |
 //! | `repair` | finds and repairs corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
 //! | [`tier`] | tiered storage: uploads, eviction, cold reads and snapshots |
@@ -38,6 +39,7 @@ mod offsets_topic;
 mod options;
 mod orphans;
 pub mod partition;
+mod producer_limit;
 mod repair;
 mod server;
 pub mod share;

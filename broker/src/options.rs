@@ -9,6 +9,7 @@ use std::time::Duration;
 use loggos_protocol::ids::BrokerId;
 use loggos_tier::store::{self, Store, StoreError};
 
+use crate::config::BrokerConfig;
 use crate::listeners::{self, ListenerError, ListenerSpec};
 
 /// What a tiered partition keeps locally by default with `--tier`: 6 hours and 1 GiB.
@@ -86,10 +87,21 @@ impl BrokerOptions {
         std::path::absolute(&path).unwrap_or(path).display().to_string()
     }
 
-    /// The configs, with the defaults that the options imply.
+    /// The configs, with the defaults that the options and the memory limit imply.
     pub(crate) fn startup_configs(&self) -> BTreeMap<String, String> {
         let implied = LOCAL_RETENTION.into_iter().filter(|_| self.tier.is_some());
-        implied.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(self.configs.clone()).collect()
+        let implied = implied.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let defaults = BrokerConfig::default();
+        // A producer state takes about 256 bytes, so each of these gets a sixteenth to an eighth.
+        let fitted = [
+            ("loggos.producer.states.max", defaults.loggos_producer_states_max, 2048),
+            ("log.cleaner.dedupe.buffer.size", defaults.log_cleaner_dedupe_buffer_size, 16),
+        ];
+        let fitted = fitted.into_iter().filter_map(|(key, default, divisor)| {
+            let value = loggos_budget::fitted(default, divisor);
+            (value < default).then(|| (key.to_owned(), value.to_string()))
+        });
+        implied.chain(fitted).chain(self.configs.clone()).collect()
     }
 
     /// The listeners that the options and configs describe, at least one.

@@ -70,6 +70,8 @@ pub(crate) enum Reason {
     Operation { code: i32 },
     /// It doesn't read its responses.
     Unread,
+    /// It stopped sending in the middle of a request.
+    Stalled,
     /// This server was removed from its ensemble.
     Removed,
     /// Its write exceeds a quota that is not enforced. The connection stays open.
@@ -186,6 +188,7 @@ impl fmt::Display for Reason {
             Self::Unread => f.write_str(
                 "it doesn't read what it is sent: it hangs, or watches more than it can take; its session lives on",
             ),
+            Self::Stalled => f.write_str("it stalled in the middle of a request: check its network; its session lives on"),
             Self::Removed => {
                 f.write_str("this server was removed from its ensemble: name the others in the client's connection string")
             }

@@ -37,7 +37,6 @@ use crate::server::admission::Capacity;
 use crate::server::connection::{Lanes, Limits};
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
-use crate::wire::backpressure::RequestBudget;
 use crate::wire::outbox::Unsent;
 
 #[derive(Debug)]
@@ -176,7 +175,6 @@ impl Coordinator {
         let client_log = ClientLog::default();
         let limits = Limits {
             frame: options.frame_limit,
-            budget: RequestBudget::default(),
             unsent: Unsent::default(),
             client_log: client_log.clone(),
             trust: trust.clone(),

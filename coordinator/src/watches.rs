@@ -96,9 +96,16 @@ pub struct Watches {
     by_connection: BTreeMap<ConnectionId, ConnectionWatches>,
     count: usize,
     bytes: usize,
+    /// A limit below [`BYTES`].
+    bytes_max: Option<usize>,
 }
 
 impl Watches {
+    /// No watches, with a limit of at most `bytes_max` on their memory.
+    pub fn within(bytes_max: usize) -> Self {
+        Self { bytes_max: Some(bytes_max.min(BYTES)), ..Self::default() }
+    }
+
     fn table(&mut self, kind: WatchKind) -> &mut Table {
         match kind {
             WatchKind::Data => &mut self.data,
@@ -126,7 +133,9 @@ impl Watches {
         let bytes = WATCH_BYTES + path.len();
         let own = self.by_connection.entry(connection).or_default();
         let watch = (kind, Arc::clone(&shared));
-        let is_full = own.bytes + bytes > CONNECTION_BYTES || self.bytes + bytes > BYTES;
+        let bytes_max = self.bytes_max.unwrap_or(BYTES);
+        let is_full =
+            own.bytes + bytes > CONNECTION_BYTES.min(bytes_max / 2) || self.bytes + bytes > bytes_max;
         if is_full && !own.watches.contains(&watch) {
             if own.watches.is_empty() {
                 self.by_connection.remove(&connection);

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_budget::Permit;
 use loggos_protocol::error::WireError;
 use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, Request, encode_response};
@@ -54,9 +55,14 @@ impl Progress {
 }
 
 /// Runs the first phase of a request. A connection must call this in the order of its requests. It waits only
-/// if the client is throttled, for a leader change or schema validation, or to refresh the ACLs before a
+/// if the client is throttled, for a leader change or a check of records, or to refresh the ACLs before a
 /// denial.
-pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request: Request) -> Progress {
+pub async fn begin(
+    broker: &Arc<Context>,
+    connection: &Arc<Connection>,
+    request: Request,
+    permit: &mut Option<Permit>,
+) -> Progress {
     let (security, header) = (&broker.security, &request.header);
     let (identity, address) =
         delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
@@ -71,7 +77,7 @@ pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request:
     if header.key() != ApiKey::ApiVersions {
         access.report_if_insecure();
         throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
-        throttling::admit(&throttle, header, request.body.len()).await;
+        throttling::admit(&throttle, header, request.body.len(), permit).await;
     }
     let context = RequestContext {
         broker: Arc::clone(broker),

@@ -45,6 +45,8 @@ pub struct Context {
     pub facts: Arc<Collector>,
     /// Delays producers while the disk lags.
     pub backpressure: Backpressure,
+    /// The order in which delayed producers go on.
+    pub disk_queue: tokio::sync::Mutex<()>,
     pub groups: Arc<Groups>,
     pub shares: Arc<Shares>,
     pub(crate) offsets_topic: Arc<OffsetsTopic>,

@@ -73,8 +73,9 @@ mod offset_fetch;
 mod offset_for_leader_epoch;
 mod operations;
 mod produce;
+mod produce_checks;
+mod produce_response;
 mod produce_transaction;
-mod record_errors;
 mod replicas;
 mod request_order;
 mod schema_validation;
@@ -111,10 +112,12 @@ pub use context::Context;
 use context::RequestContext;
 pub use departed::DepartedBrokers;
 pub use fetch_pipeline::FarFollowers;
-pub(crate) use schema_validation::Validation;
+pub use names::detached;
+pub(crate) use produce_checks::Validation;
 pub use schema_validation::{RecordCheck, SchemaValidator, Violation};
 pub use stale_clients::must_reconnect;
 use table::Handled;
+pub use throttling::throttle_time;
 
 table::api_keys! {
     login: SaslHandshakeRequest, SaslAuthenticateRequest;

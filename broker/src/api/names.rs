@@ -47,3 +47,8 @@ pub(super) fn entries_by_topic<T>(entries: impl IntoIterator<Item = (TopicId, T)
     }
     topics
 }
+
+/// A copy of a request's string, which would otherwise keep the whole request in memory.
+pub fn detached(text: &StrBytes) -> StrBytes {
+    StrBytes::from_string(text.as_str().to_owned())
+}

@@ -5,79 +5,36 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_budget::SMALL_BYTES;
 use loggos_protocol::acl::Operation::Write;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::batch::{self, BatchError, BatchHeader, InvalidBatch, Limits};
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
+use loggos_protocol::batch::BatchHeader;
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::produce_response::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
-};
+use loggos_protocol::kafka::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_registry::clock;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::call::Responder;
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::produce_transaction::{Transaction, explain};
-use super::record_errors::{self, Rejection, Rules};
-use super::replicas::{Lookup, Topic};
-use super::schema_validation::{self, Verdicts};
-use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, leader_hints, names};
-use crate::log;
+use super::produce_checks::{Candidate, Checks, State};
+use super::produce_response::{Accepted, Appended, Topics, respond};
+use super::produce_transaction::Transaction;
+use super::replicas::{Absent, Lookup, Topic};
+use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, names};
 use crate::offsets_topic;
-use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
+use crate::partition::append_policy::{AppendPolicy, Rejection};
+use crate::partition::{Acks, Partition, RETRY_BATCH};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
-/// The first version with leader hints (KIP-951).
-const LEADER_HINTS: i16 = 10;
 /// The upper bound on `timeout_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// The most partitions that are appended to while other tasks wait for the thread.
 const INLINE_PARTITIONS: usize = 256;
-const FENCED: &str = "the topic is a mirror's copy; it takes records once loggos.append.offsets is assigned";
-
-/// What all batches of a request have in common.
-#[derive(Clone, Copy)]
-struct AppendOptions<'a> {
-    acks: Acks,
-    now: Timestamp,
-    transaction: Option<&'a Transaction>,
-    verdicts: &'a Verdicts,
-}
-
-/// A batch that was not rejected at once.
-enum Accepted {
-    Plain(Ticket),
-    /// It may be waiting for the transaction coordinator.
-    Transactional(oneshot::Receiver<Result<Ticket, ErrorCode>>),
-}
-
-struct Appended {
-    index: i32,
-    result: Result<Accepted, ErrorCode>,
-    message: Option<String>,
-    /// Whether it was rejected because the topic is a mirror's copy.
-    is_fenced: bool,
-    record_errors: Vec<BatchIndexAndErrorMessage>,
-    /// For the leader hint.
-    partition: Option<Arc<Partition>>,
-}
-
-impl Appended {
-    /// Describes a rejected batch for the log.
-    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a batch")?;
-        if let Some(partition) = &self.partition {
-            write!(f, " of {}-{}", partition.topic(), partition.id())?;
-        }
-        self.message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
-    }
-}
 
 pub(super) fn guard(request: &mut ProduceRequest, check: &mut Check<'_>) -> Verdict<ProduceResponse> {
     let id = request.transactional_id.as_ref().filter(|id| !id.is_empty());
@@ -111,14 +68,20 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
     }
-    let unchecked = schema_validation::unchecked(&body, &replicas);
-    if unchecked.is_empty() {
-        return Ok(append_all(context, body, replicas, responder, &Verdicts::default()));
+    let batches =
+        body.topic_data.iter().flat_map(|topic| &topic.partition_data).map(|data| data.records.as_ref());
+    let checks =
+        blocking_if_wide(replicas.len(), || Checks::begin(replicas.into_iter().zip(batches), clock::now()));
+    if checks.is_complete() {
+        return Ok(append_all(context, body, checks, responder));
     }
     let context = context.clone();
     Err(EarlyExit::Paused(Box::pin(async move {
-        let verdicts = schema_validation::check(&context, unchecked).await;
-        append_all(&context, body, replicas, responder, &verdicts)
+        let Some(mut checks) = checks.finish(&context).await else {
+            return Progress::Complete(Outcome::Close("its records could not be checked".to_owned()));
+        };
+        checks.now = clock::now();
+        append_all(&context, body, checks, responder)
     })))
 }
 
@@ -137,62 +100,21 @@ fn replicas_of(context: &RequestContext, body: &ProduceRequest) -> Vec<Lookup> {
 fn append_all(
     context: &RequestContext,
     body: ProduceRequest,
-    replicas: Vec<Lookup>,
+    checks: Checks,
     responder: Responder<ProduceRequest>,
-    verdicts: &Verdicts,
 ) -> Progress {
     let acks = Acks::from_wire(body.acks);
-    let transaction = Transaction::of(&body, context.version());
-    let request_error = match acks {
-        None => Some(ErrorCode::INVALID_REQUIRED_ACKS),
-        Some(_) => transaction.as_ref().err().copied(),
-    };
+    let transaction =
+        acks.ok_or(ErrorCode::INVALID_REQUIRED_ACKS).and_then(|_| Transaction::of(&body, context.version()));
     let acks = acks.unwrap_or(Acks::All);
-    let transaction = transaction.unwrap_or_default();
-    let options = AppendOptions { acks, now: clock::now(), transaction: transaction.as_ref(), verdicts };
-    let mut topics = Vec::with_capacity(body.topic_data.len());
-    let mut replicas = replicas.into_iter();
-    let mut nameable =
-        if context.version() >= record_errors::SINCE_VERSION { record_errors::NAMED_MAX } else { 0 };
-    blocking_if_wide(replicas.len(), || {
-        for mut topic in body.topic_data {
-            let mut partitions = Vec::with_capacity(topic.partition_data.len());
-            for (data, found) in topic.partition_data.iter().zip(&mut replicas) {
-                let mut appended = match request_error {
-                    Some(code) => Appended {
-                        index: data.index,
-                        result: Err(code),
-                        message: None,
-                        is_fenced: false,
-                        record_errors: Vec::new(),
-                        partition: None,
-                    },
-                    None => append(context, &topic, data, found, options),
-                };
-                if let Err(code) = appended.result {
-                    let what = fmt::from_fn(|f| appended.describe(f));
-                    if appended.is_fenced {
-                        context.log_error_with(code, what, "the producer waits for the cut-over");
-                    } else {
-                        context.log_error(code, what);
-                    }
-                }
-                appended.record_errors.truncate(nameable);
-                appended.record_errors.shrink_to_fit();
-                nameable -= appended.record_errors.len();
-                partitions.push(appended);
-            }
-            // The response needs only the names, so the records can be freed as soon as they are written.
-            topic.partition_data = Vec::new();
-            topics.push((topic, partitions));
-        }
-    });
+    let appender = Appender { context, acks, now: checks.now, transaction };
+    let topics = blocking_if_wide(checks.batches.len(), || appender.append_topics(&body.topic_data, checks));
     if acks == Acks::None {
         // Without a response, only closing the connection can report an error, as in Kafka.
         let failed =
             topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
         return Progress::Complete(match failed {
-            Some(code) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
+            Some(Rejection { code, .. }) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
             None if responder.is_amended() => Outcome::Close("an append with acks=0 was denied".to_owned()),
             None => Outcome::NoResponse,
         });
@@ -201,234 +123,122 @@ fn append_all(
         Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
     let context = context.clone();
     Progress::pending(async move {
-        let mut responses = Vec::with_capacity(topics.len());
-        for (topic, partitions) in topics {
-            let mut results = Vec::with_capacity(partitions.len());
-            for appended in partitions {
-                results.push(complete(&context, appended, deadline).await);
-            }
-            let mut response = TopicProduceResponse::default().with_partition_responses(results);
-            (response.name, response.topic_id) = (topic.name, topic.topic_id);
-            responses.push(response);
-        }
-        let endpoints =
-            if context.version() >= LEADER_HINTS { endpoints(&context, &responses) } else { Vec::new() };
-        responder.reply(
-            &context,
-            ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints),
-        )
+        let response = respond(&context, topics, deadline).await;
+        responder.reply(&context, response)
     })
 }
 
 /// Each append may open or create a file. Thousands of them must not delay the renewal of the lease.
-fn blocking_if_wide(partitions: usize, appends: impl FnOnce()) {
+fn blocking_if_wide<T>(partitions: usize, work: impl FnOnce() -> T) -> T {
     if partitions > INLINE_PARTITIONS && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        tokio::task::block_in_place(appends);
+        tokio::task::block_in_place(work)
     } else {
-        appends();
+        work()
     }
 }
 
-fn append(
-    context: &RequestContext,
-    topic: &TopicProduceData,
-    data: &PartitionProduceData,
-    found: Lookup,
-    AppendOptions { acks, now, transaction, verdicts }: AppendOptions<'_>,
-) -> Appended {
-    let early = &context.connection.early_batches;
-    let failed = |result, message| Appended {
-        index: data.index,
-        result: Err(result),
-        message,
-        is_fenced: false,
-        record_errors: Vec::new(),
-        partition: found.clone().ok(),
-    };
-    let invalid = |Rejection { code, message, records }| Appended {
-        record_errors: records,
-        ..failed(code, Some(message))
-    };
-    let is_offsets_topic = match &found {
-        Ok(partition) => partition.topic().as_str() == offsets_topic::TOPIC,
-        Err(_) => topic.name.as_str() == offsets_topic::TOPIC || topic.topic_id == offsets_topic::ID.raw(),
-    };
-    if is_offsets_topic {
-        let message = format!("Cannot append to internal topic {}", offsets_topic::TOPIC);
-        return failed(ErrorCode::INVALID_TOPIC_EXCEPTION, Some(message));
-    }
-    let partition = match &found {
-        Ok(partition) => partition,
-        Err(absent) => {
-            if let Ok(batch) = BatchHeader::decode(data.records.as_deref().unwrap_or_default()) {
-                early.lock().record(topic, data.index, &batch, clock::moment());
-            }
-            return failed(absent.code, None);
-        }
-    };
-    let config = partition.config();
-    let (oldest, newest) = (
-        now.raw().saturating_sub(config.message_timestamp_before_max_ms),
-        now.raw().saturating_add(config.message_timestamp_after_max_ms),
-    );
-    // A copy accepts whatever its source holds.
-    let max_bytes = if config.offsets_given() { usize::MAX } else { config.max_message_bytes };
-    let mut limits = Limits::produced(max_bytes).with_offsets_given(config.offsets_given());
-    if !config.uses_append_time() && !config.offsets_given() {
-        limits = limits.with_timestamps(Timestamp::new(oldest), Timestamp::new(newest));
-    }
-    let rules = Rules::new(&config, &limits);
-    let bytes = data.records.clone().unwrap_or_default();
-    let batch = match batch::validate(bytes, &limits).map(|mut batches| batches.pop()) {
-        Ok(Some(batch)) => batch,
-        Ok(None) => return failed(ErrorCode::INVALID_RECORD, None),
-        Err(error) => {
-            let code = code_of(&error);
-            let mistimed = data.records.as_ref().filter(|_| code == ErrorCode::INVALID_TIMESTAMP);
-            let named =
-                mistimed.and_then(|bytes| rules.rejection(&batch::Batch::from_bytes(bytes).ok()?).ok()?);
-            return named.map_or_else(|| failed(code, Some(error.to_string())), invalid);
-        }
-    };
-    let predecessor = early.lock().predecessor(topic, data.index, &batch.header, clock::moment);
-    if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
-        return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
-    }
-    if let Err(rejection) = rules.check(&batch) {
-        return invalid(rejection);
-    }
-    // The retry of a batch that was written succeeds, whatever has become of its schemas.
-    let is_duplicate =
-        || matches!(partition.log().producers().check(&batch.header), Ok(log::Verdict::Duplicate(_)));
-    if schema_validation::is_required(&config)
-        && let Err(rejection) = verdicts.of(data)
-        && !is_duplicate()
-    {
-        if rejection.code.retriable() {
-            early.lock().record(topic, data.index, &batch.header, clock::moment());
-        }
-        return invalid(rejection);
-    }
-    let rejected = |code, why: &str| failed(code, Some(why.to_owned()));
-    let (records, bytes) = (batch.header.record_count, batch.len());
-    let batch = if config.offsets_given() { with_implied_offset(context, batch) } else { batch };
-    let is_given = batch.header.has_given_offset();
-    let result = match transaction {
-        _ if !batch.header.is_transactional() => match partition.append(batch, acks, now) {
-            Err(code @ ErrorCode::NOT_ENOUGH_REPLICAS) if config.offsets_given() && !is_given => {
-                return Appended { is_fenced: true, ..rejected(code, FENCED) };
-            }
-            appended => appended.map(Accepted::Plain),
-        },
-        None => {
-            return rejected(
-                ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                "the request has no transactional id",
-            );
-        }
-        Some(_) if acks == Acks::None => {
-            return rejected(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
-        }
-        Some(_) if is_given => {
-            return rejected(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
-        }
-        Some(transaction) => {
-            let batch = transaction.batch(context, partition, batch, acks);
-            Ok(Accepted::Transactional(partition.append_transactional(batch)))
-        }
-    };
-    if result.is_ok() {
-        partition.traffic.produced(records, bytes);
-    }
-    Appended {
-        index: data.index,
-        result,
-        message: None,
-        is_fenced: false,
-        record_errors: Vec::new(),
-        partition: found.ok(),
-    }
+/// What all batches of a request have in common.
+struct Appender<'a> {
+    context: &'a RequestContext,
+    acks: Acks,
+    now: Timestamp,
+    /// Or the error for all batches.
+    transaction: Result<Option<Transaction>, ErrorCode>,
 }
 
-/// Ordinary producers send the base offset 0, so any other is given. So is a 0 from Loggos' client 0.1.0,
-/// whose mirror has no way to say so.
-fn with_implied_offset(context: &RequestContext, mut batch: batch::Batch) -> batch::Batch {
-    let is_old_client = || context.connection.client.software() == ("loggos".into(), "0.1.0".into());
-    if !batch.header.has_given_offset() && (batch.header.base_offset > Offset::ZERO || is_old_client()) {
-        batch.header.give_offset(batch.header.base_offset);
-    }
-    batch
-}
-
-/// The endpoints of the leaders that a response hints at.
-fn endpoints(context: &RequestContext, topics: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
-    let partitions = topics.iter().flat_map(|topic| &topic.partition_responses);
-    let successors = partitions.map(|partition| BrokerId::new(partition.current_leader.leader_id.0));
-    leader_hints::endpoints(context, successors.filter(|id| *id != BrokerId::NONE), |endpoint| {
-        NodeEndpoint::default()
-            .with_node_id(endpoint.id)
-            .with_host(endpoint.host)
-            .with_port(endpoint.port)
-            .with_rack(endpoint.rack)
-    })
-}
-
-/// Awaits the flush or replication that a ticket needs.
-async fn complete(
-    context: &RequestContext,
-    appended: Appended,
-    deadline: Instant,
-) -> PartitionProduceResponse {
-    let mut response = PartitionProduceResponse::default()
-        .with_index(appended.index)
-        .with_base_offset(-1)
-        .with_log_append_time_ms(-1)
-        .with_log_start_offset(-1)
-        .with_record_errors(appended.record_errors);
-    let mut message = appended.message;
-    let ticket = match appended.result {
-        Ok(Accepted::Plain(ticket)) => Ok(ticket),
-        // Admission has its own deadline. Until then the batch counts against the connection's memory.
-        Ok(Accepted::Transactional(admitted)) => {
-            admitted.await.unwrap_or(Err(RETRY_BATCH)).inspect_err(|code| message = explain(*code))
-        }
-        Err(code) => Err(code),
-    };
-    let code = match ticket {
-        Err(code) => code,
-        Ok(mut ticket) => {
-            let waited = context.connection.until(deadline, ticket.outcome()).await;
-            let waited = waited.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT));
-            if waited.is_ok() {
-                response.base_offset = ticket.appended.base_offset.raw();
-                response.log_append_time_ms = ticket.append_time.raw();
-                response.log_start_offset = ticket.log_start.max(Offset::ZERO).raw();
-            }
-            waited.err().unwrap_or(ErrorCode::NONE)
-        }
-    };
-    response.error_code = code.raw();
-    response.error_message = names::optional(message);
-    if context.version() >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-        let successor =
-            appended.partition.and_then(|partition| leader_hints::successor(&partition, context.me));
-        let hint = |(leader, epoch): (BrokerId, LeaderEpoch)| {
-            LeaderIdAndEpoch::default().with_leader_id(names::broker(leader)).with_leader_epoch(epoch.raw())
+impl Appender<'_> {
+    fn append_topics(&self, topics: &[TopicProduceData], checks: Checks) -> Topics {
+        let batches = topics.iter().flat_map(|topic| &topic.partition_data);
+        let bytes: usize = batches.filter_map(|data| Some(data.records.as_ref()?.len())).sum();
+        let mut checked = checks.batches.into_iter();
+        let append_topic = |topic: &TopicProduceData| {
+            let appended = topic.partition_data.iter().zip(&mut checked).map(|(data, candidate)| {
+                let (result, partition) = match candidate {
+                    Ok(Candidate { partition, policy, state }) => {
+                        (self.append(topic, data, &partition, &policy, state), Some(partition))
+                    }
+                    Err(absent) => (Err(self.reject_absent(topic, data, absent)), None),
+                };
+                let result = result.inspect_err(|rejection| self.log(rejection, partition.as_deref()));
+                Appended { index: data.index, result, partition }
+            });
+            // The records are freed once they are written, and not only with the response.
+            let name =
+                if bytes > SMALL_BYTES { names::detached(&topic.name).into() } else { topic.name.clone() };
+            (
+                TopicProduceResponse::default().with_name(name).with_topic_id(topic.topic_id),
+                appended.collect(),
+            )
         };
-        response.current_leader = successor.map(hint).unwrap_or_default();
+        topics.iter().map(append_topic).collect()
     }
-    response
-}
 
-fn code_of(error: &BatchError) -> ErrorCode {
-    match error {
-        BatchError::Crc { .. } | BatchError::Cut { .. } | BatchError::Length { .. } => {
-            ErrorCode::CORRUPT_MESSAGE
+    fn append(
+        &self,
+        topic: &TopicProduceData,
+        data: &PartitionProduceData,
+        partition: &Arc<Partition>,
+        policy: &AppendPolicy,
+        state: State,
+    ) -> Result<Accepted, Rejection> {
+        let Self { context, acks, now, .. } = *self;
+        let transaction = self.transaction.as_ref().map_err(|code| *code)?.as_ref();
+        let mut batch = state.into_batch(partition).inspect_err(|rejection| {
+            if rejection.code == RETRY_BATCH {
+                self.expect_retry(topic, data);
+            }
+        })?;
+        let early = &context.connection.early_batches;
+        let predecessor = early.lock().predecessor(topic, data.index, &batch.header, clock::moment);
+        if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
-        BatchError::Magic { .. } => ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT,
-        BatchError::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
-        BatchError::Codec { .. } => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
-        BatchError::Invalid { reason: InvalidBatch::Timestamp } => ErrorCode::INVALID_TIMESTAMP,
-        _ => ErrorCode::INVALID_RECORD,
+        policy.imply_offset(&mut batch.header, || context.connection.client.software());
+        let (records, bytes) = (batch.header.record_count, batch.len());
+        let accepted = if batch.header.is_transactional() {
+            let batch = Transaction::batch(transaction, context, partition, batch, acks)?;
+            Accepted::Transactional(partition.append_transactional(batch))
+        } else {
+            Accepted::Plain(partition.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)?)
+        };
+        partition.traffic.produced(records, bytes);
+        Ok(accepted)
+    }
+
+    fn reject_absent(
+        &self,
+        topic: &TopicProduceData,
+        data: &PartitionProduceData,
+        absent: Absent,
+    ) -> Rejection {
+        if let Err(code) = self.transaction {
+            return code.into();
+        }
+        if topic.name.as_str() == offsets_topic::TOPIC || topic.topic_id == offsets_topic::ID.raw() {
+            return Rejection::of_offsets_topic();
+        }
+        self.expect_retry(topic, data);
+        absent.code.into()
+    }
+
+    /// Keeps the producer's later batches from overtaking this one's retry.
+    fn expect_retry(&self, topic: &TopicProduceData, data: &PartitionProduceData) {
+        if let Ok(header) = BatchHeader::decode(data.records.as_deref().unwrap_or_default()) {
+            self.context.connection.early_batches.lock().record(topic, data.index, &header, clock::moment());
+        }
+    }
+
+    fn log(&self, rejection: &Rejection, partition: Option<&Partition>) {
+        let what = fmt::from_fn(|f| {
+            f.write_str("a batch")?;
+            if let Some(partition) = partition {
+                write!(f, " of {}-{}", partition.topic(), partition.id())?;
+            }
+            rejection.message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
+        });
+        match rejection.remedy {
+            Some(remedy) => self.context.log_error_with(rejection.code, what, remedy),
+            None => self.context.log_error(rejection.code, what),
+        }
     }
 }

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use loggos_budget::{Budget, Lane, SMALL_BYTES};
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::ProduceRequest;
 
 use super::Context;
+use crate::partition::append_policy::Rejection;
 use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionalBatch, Verify};
 use crate::transaction::{Enlist, Participant, Producer};
 
@@ -39,14 +41,32 @@ impl Transaction {
 
     /// Prepares a transactional batch for [`Partition::append_transactional`].
     pub(super) fn batch(
-        &self,
+        transaction: Option<&Self>,
         context: &Context,
         partition: &Partition,
         batch: Batch,
         acks: Acks,
-    ) -> TransactionalBatch {
-        let verify = self.verifier(context, partition, &batch.header);
-        TransactionalBatch { batch, acks, restarts_sequence: self.version >= ADDS_PARTITIONS, verify }
+    ) -> Result<TransactionalBatch, Rejection> {
+        let rejected = |code, why: &str| Err(Rejection::new(code, why));
+        let Some(transaction) = transaction else {
+            return rejected(
+                ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                "the request has no transactional id",
+            );
+        };
+        if acks == Acks::None {
+            return rejected(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
+        }
+        if batch.header.has_given_offset() {
+            return rejected(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
+        }
+        let verify = transaction.verifier(context, partition, &batch.header);
+        Ok(TransactionalBatch {
+            batch,
+            acks,
+            restarts_sequence: transaction.version >= ADDS_PARTITIONS,
+            verify,
+        })
     }
 
     fn verifier(&self, context: &Context, partition: &Partition, header: &BatchHeader) -> Verify {
@@ -54,7 +74,11 @@ impl Transaction {
         let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
         let mode = if version >= ADDS_PARTITIONS { Enlist::Add } else { Enlist::Verify };
+        // The batch may wait for the coordinator after its request has returned its permit.
+        let bytes = header.total_len();
+        let permit = (bytes > SMALL_BYTES).then(|| Budget::of_process().charge(Lane::Produce, bytes));
         Box::new(move || {
+            let _held = &permit;
             let (transactions, id, participant) =
                 (Arc::clone(&transactions), id.clone(), participant.clone());
             let enlisted = async move { transactions.enlist(&id, producer, participant, mode).await };

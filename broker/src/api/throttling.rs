@@ -4,11 +4,12 @@ use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use loggos_budget::Permit;
 use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader};
 use loggos_protocol::quota::QuotaType;
 
-use super::{Outcome, Progress, RequestContext};
+use super::{Connection, Context, Outcome, Progress, RequestContext};
 use crate::controller::AdminError;
 use crate::security::Throttle;
 
@@ -38,14 +39,35 @@ pub(super) fn time_ms(throttle: &Throttle, header: &RequestHeader) -> i32 {
     throttle.time_ms(quota_of(header))
 }
 
+/// The throttle time that a request can wait out before its body is read.
+pub fn throttle_time<'a>(
+    context: &Context,
+    connection: &Connection,
+    client_id: impl FnOnce() -> &'a str,
+    is_produce: bool,
+) -> Option<Duration> {
+    let security = &context.security;
+    let identity = security.store.has_quotas().then(|| connection.identity())?;
+    let throttle = security.quotas.throttle(&connection.throttle, &identity.principal, client_id());
+    let of_bytes = if is_produce { throttle.remaining(QuotaType::Produce) } else { Duration::ZERO };
+    Some(throttle.remaining(QuotaType::Request).max(of_bytes)).filter(|wait| !wait.is_zero())
+}
+
 /// Waits out the throttle time that applies to a request, and charges the bytes of a Produce.
-pub(super) async fn admit(throttle: &Throttle, header: &RequestHeader, bytes: usize) {
+pub(super) async fn admit(
+    throttle: &Throttle,
+    header: &RequestHeader,
+    bytes: usize,
+    permit: &mut Option<Permit>,
+) {
     let quota = quota_of(header);
     let mut wait = throttle.remaining(QuotaType::Request);
     if quota != QuotaType::Fetch && !can_be_rejected(header) {
         wait = wait.max(throttle.remaining(quota));
     }
     if !wait.is_zero() {
+        // One client's quota must not delay the others.
+        *permit = None;
         tokio::time::sleep(wait).await;
     }
     if quota == QuotaType::Produce {

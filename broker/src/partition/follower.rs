@@ -206,8 +206,17 @@ pub fn is_small(parts: &[Part]) -> bool {
             && data.diverging_epoch.epoch < 0
             && data.log_start_offset <= partition.log().log_start().raw()
     };
+    // The log decompresses a batch whose header lacks its time.
+    let decompresses = |part: &Part| {
+        batch::scan(part.data.records.as_deref().unwrap_or_default()).flatten().any(|view| {
+            !view.header.has_max_timestamp() && view.header.compression() != Ok(batch::Compression::None)
+        })
+    };
     let bytes: usize = parts.iter().map(records_len).sum();
-    bytes <= INLINE_BYTES && parts.len() <= INLINE_PARTITIONS && parts.iter().all(is_plain)
+    bytes <= INLINE_BYTES
+        && parts.len() <= INLINE_PARTITIONS
+        && parts.iter().all(is_plain)
+        && !parts.iter().any(decompresses)
 }
 
 /// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start

@@ -3,6 +3,7 @@
 //! | File | Job |
 //! |---|---|
 //! | `mod` | [`Partition`]: appends and roles |
+//! | `append_policy`, `errors` | What the topic requires of a batch (pure); why an append is refused |
 //! | `read` | Reads for consumers and followers |
 //! | `retention` | Retention and DeleteRecords |
 //! | `compaction` | How far the log may be cleaned; failures of the cleaner |
@@ -26,10 +27,12 @@
 pub mod admission;
 #[cfg(test)]
 mod admission_tests;
+pub(crate) mod append_policy;
 pub mod changes;
 mod compaction;
 mod creation;
 pub mod divergence;
+mod errors;
 pub mod fencing;
 pub mod follower;
 mod follower_log;
@@ -64,11 +67,14 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::TopicConfig;
 use crate::log::{Appended, Log, LogError, LogListener, SequenceError};
 use admission::Parked;
+use append_policy::AppendPolicy;
+use errors::AppendError;
 use fencing::Fencing;
 use rejections::Rejections;
 use replication::{IsrChange, Policy, Replication, Role};
 use waiters::{Acknowledgement, FetchWatch, Goal, Waiters};
 
+pub use errors::code_of;
 pub use read::{FetchOrigin, Read, ReadRequest};
 pub(crate) use rejections::RETRY_WAIT_MS;
 pub use repair::{FetchFrom, RepairResponse};
@@ -135,6 +141,7 @@ pub struct Partition {
     turn: RwLock<()>,
     progress: Arc<Progress>,
     config: RwLock<Arc<TopicConfig>>,
+    append_policy: RwLock<AppendPolicy>,
     rejections: Mutex<Rejections>,
     parked: Mutex<Parked<transactions::Pending>>,
     is_closed: AtomicBool,
@@ -232,6 +239,7 @@ impl Partition {
             turn: RwLock::new(()),
             progress,
             config: RwLock::new(Arc::clone(&config)),
+            append_policy: RwLock::new(AppendPolicy::new(id.topic.as_str(), &config)),
             rejections: Mutex::default(),
             parked: Mutex::new(Parked::new()),
             traffic: traffic::TrafficCounters::default(),
@@ -265,12 +273,17 @@ impl Partition {
         Arc::clone(&self.config.read())
     }
 
+    pub(crate) fn append_policy(&self) -> AppendPolicy {
+        *self.append_policy.read()
+    }
+
     pub fn set_config(&self, config: Arc<TopicConfig>) {
         self.log.set_config(Arc::clone(&config));
         self.tiering.configure(&config);
         let policy =
             Policy { exposes_appended: config.exposes_appended(), min_in_sync: config.min_insync_replicas };
         self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
+        *self.append_policy.write() = AppendPolicy::new(self.topic.as_str(), &config);
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));
     }
@@ -392,17 +405,17 @@ impl Partition {
 
     /// Appends a producer's batch. The ticket completes when enough replicas have flushed it.
     pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
-        self.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)
+        self.append_in_epoch(batch, acks, LeaderEpoch::NONE, now).map_err(AppendError::code)
     }
 
     /// The same, provided that the leader epoch is `epoch`; `NONE` stands for any.
-    fn append_in_epoch(
+    pub(crate) fn append_in_epoch(
         &self,
         mut batch: Batch,
         acks: Acks,
         epoch: LeaderEpoch,
         now: Timestamp,
-    ) -> Result<Ticket, ErrorCode> {
+    ) -> Result<Ticket, AppendError> {
         let (header, config, moment) = (batch.header, self.config(), clock::moment());
         // A copy keeps the append times of its source.
         let restamps = config.uses_append_time() && !header.has_given_offset();
@@ -421,7 +434,7 @@ impl Partition {
             .filter(|epoch| !rejections.defers(*epoch, &header, moment, has_gap));
         let mut reject = |code| {
             rejections.rejected(&header, code, moment);
-            code
+            AppendError::Other(code)
         };
         let epoch = epoch.ok_or_else(|| reject(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
         // Without a lease, only the followers can prove that a record will outlast this leader.
@@ -432,7 +445,11 @@ impl Partition {
         }
         let written = self.log.append_after(predecessor.map(|rejected| rejected.first), batch, epoch, now);
         let appended = written.map_err(|error| match (&error, predecessor) {
-            (LogError::Sequence(SequenceError::Overtaking { .. }), Some(rejected)) => rejected.code,
+            (LogError::Sequence(SequenceError::Overtaking { .. }), Some(rejected)) => {
+                let is_fenced = config.offsets_given() && !header.has_given_offset();
+                if is_fenced { AppendError::Fenced(rejected.code) } else { AppendError::Other(rejected.code) }
+            }
+            (LogError::OffsetNotGiven, _) => AppendError::Fenced(reject(code_of(&error)).code()),
             _ => reject(code_of(&error)),
         })?;
         rejections.appended(&header);
@@ -556,27 +573,5 @@ fn check_epoch(ours: LeaderEpoch, current_epoch: LeaderEpoch) -> Result<(), Erro
         _ if current_epoch < ours => Err(ErrorCode::FENCED_LEADER_EPOCH),
         _ if current_epoch > ours => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
         _ => Ok(()),
-    }
-}
-
-/// Kafka's code for a log error.
-pub fn code_of(error: &LogError) -> ErrorCode {
-    match error {
-        LogError::Full { .. } | LogError::Io { .. } | LogError::Journal(_) => ErrorCode::KAFKA_STORAGE_ERROR,
-        LogError::Corrupt { .. } | LogError::Missing { .. } => ErrorCode::CORRUPT_MESSAGE,
-        LogError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
-        LogError::Sequence(SequenceError::OutOfOrder { .. } | SequenceError::Overtaking { .. }) => {
-            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-        }
-        LogError::Sequence(SequenceError::Fenced { .. }) => ErrorCode::INVALID_PRODUCER_EPOCH,
-        LogError::Sequence(SequenceError::TransactionOpen { .. }) => ErrorCode::INVALID_TXN_STATE,
-        LogError::Sequence(SequenceError::CoordinatorFenced { .. }) => {
-            ErrorCode::TRANSACTION_COORDINATOR_FENCED
-        }
-        LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
-        // Every client retries this code, so producers can wait for a copy to be opened.
-        LogError::OffsetNotGiven => ErrorCode::NOT_ENOUGH_REPLICAS,
-        LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,
-        LogError::Closed => ErrorCode::NOT_LEADER_OR_FOLLOWER,
     }
 }

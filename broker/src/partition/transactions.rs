@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::admission::Guard;
-use super::{Acks, Partition, Ticket, code_of};
+use super::{Acks, AppendError, Partition, Ticket, code_of};
 use crate::log::{MarkerSource, ProducerState};
 
 /// How long a batch waits for the transaction coordinator.
@@ -128,6 +128,7 @@ impl Partition {
             Err(predecessor.map_or(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, |rejected| rejected.code))
         } else {
             self.append_in_epoch(request.batch.clone(), request.acks, epoch, clock::now())
+                .map_err(AppendError::code)
         })
     }
 

@@ -120,6 +120,12 @@ impl<'a> Gate<'a> {
         self.slot.as_ref()?.excess.as_ref()
     }
 
+    /// Whether it is accepted, and is no server of the cluster. Only such a client uses the request budget:
+    /// requests that hold it may wait for a server's, and a login has its own limits.
+    pub const fn is_accepted_client(&self) -> bool {
+        self.is_accepted && self.slot.is_some()
+    }
+
     /// The largest frame, while the client is not accepted.
     pub fn frame_limit(&self) -> Option<usize> {
         let limit = self.client.listener.settings.frame_limit;

@@ -10,7 +10,6 @@
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
 //! | `window` | the requests in flight on a connection, and their bounds |
-//! | `receive` | frames off the socket |
 //! | `round_trip` | how far away a client is |
 //! | `open_connections` | closing all of them from another thread |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
@@ -24,7 +23,6 @@ mod listener;
 mod login;
 mod open_connections;
 mod pipeline;
-mod receive;
 mod request_metrics;
 mod round_trip;
 mod send;

@@ -9,6 +9,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt;
+use loggos_budget::{Budget, FrameReader, Lane, Permit, SMALL_BYTES};
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameDecoder, PREFIX_LEN};
 use loggos_protocol::kafka::fetch_response::Part;
@@ -16,12 +18,12 @@ use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::gate::{Gate, Verdict};
-use super::receive::Received;
-use super::send::send;
-use super::window::Window;
+use super::send::Sender;
+use super::window::{Slot, Window};
 use super::{diagnosis, request_metrics};
 use crate::api::{self, Connection, Context, Outcome, Progress};
 use crate::log::LogSlice;
@@ -33,6 +35,9 @@ const JOINED_BYTES: usize = 16 << 10;
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A request of this size keeps its permit until its response, but no longer than this.
+const HELD_BYTES: usize = 16 << 10;
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct InFlight {
     progress: Progress,
@@ -63,12 +68,13 @@ pub(super) async fn run(
 ) -> Result<(), End> {
     let window = &Window::new();
     let reader = Reader { gate, context, connection, window };
-    let mut writing = std::pin::pin!(write(stream, window));
+    let idle = context.table.configs().connections_max_idle;
+    let mut writing = std::pin::pin!(write(Sender { stream, timeout: idle }, window));
     // The end of the requests lets the remaining responses go out, but a failed send ends both halves.
     tokio::select! {
         // The window relies on this order.
         biased;
-        reason = reader.read(stream) => {
+        reason = reader.read(stream, idle) => {
             connection.hang_up();
             window.close();
             let written = writing.await;
@@ -76,7 +82,7 @@ pub(super) async fn run(
                 let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain(stream.tcp())).await;
             }
             reason.and(written)?;
-            let _ = tokio::time::timeout(LINGER, Received::default().fill(stream, 0)).await;
+            let _ = tokio::time::timeout(LINGER, FrameReader::new(Budget::of_process(), idle).fill(stream)).await;
             Ok(())
         }
         reason = &mut writing => reason,
@@ -101,12 +107,9 @@ struct Reader<'a, 'client> {
 }
 
 impl Reader<'_, '_> {
-    async fn read(mut self, stream: &Stream) -> Result<(), End> {
-        let configs = self.context.table.configs();
-        let limit = configs.socket_request_max_bytes;
-        let idle = configs.connections_max_idle;
-        drop(configs);
-        let mut received = Received::default();
+    async fn read(mut self, stream: &Stream, idle: Duration) -> Result<(), End> {
+        let limit = self.context.table.configs().socket_request_max_bytes;
+        let mut received = FrameReader::new(Budget::of_process(), idle);
         let mut is_new = true;
         // One timer serves all requests, because setting one takes a lock that all threads share.
         let mut timer = std::pin::pin!(sleep(idle));
@@ -122,11 +125,11 @@ impl Reader<'_, '_> {
             let explain =
                 if before_login.is_some() { diagnosis::frame_before_login } else { diagnosis::frame };
             let no_frame = |error| End::Rejected(explain(&error));
-            if let Some(frame) = received.frame(decoder).map_err(no_frame)? {
+            if let Some(len) = received.head(decoder).map_err(no_frame)? {
                 let connection = self.connection;
                 let stays_open = tokio::select! {
                     biased;
-                    stays_open = self.take(frame) => stays_open?,
+                    stays_open = self.receive(stream, &mut received, len) => stays_open?,
                     never = report_hang_up(stream, connection) => match never {},
                 };
                 if stays_open {
@@ -134,13 +137,11 @@ impl Reader<'_, '_> {
                 }
                 return Ok(());
             }
-            let missing = decoder.missing(received.bytes()).map_err(no_frame)?;
-            self.gate.reserve(received.bytes().len() + missing).await;
             let waiting_since = Instant::now();
             loop {
                 tokio::select! {
                     biased;
-                    is_open = received.fill(stream, missing) => if is_open? { break } else { return Ok(()) },
+                    is_open = received.fill(stream) => if is_open? { break } else { return Ok(()) },
                     () = &mut timer => {}
                 }
                 let left = idle.checked_sub(waiting_since.elapsed());
@@ -152,61 +153,116 @@ impl Reader<'_, '_> {
         }
     }
 
+    /// Reads and begins the request whose head has arrived. What only this client has to wait for comes
+    /// before the permit, so that it delays no other.
+    async fn receive(
+        &mut self,
+        stream: &Stream,
+        received: &mut FrameReader,
+        len: usize,
+    ) -> Result<bool, End> {
+        let Context { backpressure, far_followers, .. } = self.context.as_ref();
+        let bytes_max = backpressure.connection_bytes_max() + far_followers.connection_bytes();
+        let slot = self.window.reserve(len, bytes_max).await;
+        self.gate.reserve(PREFIX_LEN + len).await;
+        let mut lane = None;
+        if len > SMALL_BYTES && self.gate.is_accepted_client() {
+            let head = &received.bytes()[PREFIX_LEN..];
+            let is_produce = head.starts_with(&(ApiKey::Produce as i16).to_be_bytes());
+            lane = Some(if is_produce { Lane::Produce } else { Lane::Broker });
+            let client_id = || diagnosis::client_id(head).unwrap_or_default();
+            if let Some(wait) = api::throttle_time(self.context, self.connection, client_id, is_produce) {
+                Box::pin(sleep(wait)).await;
+            }
+        }
+        let (frame, permit) = received.frame(stream, len, lane).await.map_err(unfinished)?;
+        self.take(frame, slot, permit).await
+    }
+
     /// The gate's futures are boxed, so that a connection's task doesn't carry their state.
-    async fn take(&mut self, frame: Bytes) -> Result<bool, End> {
+    async fn take(&mut self, frame: Bytes, slot: Slot, mut permit: Option<Permit>) -> Result<bool, End> {
         if self.gate.expects_raw() {
             let verdict = Box::pin(self.gate.raw_message(&frame)).await;
-            return Ok(self.follow(verdict).await);
+            return Ok(self.follow(verdict, slot));
         }
         if self.gate.client_id.is_none() {
             self.gate.client_id = diagnosis::client_id(&frame).map(|id| StrBytes::from_string(id.to_owned()));
         }
-        let request = match decode_request(frame.clone()).and_then(served) {
+        let mut request = match decode_request(frame.clone()).and_then(served) {
             Ok(request) => request,
-            Err(error) => return self.reject(&frame, &error).await,
+            Err(error) => return self.reject(&frame, &error, slot),
         };
         if !self.gate.is_open_for(request.header.key()) {
             match Box::pin(self.gate.inspect(&request)).await {
                 Ok(Verdict::Pass) => {}
-                Ok(verdict) => return Ok(self.follow(verdict).await),
-                Err(error) => return self.reject(&frame, &error).await,
+                Ok(verdict) => return Ok(self.follow(verdict, slot)),
+                Err(error) => return self.reject(&frame, &error, slot),
             }
         }
         if api::must_reconnect(self.context, self.connection, &request) {
             return Err(End::Quiet("another broker is silent, so the client needs new metadata".to_owned()));
         }
-        // A client that sends faster than the disk writes waits here, which bounds its memory.
-        let Context { backpressure, far_followers, .. } = self.context.as_ref();
-        let bytes_max = backpressure.connection_bytes_max() + far_followers.connection_bytes();
-        let slot = self.window.reserve(frame.len(), bytes_max).await;
-        let bytes = PREFIX_LEN + frame.len();
+        let (key, bytes) = (request.header.key(), PREFIX_LEN + frame.len());
         drop(frame);
-        if request.header.key() == ApiKey::Produce {
+        if bytes > SMALL_BYTES {
+            request.header.client_id = request.header.client_id.as_ref().map(api::detached);
+        }
+        if key == ApiKey::Produce && !self.context.backpressure.has_capacity() {
+            // One at a time, so that each sees the appends of those before it.
+            let _turn = self.context.disk_queue.lock().await;
             self.context.backpressure.wait().await;
         }
-        let stats = Some((request.header.key(), bytes, Instant::now()));
-        let progress = api::begin(self.context, self.connection, request).await;
+        let stats = Some((key, bytes, Instant::now()));
+        let mut progress = api::begin(self.context, self.connection, request, &mut permit).await;
+        if let Some(permit) = permit.filter(|_| bytes >= HELD_BYTES) {
+            progress = holding(key, progress, permit);
+        }
         self.window.push(InFlight { progress, stats }, slot);
         Ok(true)
     }
 
     /// Responds to a request that can't be decoded, if the protocol has a response for it.
-    async fn reject(&self, frame: &Bytes, error: &WireError) -> Result<bool, End> {
+    fn reject(&self, frame: &Bytes, error: &WireError, slot: Slot) -> Result<bool, End> {
         let reason = diagnosis::request(frame, error);
         let Some(response) = refuse(frame, error) else { return Err(End::Rejected(reason)) };
         // Newer clients learn from this error which ApiVersions version to use, so it is routine.
         if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
             self.gate.log(&reason);
         }
-        Ok(self.follow(Verdict::Reply(response)).await)
+        Ok(self.follow(Verdict::Reply(response), slot))
     }
 
-    async fn follow(&self, verdict: Verdict) -> bool {
+    fn follow(&self, verdict: Verdict, slot: Slot) -> bool {
         let stays_open = !matches!(verdict, Verdict::Close(_));
-        let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else { return stays_open };
+        let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else {
+            self.window.release(slot);
+            return stays_open;
+        };
         let progress = Progress::Complete(Outcome::Reply(vec![Part::Bytes(bytes)]));
-        self.window.push(InFlight { progress, stats: None }, self.window.reserve(0, 0).await);
+        self.window.push(InFlight { progress, stats: None }, slot);
         stays_open
+    }
+}
+
+fn unfinished(error: io::Error) -> End {
+    if error.kind() != io::ErrorKind::TimedOut {
+        return error.into();
+    }
+    End::Rejected(Reason::new(Kind::Limit, error, "check its network, or raise queued.max.request.bytes"))
+}
+
+/// Keeps a request's permit during its second phase. Appended records count as the disk's backlog instead,
+/// and a request that waits for other clients must not keep them out.
+fn holding(key: ApiKey, progress: Progress, permit: Permit) -> Progress {
+    match (key, progress) {
+        (ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup, progress)
+        | (_, progress @ Progress::Complete(_)) => progress,
+        (_, Progress::Pending(pending)) => {
+            let (end, ended) = oneshot::channel::<()>();
+            // In a task, because the request isn't polled while its client leaves a response unread.
+            tokio::spawn(tokio::time::timeout(HOLD_TIMEOUT, ended).map(|_| drop(permit)));
+            Progress::Pending(Box::pin(pending.inspect(|_| drop(end))))
+        }
     }
 }
 
@@ -224,8 +280,8 @@ fn served(request: Request) -> Result<Request, WireError> {
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
 }
 
-async fn write(stream: &Stream, window: &Window<InFlight>) -> Result<(), End> {
-    let mut output = Output { stream, parts: Vec::new(), bytes: 0 };
+async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End> {
+    let mut output = Output { sender, parts: Vec::new(), bytes: 0 };
     while let Some((InFlight { progress, stats }, slot)) = output.wait_for(window.next()).await? {
         let outcome = match progress {
             Progress::Complete(outcome) => outcome,
@@ -255,7 +311,7 @@ async fn write(stream: &Stream, window: &Window<InFlight>) -> Result<(), End> {
 
 /// Buffered responses, which are sent as soon as no further one is ready.
 struct Output<'a> {
-    stream: &'a Stream,
+    sender: Sender<'a>,
     parts: Vec<Part<LogSlice>>,
     bytes: usize,
 }
@@ -297,7 +353,7 @@ impl Output<'_> {
         if std::mem::take(&mut self.bytes) == 0 {
             return Ok(());
         }
-        send(self.stream, std::mem::take(&mut self.parts)).await
+        self.sender.send(std::mem::take(&mut self.parts)).await
     }
 }
 

@@ -40,13 +40,13 @@ impl<T> Window<T> {
         }))
     }
 
-    /// Waits until a request of `bytes` fits into `bytes_max`. A larger one runs alone, except for requests
-    /// below a KiB, such as a waiting fetch.
+    /// Waits until no more than `bytes_max` are in flight, or than the request's own `bytes`, so that a
+    /// large one is received while the last is written. A request below a KiB needs only a free slot.
     pub(super) fn reserve(&self, bytes: usize, bytes_max: usize) -> impl Future<Output = Slot> {
         let kib = bytes >> 10;
         poll_fn(move |task| {
             let mut state = self.0.lock();
-            let fits = kib == 0 || state.kib == 0 || state.kib + kib <= bytes_max >> 10;
+            let fits = kib == 0 || state.kib <= kib.max(bytes_max >> 10);
             if state.requests == REQUESTS_MAX || !fits {
                 state.reader = Some(task.waker().clone());
                 return Poll::Pending;
@@ -101,9 +101,9 @@ mod tests {
         let (fetch, large) = (reserve(0).expect("empty"), reserve(20).expect("beside a small one"));
         assert!(reserve(1).is_none());
         window.release(large);
-        let first = reserve(5).expect("fits");
+        let (first, second) = (reserve(5).expect("fits"), reserve(20).expect("one beyond the bound"));
         assert!(reserve(4).is_none() && reserve(20).is_none());
-        [first, fetch].into_iter().for_each(|slot| window.release(slot));
+        [first, second, fetch].into_iter().for_each(|slot| window.release(slot));
         assert!(window.is_idle());
         assert_eq!(std::iter::from_fn(|| reserve(0)).count(), REQUESTS_MAX);
     }

@@ -2,15 +2,15 @@
 //! outbox.
 //!
 //! Requests go to the driver in the order of their arrival, through its bounded channel. The socket isn't
-//! read while that is full, or while the client has too much outstanding.
+//! read while that is full, while the client has too much outstanding, or while the request budget is full.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
+use loggos_budget::{Budget, FrameReader, Lane, SMALL_BYTES};
+use loggos_protocol::frame::{FrameDecoder, FrameError};
 use loggos_protocol::zookeeper::{ConnectRequest, Request, WORD_REFUSED, broker_session};
 use loggos_trust::stream::Stream;
 use loggos_trust::{Mode, Subject, Trust, principal};
@@ -24,7 +24,6 @@ use crate::client_log::{ClientLog, Reason};
 use crate::driver::Input;
 use crate::tls;
 use crate::watches::ConnectionId;
-use crate::wire::backpressure::RequestBudget;
 use crate::wire::four_letter::{self, Word};
 use crate::wire::outbox::{Outbox, Socket, Unsent};
 use crate::wire::request::{Arrival, Transport};
@@ -35,8 +34,12 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 /// The sender of a four-letter word has this long to read the response and close.
 const WORD_DEADLINE: Duration = Duration::from_secs(2);
-/// The free space in the buffer before each read.
-const READ_CAPACITY: usize = 16 << 10;
+/// A client may pause for so long in the middle of a request.
+const READ_DEADLINE: Duration = Duration::from_secs(60);
+/// Frames up to this length, such as pings, need no permit however many are outstanding.
+const TINY_BYTES: usize = 128;
+/// A client's small frames need no permit while it has fewer requests outstanding.
+const SMALL_OUTSTANDING: usize = 8;
 
 /// The driver's two channels for clients.
 #[derive(Clone, Debug)]
@@ -50,8 +53,6 @@ pub(crate) struct Lanes {
 pub(crate) struct Limits {
     /// The longest frame in bytes.
     pub frame: usize,
-    /// The memory budget for the requests of all connections.
-    pub budget: RequestBudget,
     /// The unsent bytes of all connections.
     pub unsent: Unsent,
     /// Logs why a connection ended.
@@ -68,7 +69,8 @@ enum End {
 
 impl From<io::Error> for End {
     fn from(error: io::Error) -> Self {
-        Self::Closed(error)
+        let is_stall = error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none();
+        if is_stall { Self::Rejected(Reason::Stalled) } else { Self::Closed(error) }
     }
 }
 
@@ -83,11 +85,12 @@ pub(super) async fn serve(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "can't switch Nagle's algorithm off");
     }
-    let (mut buffer, trust) = (BytesMut::with_capacity(READ_CAPACITY), &limits.trust);
+    let mut frames = FrameReader::new(Budget::of_process(), READ_DEADLINE).with_quick_acks();
+    let trust = &limits.trust;
     let decoder = FrameDecoder::new(limits.frame);
     let greeting = async {
         let stream = tls::accept(stream, trust.credentials()).await.map_err(End::Rejected)?;
-        first(&stream, &mut buffer, decoder).await.map(|first| (Arc::new(stream), first))
+        first(&stream, &mut frames, decoder).await.map(|first| (Arc::new(stream), first))
     };
     let Some(greeting) = permit.unless_evicted(timeout(HANDSHAKE_DEADLINE, greeting)).await else {
         return tracing::debug!(%peer, "a silent connection is evicted for a new one");
@@ -114,7 +117,8 @@ pub(super) async fn serve(
     {
         return limits.client_log.report(peer, &why);
     }
-    let driver = if transport.is_broker { &lanes.urgent } else { &lanes.ordinary };
+    let is_broker = transport.is_broker;
+    let driver = if is_broker { &lanes.urgent } else { &lanes.ordinary };
     let outbox = Arc::new(Outbox::new(limits.unsent).with_socket(Arc::<Stream>::downgrade(&stream)));
     let input = Input::Connect { connection: id, transport, connect, outbox: Arc::clone(&outbox) };
     if lanes.urgent.send(input).await.is_err() {
@@ -122,18 +126,12 @@ pub(super) async fn serve(
     }
     let _end = EndOnDrop(&outbox);
     let sender = tokio::spawn(send(Arc::clone(&stream), Arc::clone(&outbox)));
-    let reader = RequestReader {
-        decoder,
-        connection: id,
-        outbox: &outbox,
-        driver,
-        pings: &lanes.urgent,
-        budget: limits.budget.for_connection(),
-    };
+    let reader =
+        RequestReader { decoder, connection: id, outbox: &outbox, driver, pings: &lanes.urgent, is_broker };
     let ended = tokio::select! {
         biased;
         () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::Rejected(Reason::Revoked)),
-        ended = reader.receive(&stream, &mut buffer) => ended,
+        ended = reader.receive(&stream, &mut frames) => ended,
     };
     match ended {
         Ok(()) => {}
@@ -198,44 +196,41 @@ enum First {
     Word(Word),
 }
 
-async fn first(read: &Stream, buffer: &mut BytesMut, decoder: FrameDecoder) -> Result<First, End> {
+async fn first(read: &Stream, frames: &mut FrameReader, decoder: FrameDecoder) -> Result<First, End> {
     let begins = loop {
-        if let Some(begins) = buffer.first_chunk::<4>() {
+        if let Some(begins) = frames.bytes().first_chunk::<4>() {
             break *begins;
         }
-        fill(read, buffer).await?;
+        fill(read, frames).await?;
     };
     if let Some(word) = Word::of_bytes(&begins) {
-        return Ok(First::Word(with_argument(word, read, buffer).await?));
+        return Ok(First::Word(with_argument(word, read, frames).await?));
     }
     loop {
         // No connect request is that long, so these bytes are not a length.
-        let frame = decoder.decode(buffer).map_err(|_| End::Rejected(Reason::of_first_bytes(begins)))?;
-        if let Some(frame) = frame {
+        if let Some(len) = frames.head(decoder).map_err(|_| End::Rejected(Reason::of_first_bytes(begins)))? {
+            let (frame, _) =
+                frames.frame(read, len, (len > SMALL_BYTES).then_some(Lane::Coordinator)).await?;
             let connect = ConnectRequest::decode(frame).map(First::Connect);
             return connect.map_err(|_| End::Rejected(Reason::NoSession));
         }
-        fill(read, buffer).await?;
+        fill(read, frames).await?;
     }
 }
 
 /// Reads the word's argument. Only `stmk` has one.
-async fn with_argument(word: Word, read: &Stream, buffer: &mut BytesMut) -> io::Result<Word> {
+async fn with_argument(word: Word, read: &Stream, frames: &mut FrameReader) -> io::Result<Word> {
     let Word::Stmk(_) = word else { return Ok(word) };
     loop {
-        if let Some(mask) = buffer.get(4..).and_then(|rest| rest.first_chunk::<8>()) {
+        if let Some(mask) = frames.bytes().get(4..).and_then(|rest| rest.first_chunk::<8>()) {
             return Ok(Word::Stmk(i64::from_be_bytes(*mask)));
         }
-        fill(read, buffer).await?;
+        fill(read, frames).await?;
     }
 }
 
-async fn fill(mut read: &Stream, buffer: &mut BytesMut) -> io::Result<()> {
-    make_room(buffer, 0, READ_CAPACITY);
-    match read.read_buf(buffer).await? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(()),
-    }
+async fn fill(read: &Stream, frames: &mut FrameReader) -> io::Result<()> {
+    if frames.fill(read).await? { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
 struct RequestReader<'a> {
@@ -244,20 +239,23 @@ struct RequestReader<'a> {
     outbox: &'a Outbox,
     driver: &'a mpsc::Sender<Input>,
     pings: &'a mpsc::Sender<Input>,
-    budget: RequestBudget,
+    /// Requests that hold the budget may wait for a broker's, so those need no permit.
+    is_broker: bool,
 }
 
 impl RequestReader<'_> {
-    async fn receive(&self, read: &Stream, buffer: &mut BytesMut) -> Result<(), End> {
+    async fn receive(&self, read: &Stream, frames: &mut FrameReader) -> Result<(), End> {
         let Self { connection, outbox, .. } = *self;
         loop {
-            while let Some(frame) = self.decoder.decode(buffer).map_err(|error| End::Rejected(why(error)))? {
+            while let Some(len) = frames.head(self.decoder).map_err(|error| End::Rejected(why(error)))? {
                 if !outbox.wait_for_capacity().await {
                     return Ok(());
                 }
-                let permit = tokio::select! {
+                let free = if outbox.outstanding() < SMALL_OUTSTANDING { SMALL_BYTES } else { TINY_BYTES };
+                let needs_permit = len > free && !self.is_broker;
+                let (frame, permit) = tokio::select! {
                     biased;
-                    permit = self.budget.acquire(frame.len()) => permit,
+                    frame = frames.frame(read, len, needs_permit.then_some(Lane::Coordinator)) => frame?,
                     () = outbox.ended() => return Ok(()),
                 };
                 let (header, request) =
@@ -269,16 +267,8 @@ impl RequestReader<'_> {
                     return Ok(());
                 }
             }
-            // The rest of a frame may be waiting for this. The driver acknowledges whole requests.
-            if !buffer.is_empty() {
-                read.acknowledge();
-            }
             tokio::select! {
-                read = fill(read, buffer) => match read {
-                    Ok(()) => {}
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
-                    Err(error) => return Err(error.into()),
-                },
+                is_open = frames.fill(read) => if !is_open? { return Ok(()) },
                 () = outbox.ended() => return Ok(()),
             }
         }

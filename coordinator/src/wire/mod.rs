@@ -5,11 +5,9 @@
 //! | `request` | turns writes into commands of the tree, and evaluates reads |
 //! | `access` | what a client may request in mode `required` |
 //! | `outbox` | the bounded queue of frames for one client |
-//! | `backpressure` | the memory budget of unanswered requests |
 //! | `four_letter` | the texts of four-letter words |
 
 pub(crate) mod access;
-pub(crate) mod backpressure;
 pub(crate) mod four_letter;
 pub(crate) mod outbox;
 pub(crate) mod request;

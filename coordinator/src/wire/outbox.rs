@@ -17,7 +17,8 @@ const OUTSTANDING_MAX: usize = 1000;
 const BYTES_THROTTLE: usize = 1 << 20;
 /// With more unsent bytes, the client is disconnected.
 const BYTES_MAX: usize = 64 << 20;
-/// With more unsent bytes in total, clients above [`BYTES_THROTTLE`] are disconnected.
+/// With more unsent bytes in total, clients above [`BYTES_THROTTLE`] are disconnected. A quarter of the
+/// memory limit applies if that is less.
 const BYTES_ALL: usize = 1 << 30;
 /// The most bytes that the driver writes to a socket itself.
 const BYTES_DIRECT: usize = 4 << 10;
@@ -89,7 +90,7 @@ impl Outbox {
         write(&mut state.frames);
         let grown = state.frames.len() - before;
         let all = self.all.fetch_add(grown, Ordering::Relaxed) + grown;
-        let exceeds_total = state.frames.len() > BYTES_THROTTLE && all > BYTES_ALL;
+        let exceeds_total = state.frames.len() > BYTES_THROTTLE && all > loggos_budget::fitted(BYTES_ALL, 4);
         if exceeds_total || state.frames.len() > BYTES_MAX {
             self.all.fetch_sub(state.frames.len(), Ordering::Relaxed);
             state.frames = BytesMut::new();

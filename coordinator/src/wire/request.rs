@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use base64::Engine as _;
 use bytes::Bytes;
+use loggos_budget::Permit;
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::request::{Create, SetWatches};
 use loggos_protocol::zookeeper::{
@@ -16,7 +17,6 @@ use loggos_protocol::zookeeper::{
 use loggos_trust::Subject;
 use sha1::{Digest as _, Sha1};
 
-use super::backpressure::Permit;
 use crate::ledger::ENTRY_BYTES_MAX;
 use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{

@@ -50,7 +50,7 @@ impl Machine {
         Ok(Self {
             directory: directory.to_owned(),
             descriptors: descriptor_limit(&process),
-            memory_limit: memory_limit(&process),
+            memory_limit: loggos_budget::memory_limit(&process),
             file_system: rustix::fs::statfs(directory)?.f_type as u32,
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -120,16 +120,6 @@ fn descriptor_limit(process: &Path) -> Option<u64> {
         .nth(1)?
         .parse()
         .ok()
-}
-
-/// The lowest limit of the process's control group (version 2) and its ancestors.
-fn memory_limit(process: &Path) -> Option<u64> {
-    let groups = fs::read_to_string(process.join("cgroup")).ok()?;
-    let group = Path::new("/sys/fs/cgroup").join(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    group
-        .ancestors()
-        .filter_map(|group| fs::read_to_string(group.join("memory.max")).ok()?.trim().parse().ok())
-        .min()
 }
 
 /// Overwrites and flushes blocks one by one, as the journal does.

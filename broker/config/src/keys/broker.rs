@@ -104,6 +104,8 @@ configs! {
         /// The size of the commit journal.
         loggos_journal_bytes: u64 = ("loggos.journal.bytes", Long(at_least(8 << 20)), "268435456")
             .read_only();
+        /// Producer states, one for each producer and partition, above which the longest idle are evicted.
+        loggos_producer_states_max: usize = ("loggos.producer.states.max", Int(at_least(1)), "200000");
         /// Rate at which flushed data is checked for corruption; 0 disables it.
         loggos_scrub_bytes_per_second: i64 = ("loggos.scrub.bytes.per.second", Long(at_least(0)), "4194304");
         /// How often the tier is listed for objects that failed uploads have left.
@@ -144,6 +146,8 @@ configs! {
         offsets_retention_minutes: i64 = ("offsets.retention.minutes", Int(at_least(1)), "10080");
         /// How long an idle producer's sequence is remembered.
         producer_id_expiration_ms: i64 = ("producer.id.expiration.ms", Int(at_least(1)), "86400000");
+        /// Memory for the requests of both ports; -1 is 32 MiB, and at most an eighth of the memory limit.
+        queued_max_request_bytes: i64 = ("queued.max.request.bytes", Long(ANY), "-1").read_only();
         /// A client may save up its quota of this many windows for a burst.
         quota_window_num: u64 = ("quota.window.num", Int(at_least(1)), "11").read_only();
         /// The length of a quota window.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_budget::Permit;
 use loggos_protocol::ids::{SessionId, Timestamp, Zxid};
 use loggos_protocol::zookeeper::reply::encode_reply;
 use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Reply, Request};
@@ -14,7 +15,6 @@ use super::login::Login;
 use crate::driver::replica::clocks;
 use crate::paxos::event::ReadId;
 use crate::tree::Stamp;
-use crate::wire::backpressure::Permit;
 use crate::wire::four_letter::Last;
 use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Shape, Transport};

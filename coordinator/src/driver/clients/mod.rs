@@ -107,7 +107,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub fn new(log: ClientLog) -> Self {
-        Self { log, ..Self::default() }
+        Self { log, watches: Watches::within(loggos_budget::fitted(usize::MAX, 2)), ..Self::default() }
     }
 
     pub fn count(&self) -> usize {

@@ -1,0 +1,200 @@
+//! Checks all batches of a Produce request before any is appended. Slow checks run on a bounded pool, because
+//! the network threads also renew the broker's session.
+//!
+//! The connection begins no other request meanwhile, so no check reorders batches.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::Timestamp;
+use tokio::sync::Semaphore;
+
+use super::replicas::{Absent, Lookup};
+use super::schema_validation::{self, SchemaValidator};
+use super::{RequestContext, throttling};
+use crate::partition::Partition;
+use crate::partition::append_policy::{AppendPolicy, Checked, NAMED_MAX, Rejection};
+
+/// Five requests in flight must time out sooner than `early_batches` forgets the first.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pool has a thread for each processor, within these bounds.
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 16;
+/// After so long, a request's next batch queues behind the other requests.
+const TIME_SLICE: Duration = Duration::from_millis(20);
+
+/// The pool, and the broker's validator once it has one.
+pub(crate) struct Validation {
+    pub validator: OnceLock<Arc<dyn SchemaValidator>>,
+    threads: Arc<Semaphore>,
+}
+
+impl Default for Validation {
+    fn default() -> Self {
+        let threads =
+            std::thread::available_parallelism().map_or(1, usize::from).clamp(THREADS_MIN, THREADS_MAX);
+        Self { validator: OnceLock::new(), threads: Arc::new(Semaphore::new(threads)) }
+    }
+}
+
+/// A batch for a replica on this broker.
+pub(super) struct Candidate {
+    pub partition: Arc<Partition>,
+    pub policy: AppendPolicy,
+    pub state: State,
+}
+
+pub(super) enum State {
+    Unchecked(Bytes),
+    /// It is valid, except that its schemas aren't checked.
+    AwaitsSchemas(Batch),
+    ViolatesSchemas(Batch, Box<Rejection>),
+    Checked(Checked),
+}
+
+impl State {
+    fn after(policy: &AppendPolicy, checked: Checked) -> Self {
+        match checked {
+            Ok(batch) if policy.needs_schemas => Self::AwaitsSchemas(batch),
+            checked => Self::Checked(checked),
+        }
+    }
+
+    /// The batch, if it is to be appended to `partition`.
+    pub(super) fn into_batch(self, partition: &Partition) -> Checked {
+        match self {
+            Self::Checked(checked) => checked,
+            Self::AwaitsSchemas(batch) => schema_validation::reject(partition, batch, None),
+            Self::ViolatesSchemas(batch, rejection) => {
+                schema_validation::reject(partition, batch, Some(*rejection))
+            }
+            Self::Unchecked(_) => unreachable!("a pass checks every batch against its policy"),
+        }
+    }
+
+    fn limit_records(&mut self, nameable: &mut usize) {
+        match self {
+            Self::Checked(Err(rejection)) => rejection.limit_records(nameable),
+            Self::ViolatesSchemas(_, rejection) => rejection.limit_records(nameable),
+            _ => {}
+        }
+    }
+}
+
+/// The checks of one request.
+pub(super) struct Checks {
+    /// In the order of the request, which may name a partition twice.
+    pub batches: Vec<Result<Candidate, Absent>>,
+    pub now: Timestamp,
+    /// How many more invalid records the response may name.
+    nameable: usize,
+    schemas: schema_validation::Pass,
+}
+
+impl Checks {
+    /// Checks the batches that need neither decompression nor schemas.
+    pub(super) fn begin<'a>(
+        batches: impl Iterator<Item = (Lookup, Option<&'a Bytes>)>,
+        now: Timestamp,
+    ) -> Self {
+        let (mut nameable, empty) = (NAMED_MAX, Bytes::new());
+        let batches = batches.map(|(replica, bytes)| {
+            let (partition, bytes) = (replica?, bytes.unwrap_or(&empty));
+            let policy = partition.append_policy();
+            let mut state = if policy.decompresses(bytes, now) {
+                State::Unchecked(bytes.clone())
+            } else {
+                State::after(&policy, policy.check(bytes, now))
+            };
+            state.limit_records(&mut nameable);
+            Ok(Candidate { partition, policy, state })
+        });
+        let batches = batches.collect();
+        Self { batches, now, nameable, schemas: schema_validation::Pass::default() }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        !self
+            .batches
+            .iter()
+            .flatten()
+            .any(|one| matches!(one.state, State::Unchecked(_) | State::AwaitsSchemas(_)))
+    }
+
+    /// Checks the others, and those with unknown schemas once more after a catch-up. `None` if a thread of
+    /// the pool was lost.
+    pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
+        if let [Ok(Candidate { policy, state, .. })] = &mut self.batches[..]
+            && let State::Unchecked(bytes) = state
+        {
+            if let Some(checked) =
+                throttling::timed(&context.throttle, || policy.check_quickly(bytes, self.now))
+            {
+                *state = State::after(policy, checked);
+            }
+            // A pipeline of such requests must not keep the thread.
+            tokio::task::yield_now().await;
+        }
+        self = self.pass(context).await?;
+        if !self.is_complete()
+            && let Some(validator) = context.validation.validator.get()
+            && tokio::time::timeout(CATCH_UP_TIMEOUT, validator.catch_up()).await == Ok(true)
+        {
+            self.schemas.is_caught_up = true;
+            self = self.pass(context).await?;
+        }
+        Some(self)
+    }
+
+    async fn pass(mut self, context: &RequestContext) -> Option<Self> {
+        let is_slow = self.batches.iter().flatten().any(|one| match &one.state {
+            State::Unchecked(_) => true,
+            State::AwaitsSchemas(batch) => schema_validation::is_slow(&one.partition.config(), batch),
+            State::ViolatesSchemas(..) | State::Checked(_) => false,
+        });
+        let mut next = 0;
+        while next < self.batches.len() {
+            let (validation, throttle) = (Arc::clone(&context.validation), context.throttle.clone());
+            let work = move || (throttling::timed(&throttle, || self.check_from(next, &validation)), self);
+            (next, self) = if is_slow {
+                let permit = Arc::clone(&context.validation.threads).acquire_owned().await.ok()?;
+                let work = move || {
+                    let _permit = permit;
+                    work()
+                };
+                tokio::task::spawn_blocking(work).await.ok()?
+            } else {
+                work()
+            };
+        }
+        Some(self)
+    }
+
+    /// Checks batches for a time slice, and returns the index of the next.
+    fn check_from(&mut self, first: usize, validation: &Validation) -> usize {
+        let began = Instant::now();
+        for (index, candidate) in self.batches.iter_mut().enumerate().skip(first) {
+            let Ok(Candidate { partition, policy, state }) = candidate else { continue };
+            if let State::Unchecked(bytes) = state {
+                *state = State::after(policy, policy.check(bytes, self.now));
+                state.limit_records(&mut self.nameable);
+            }
+            if let State::AwaitsSchemas(batch) = state
+                && let Some(validator) = validation.validator.get()
+                && let Some(verdict) = self.schemas.check(validator.as_ref(), partition, batch, self.nameable)
+            {
+                *state = match verdict {
+                    Ok(()) => State::Checked(Ok(batch.clone())),
+                    Err(rejection) => State::ViolatesSchemas(batch.clone(), Box::new(rejection)),
+                };
+                state.limit_records(&mut self.nameable);
+            }
+            if began.elapsed() > TIME_SLICE {
+                return index + 1;
+            }
+        }
+        self.batches.len()
+    }
+}

@@ -1,0 +1,55 @@
+//! Why a partition refuses an append, and Kafka's codes for its log's errors.
+
+use loggos_protocol::kafka::ErrorCode;
+
+use super::append_policy::Rejection;
+use crate::log::{LogError, SequenceError};
+
+const FENCED: &str = "the topic is a mirror's copy; it takes records once loggos.append.offsets is assigned";
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AppendError {
+    /// The topic is a mirror's copy, and the batch is not the mirror's.
+    Fenced(ErrorCode),
+    Other(ErrorCode),
+}
+
+impl AppendError {
+    pub(super) const fn code(self) -> ErrorCode {
+        let (Self::Fenced(code) | Self::Other(code)) = self;
+        code
+    }
+}
+
+impl From<AppendError> for Rejection {
+    fn from(error: AppendError) -> Self {
+        match error {
+            AppendError::Fenced(code) => {
+                Self { remedy: Some("the producer waits for the cut-over"), ..Self::new(code, FENCED) }
+            }
+            AppendError::Other(code) => code.into(),
+        }
+    }
+}
+
+/// Kafka's code for a log error.
+pub fn code_of(error: &LogError) -> ErrorCode {
+    match error {
+        LogError::Full { .. } | LogError::Io { .. } | LogError::Journal(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+        LogError::Corrupt { .. } | LogError::Missing { .. } => ErrorCode::CORRUPT_MESSAGE,
+        LogError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
+        LogError::Sequence(SequenceError::OutOfOrder { .. } | SequenceError::Overtaking { .. }) => {
+            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+        }
+        LogError::Sequence(SequenceError::Fenced { .. }) => ErrorCode::INVALID_PRODUCER_EPOCH,
+        LogError::Sequence(SequenceError::TransactionOpen { .. }) => ErrorCode::INVALID_TXN_STATE,
+        LogError::Sequence(SequenceError::CoordinatorFenced { .. }) => {
+            ErrorCode::TRANSACTION_COORDINATOR_FENCED
+        }
+        LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
+        // Every client retries this code, so producers can wait for a copy to be opened.
+        LogError::OffsetNotGiven => ErrorCode::NOT_ENOUGH_REPLICAS,
+        LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,
+        LogError::Closed => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    }
+}

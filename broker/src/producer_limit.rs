@@ -1,0 +1,47 @@
+//! Keeps the producer state of this broker's replicas within `loggos.producer.states.max`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_registry::clock;
+
+use crate::log::{ProducerCensus, limit_producers};
+use crate::partition::Table;
+use crate::tasks;
+
+loggos_metrics::declare! {
+    STATES: Gauge(Count) = "loggos_producer_states",
+        "Producer states on this broker, one for each idempotent producer and partition";
+    EVICTED_TOTAL: Counter(Count) = "loggos_producer_states_evicted_total",
+        "Producer states that were evicted at loggos.producer.states.max";
+}
+
+/// States are counted whenever one part in so many of the limit has been added.
+const STEPS: usize = 8;
+/// They are also counted at this interval, because expiry, recovery and configs change them without appends.
+const INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+pub(crate) async fn run(table: Arc<Table>) {
+    let (growth, mut warned_at) = (table.dir().producer_growth(), None::<Instant>);
+    loop {
+        let (limit, table) = (table.configs().loggos_producer_states_max, Arc::clone(&table));
+        let census = tasks::spawn_blocking(move || evict(&table, limit)).await.unwrap_or_default();
+        STATES.set(census.remaining as f64);
+        EVICTED_TOTAL.increment(census.evicted as u64);
+        if census.has_evicted_recent && warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            tracing::warn!(
+                limit,
+                "evicted producers that wrote in the last two minutes, whose retries would be appended twice; \
+                 reuse producers, or raise loggos.producer.states.max"
+            );
+        }
+        let _ = tokio::time::timeout(INTERVAL, growth.wait(limit.div_ceil(STEPS))).await;
+    }
+}
+
+fn evict(table: &Table, limit: usize) -> ProducerCensus {
+    let logs: Vec<_> = table.all().iter().map(|one| (Arc::clone(one.log()), one.high_watermark())).collect();
+    limit_producers(&logs, limit, clock::now())
+}

@@ -1,0 +1,231 @@
+//! The bytes that requests hold. As in Kafka (KIP-72), a request of any size is admitted while some of the
+//! budget is left, so a large one neither starves nor holds up the queue.
+
+use std::collections::VecDeque;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+
+loggos_metrics::declare! {
+    USED_BYTES: Gauge(Bytes) = "loggos_request_budget_used_bytes",
+        "The part of queued.max.request.bytes that requests hold";
+    WAITS_TOTAL: Counter(Count) = "loggos_request_budget_waits_total",
+        "Requests that had to wait for queued.max.request.bytes";
+}
+
+const DEFAULT_BYTES: usize = 32 << 20;
+/// A lane may always use one part in so many of the limit.
+const GUARANTEED_PART: usize = 8;
+
+/// A queue for the budget. Each waits for something else, so none may stop the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// It waits for the broker's disk.
+    Produce,
+    /// Kafka's other requests.
+    Broker,
+    /// ZooKeeper's requests, which wait for a quorum.
+    Coordinator,
+}
+
+impl Lane {
+    const ALL: [Self; 3] = [Self::Produce, Self::Broker, Self::Coordinator];
+
+    /// A write to the tree is copied into its command, its vote and the messages to the other servers.
+    const fn cost(self, bytes: usize) -> usize {
+        if matches!(self, Self::Coordinator) { bytes.saturating_mul(4) } else { bytes }
+    }
+}
+
+pub struct Budget {
+    state: Mutex<State>,
+    is_full: AtomicBool,
+    used_bytes: loggos_metrics::Gauge,
+}
+
+#[derive(Default)]
+struct State {
+    limit: usize,
+    used: [usize; Lane::ALL.len()],
+    /// What has arrived of the requests that gave their permits back. It stays below the limit, so they can't
+    /// deadlock each other.
+    parked: usize,
+    /// At most one for each connection.
+    waiting: [VecDeque<(usize, oneshot::Sender<Permit>)>; Lane::ALL.len()],
+}
+
+impl State {
+    fn total(&self) -> usize {
+        self.parked + self.used.iter().sum::<usize>()
+    }
+
+    fn admits(&self, lane: Lane) -> bool {
+        self.total() < self.limit || self.used[lane as usize] <= self.limit / GUARANTEED_PART
+    }
+
+    /// The lane that holds the least, of those with a request to admit.
+    fn next_lane(&self) -> Option<Lane> {
+        let is_ready = |lane: &Lane| !self.waiting[*lane as usize].is_empty() && self.admits(*lane);
+        Lane::ALL.into_iter().filter(is_ready).min_by_key(|lane| self.used[*lane as usize])
+    }
+}
+
+/// Bytes of the budget, until it is dropped.
+#[must_use]
+pub struct Permit {
+    budget: &'static Budget,
+    /// `None` if it is parked.
+    lane: Option<Lane>,
+    bytes: usize,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: usize) -> Self {
+        let state = Mutex::new(State { limit, ..State::default() });
+        Self { state, is_full: AtomicBool::new(false), used_bytes: USED_BYTES.handle() }
+    }
+
+    /// The one budget of this process, which outlives a restart of either server.
+    pub fn of_process() -> &'static Self {
+        static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(crate::fitted(DEFAULT_BYTES, 8)));
+        &BUDGET
+    }
+
+    pub fn set_limit(&'static self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.limit = bytes;
+        self.settle(state);
+    }
+
+    /// Counts bytes that are in memory already.
+    pub fn charge(&'static self, lane: Lane, bytes: usize) -> Permit {
+        self.grant(&mut self.state.lock(), lane, bytes)
+    }
+
+    /// Waits for the earlier requests of the lane, and for room. It is safe to cancel.
+    pub(crate) async fn acquire(&'static self, lane: Lane, bytes: usize) -> Permit {
+        let granted = {
+            let mut state = self.state.lock();
+            // A lane with room has no queue, because every change serves the queues.
+            if state.admits(lane) {
+                return self.grant(&mut state, lane, bytes);
+            }
+            let (sender, granted) = oneshot::channel();
+            let queue = &mut state.waiting[lane as usize];
+            if queue.len() == queue.capacity() {
+                queue.retain(|(_, sender)| !sender.is_closed());
+            }
+            queue.push_back((bytes, sender));
+            granted
+        };
+        WAITS_TOTAL.increment(1);
+        granted.await.expect("a waiting request leaves its queue with a permit")
+    }
+
+    /// A permit for the received part of a stalled request, unless such parts fill half of the budget.
+    pub(crate) fn park(&'static self, bytes: usize) -> Option<Permit> {
+        let mut state = self.state.lock();
+        (state.parked + bytes <= state.limit / 2).then(|| {
+            state.parked += bytes;
+            Permit { budget: self, lane: None, bytes }
+        })
+    }
+
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.state.lock().waiting.iter().flatten().any(|(_, sender)| !sender.is_closed())
+    }
+
+    fn grant(&'static self, state: &mut State, lane: Lane, bytes: usize) -> Permit {
+        let bytes = lane.cost(bytes);
+        state.used[lane as usize] += bytes;
+        self.publish(state);
+        Permit { budget: self, lane: Some(lane), bytes }
+    }
+
+    /// Admits the waiting requests for which there is room.
+    fn settle(&'static self, mut state: MutexGuard<'_, State>) {
+        let mut admitted = Vec::new();
+        while let Some(lane) = state.next_lane()
+            && let Some((bytes, sender)) = state.waiting[lane as usize].pop_front()
+        {
+            if !sender.is_closed() {
+                admitted.push((self.grant(&mut state, lane, bytes), sender));
+            }
+        }
+        self.publish(&state);
+        // A permit that nobody takes is dropped, which needs the lock.
+        drop(state);
+        admitted.into_iter().for_each(|(permit, sender)| drop(sender.send(permit)));
+    }
+
+    fn publish(&self, state: &State) {
+        self.is_full.store(state.total() >= state.limit, Ordering::Relaxed);
+        self.used_bytes.set(state.total() as f64);
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut state = self.budget.state.lock();
+        match self.lane {
+            Some(lane) => state.used[lane as usize] -= self.bytes,
+            None => state.parked -= self.bytes,
+        }
+        self.budget.settle(state);
+    }
+}
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Permit").field(&self.lane).field(&self.bytes).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn lanes_are_bounded_in_order_and_never_stop_each_other(
+            steps in prop::collection::vec((0..6, 0..3_usize, 1..300_usize), 0..200),
+        ) {
+            let budget: &Budget = Box::leak(Box::new(Budget::new(800)));
+            let (mut held, mut waiting) = (Vec::<Permit>::new(), Vec::new());
+            for (step, lane, number) in steps {
+                let lane = Lane::ALL[lane];
+                match step {
+                    0 | 1 if !held.is_empty() => drop(held.swap_remove(number % held.len())),
+                    2 if !waiting.is_empty() => drop(waiting.remove(number % waiting.len())),
+                    3 => held.extend(budget.park(number)),
+                    _ => waiting.push((lane, budget.acquire(lane, number / lane.cost(1)).boxed())),
+                }
+                let mut blocked = Vec::new();
+                waiting.retain_mut(|(lane, acquiring)| {
+                    let Some(permit) = acquiring.now_or_never() else {
+                        blocked.push(*lane);
+                        return true;
+                    };
+                    assert!(!blocked.contains(lane), "it overtook an earlier request");
+                    held.push(permit);
+                    false
+                });
+                let of = |lane| held.iter().filter(|one| one.lane == lane).map(|one| one.bytes).sum::<usize>();
+                let used: usize = Lane::ALL.map(Some).map(of).iter().sum();
+                prop_assert_eq!(budget.state.lock().total(), used + of(None));
+                prop_assert!(of(None) <= 400 && used <= 800 + 2 * 100 + 3 * 300);
+                prop_assert!(blocked.iter().all(|lane| of(Some(*lane)) > 100 && used + of(None) >= 800));
+            }
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! A server's memory for requests, which the broker and the coordinator share (docs/decisions/0056).
+//!
+//! | file | job |
+//! |---|---|
+//! | `budget` | who holds how many bytes, and who is next |
+//! | `reader` | frames off a socket, within the budget |
+//! | `container` | the memory limit, and the defaults that follow from it |
+
+mod budget;
+mod container;
+mod reader;
+
+pub use budget::{Budget, Lane, Permit};
+pub use container::{fitted, memory_limit};
+pub use reader::{FrameReader, SMALL_BYTES};
