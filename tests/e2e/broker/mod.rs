@@ -19,6 +19,7 @@ mod flush_visibility;
 mod on_zookeeper;
 #[cfg(feature = "librdkafka-tests")]
 mod open_files;
+mod overload;
 mod panics;
 mod partition_requests;
 mod reconnect;
