@@ -152,6 +152,7 @@ impl FrameReader {
             if now >= earned && permit.is_some() {
                 parked = self.budget.park(filled);
                 drop(permit.take_if(|_| parked.is_some()));
+                self.release_buffer(len);
             }
             self.acknowledge(stream);
             let check_at = if now < earned { earned } else { now + STALL_CHECK };
@@ -167,6 +168,14 @@ impl FrameReader {
                 return Ok(permit);
             }
             read_at = Instant::now();
+        }
+    }
+
+    /// A reused buffer is resident as a whole, so a frame that stalls near its start moves out of it.
+    fn release_buffer(&mut self, len: usize) {
+        if let Some(large) = self.large.take_if(|large| large.filled <= 2 * LARGE_BYTES) {
+            self.bytes.extend_from_slice(&(len as u32).to_be_bytes());
+            self.bytes.extend_from_slice(large.as_ref());
         }
     }
 
@@ -303,7 +312,7 @@ mod tests {
         let (frame, mut wire) = (incompressible(100_000), BytesMut::new());
         put_frame(&mut wire, &frame);
         for (sent, expected) in
-            [(9_000, (vec![frame], None)), (30_000, (vec![], Some(io::ErrorKind::TimedOut)))]
+            [(9_000, (vec![frame.to_vec()], None)), (30_000, (vec![], Some(io::ErrorKind::TimedOut)))]
         {
             let ((mut client, stream), budget) = (connected().await, budget(40_000));
             client.write_all(&wire[..sent]).await.expect("sent");
