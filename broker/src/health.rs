@@ -53,42 +53,58 @@ struct States {
     not_preferred: usize,
     /// This broker's replicas outside the ISR. Those that a reassignment adds never were in it, and those
     /// without a leader can't join it.
-    out_of_sync: Vec<TopicPartition>,
-    /// The brokers that hold replicas and are not registered.
-    absent: BTreeSet<BrokerId>,
+    out_of_sync: BTreeSet<TopicPartition>,
     /// Over the whole cluster, each with the brokers that would have to return.
     no_leader: BTreeMap<TopicPartition, BTreeSet<BrokerId>>,
 }
 
-/// Counts the partitions in `view` for broker `me`; `min_isr` gives a topic's `min.insync.replicas`.
-fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> States {
-    let mut states = States::default();
-    for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
-        let required = min_isr(topic);
+impl States {
+    /// Turns the counts of `before` into those of `view`, for broker `me`. `min_isr` gives a topic's
+    /// `min.insync.replicas`, as it did for `before`.
+    fn update(&mut self, before: &View, view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) {
+        let empty = View::default();
+        let before = if before.brokers.keys().eq(view.brokers.keys()) {
+            before
+        } else {
+            *self = Self::default();
+            &empty
+        };
+        for change in view.unmarked_topic_changes(before) {
+            for (topic, is_added) in [(change.before, false), (change.after, true)] {
+                let Some(topic) = topic else { continue };
+                self.count(view, me, topic, min_isr(topic), is_added);
+            }
+        }
+    }
+
+    /// Adds or removes a topic's partitions.
+    fn count(&mut self, view: &View, me: BrokerId, topic: &TopicView, min_isr: usize, is_added: bool) {
+        let step = |count: &mut usize, applies: bool| {
+            *count = if is_added { *count + usize::from(applies) } else { *count - usize::from(applies) };
+        };
         for (id, partition) in &topic.partitions {
-            states.hosted += usize::from(partition.replicas.contains(&me));
-            states.absent.extend(partition.replicas.iter().filter(|id| !view.brokers.contains_key(id)));
+            step(&mut self.hosted, partition.replicas.contains(&me));
             let key = || TopicPartition { topic: topic.name.clone(), partition: *id };
             if !view.brokers.contains_key(&partition.leader) {
-                states.no_leader.insert(key(), awaited(view, partition));
+                self.no_leader.remove(&key());
+                self.no_leader.extend(is_added.then(|| (key(), awaited(view, partition))));
             } else if partition.leader == me {
-                states.led += 1;
+                step(&mut self.led, true);
                 let target = partition.target();
                 let in_sync = partition.isr.iter().filter(|broker| target.contains(broker)).count();
-                states.under_replicated += usize::from(in_sync < target.len());
-                states.under_min_isr +=
-                    usize::from(partition.isr.len() < required.min(partition.replicas.len()));
-                states.reassigning += usize::from(partition.is_reassigning());
-                states.not_preferred += usize::from(partition.replicas.first() != Some(&me));
+                step(&mut self.under_replicated, in_sync < target.len());
+                step(&mut self.under_min_isr, partition.isr.len() < min_isr.min(partition.replicas.len()));
+                step(&mut self.reassigning, partition.is_reassigning());
+                step(&mut self.not_preferred, partition.replicas.first() != Some(&me));
             } else if partition.replicas.contains(&me)
                 && !partition.isr.contains(&me)
                 && !partition.adding.contains(&me)
             {
-                states.out_of_sync.push(key());
+                self.out_of_sync.remove(&key());
+                self.out_of_sync.extend(is_added.then(key));
             }
         }
     }
-    states
 }
 
 /// The brokers that have the records that a partition's next leader needs, but are offline or on another data
@@ -158,14 +174,17 @@ pub async fn run(
 ) {
     let mut views = metadata.changes();
     let (mut logged, mut before): (Option<String>, Option<String>) = (None, None);
+    let (mut states, mut counted, mut configs) = (States::default(), Arc::<View>::default(), table.configs());
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        let configs = table.configs();
+        if !Arc::ptr_eq(&configs, &table.configs()) {
+            (states, counted, configs) = (States::default(), Arc::default(), table.configs());
+        }
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let began = Instant::now();
-        let states = states(&view, me, min_isr);
+        states.update(&counted, &view, me, min_isr);
         let pause = (began.elapsed() * REST_FACTOR).clamp(DEBOUNCE, INTERVAL / 2);
-        set_gauges(&states, view.brokers.len(), facts.has_quorum());
+        set_gauges(&states, &view, facts.has_quorum());
         sync.send_replace(match states.out_of_sync.len() {
             _ if !view.brokers.contains_key(&me) => ReplicaSync::Unknown,
             0 => ReplicaSync::InSync,
@@ -190,7 +209,7 @@ pub async fn run(
             logged.clone_from(&leaderless);
         }
         before = leaderless;
-        drop(view);
+        counted = view;
         tokio::select! {
             changed = views.changed() => {
                 if changed.is_err() {
@@ -203,7 +222,7 @@ pub async fn run(
     }
 }
 
-fn set_gauges(states: &States, live: usize, has_quorum: bool) {
+fn set_gauges(states: &States, view: &View, has_quorum: bool) {
     // Without a quorum the view is stale, and would report health. A gauge that is NaN has no sample.
     let if_current = |count: usize| if has_quorum { count as f64 } else { f64::NAN };
     for (state, count) in [
@@ -218,8 +237,9 @@ fn set_gauges(states: &States, live: usize, has_quorum: bool) {
         PARTITIONS.with([("state", state)]).set(count);
     }
     QUORUM.set(f64::from(u8::from(has_quorum)));
-    BROKERS_LIVE.set(if_current(live));
-    BROKERS_EXPECTED.set(if_current(live + states.absent.len()));
+    let absent = view.replica_counts.keys().filter(|id| !view.brokers.contains_key(id)).count();
+    BROKERS_LIVE.set(if_current(view.brokers.len()));
+    BROKERS_EXPECTED.set(if_current(view.brokers.len() + absent));
 }
 
 #[cfg(test)]
@@ -266,10 +286,33 @@ pub(crate) mod tests {
             partitions: partitions.collect(),
             version: 0,
         };
-        View {
-            brokers: ids(live).into_iter().map(broker).collect(),
-            topics: BTreeMap::from([(name, Arc::new(topic))]),
-            ..View::default()
+        let mut view = View { brokers: ids(live).into_iter().map(broker).collect(), ..View::default() };
+        view.set_topic(&name, Some(topic));
+        view
+    }
+
+    fn states(view: &View) -> States {
+        let mut states = States::default();
+        states.update(&View::default(), view, BrokerId::new(1), |_| 2);
+        states
+    }
+
+    #[test]
+    fn an_update_gives_the_same_counts_as_a_recount_and_skips_unchanged_topics() {
+        let partitions: [(i32, &[i32], &[i32]); 3] =
+            [(-1, &[3], &[3]), (1, &[2, 1], &[1]), (2, &[2, 1], &[2])];
+        let views = [
+            view(&[1, 2], &partitions),
+            view(&[1, 2], &partitions[1..]),
+            view(&[1], &partitions),
+            View { deletions: [TopicName::new("pay")].into(), ..view(&[1, 2], &partitions) },
+        ];
+        for (before, after) in views.iter().flat_map(|before| views.iter().map(move |after| (before, after)))
+        {
+            let mut updated = states(before);
+            updated.update(before, after, BrokerId::new(1), |_| 2);
+            updated.update(after, after, BrokerId::new(1), |topic| panic!("{} is visited", topic.name));
+            assert_eq!(updated, states(after));
         }
     }
 
@@ -291,19 +334,20 @@ pub(crate) mod tests {
             (2, &[2, 1], &[2]),
         ];
         let mut view = view(&[1, 2], &partitions);
-        let topic = Arc::make_mut(view.topics.values_mut().next().expect("a topic"));
+        let topic = Arc::make_mut(&mut view.topics[&TopicName::new("pay")]);
         let last = *topic.partitions.keys().next_back().expect("a partition");
         topic.partitions[&last].adding = ids(&[1]);
-        assert_eq!(list(states(&view, BrokerId::new(1), |_| 2).out_of_sync.iter()), "pay-0");
+        assert_eq!(list(states(&view).out_of_sync.iter()), "pay-0");
     }
 
     #[test]
     fn an_offline_broker_leaves_its_unreplicated_partitions_leaderless() {
         let partitions: [(i32, &[i32], &[i32]); 4] =
             [(-1, &[2], &[2]), (1, &[1], &[1]), (1, &[2, 1], &[1]), (2, &[2, 1], &[2])];
-        let states = states(&view(&[1], &partitions), BrokerId::new(1), |_| 2);
+        let view = view(&[1], &partitions);
+        let states = states(&view);
         assert_eq!((states.led, states.hosted, states.under_replicated), (2, 3, 1));
-        assert_eq!(Vec::from_iter(states.absent.clone()), ids(&[2]));
+        assert_eq!(Vec::from_iter(view.replica_counts.into_keys()), ids(&[1, 2]));
         assert_eq!((states.under_min_isr, states.not_preferred), (1, 1));
         let message = leaderless_message(&states.no_leader).expect("two have none");
         assert_eq!(

@@ -82,12 +82,17 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<Path
 /// new path for a retry if it can't be removed yet, as on NFS while its files are open; the old name is free
 /// anyway.
 pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(mark_deleted(disk, path)?.filter(|renamed| disk.remove_dir_all(renamed).is_err()))
+}
+
+/// Only renames it, and returns the new path if it existed.
+pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
     }
     let aside = free_name(disk, path, DELETED_SUFFIX)?;
     disk.rename(path, &aside)?;
-    Ok(disk.remove_dir_all(&aside).is_err().then_some(aside))
+    Ok(Some(aside))
 }
 
 /// Frees the path of a new replica. Leftovers of an older topic of this name are removed; foreign files are

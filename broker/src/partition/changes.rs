@@ -32,13 +32,12 @@ impl<'a> ChangedTopic<'a> {
 }
 
 /// What `view` has and `other` lacks, or has differently.
-pub(super) fn changed_topics<'a>(other: &View, view: &'a View) -> Vec<ChangedTopic<'a>> {
-    let changed = view.topics.values().filter_map(|topic| match other.topics.get(&topic.name) {
-        Some(known) if Arc::ptr_eq(known, topic) => None,
-        Some(known) if known.id == topic.id && known.configs == topic.configs => {
+pub(super) fn changed_topics<'a>(other: &'a View, view: &'a View) -> Vec<ChangedTopic<'a>> {
+    let changed = view.topic_changes(other).filter_map(|change| match (change.before, change.after?) {
+        (Some(known), topic) if known.id == topic.id && known.configs == topic.configs => {
             Some(ChangedTopic { topic, partitions: topic.partitions_unlike(known) })
         }
-        _ => Some(ChangedTopic::whole(topic)),
+        (_, topic) => Some(ChangedTopic::whole(topic)),
     });
     changed.collect()
 }

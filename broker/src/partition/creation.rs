@@ -1,6 +1,5 @@
 //! Opens or creates the logs of the replicas that are new to this broker's table.
 
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
@@ -37,16 +36,9 @@ pub(super) fn open_or_create(
 
 /// The existing logs of these partitions, and the partitions that have none.
 fn find_logs(dir: &LogDir, partitions: Vec<MissingLog>) -> (Vec<Arc<Log>>, Vec<MissingLog>) {
-    let topics: BTreeSet<TopicId> = partitions.iter().map(|(topic, ..)| *topic).collect();
-    let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = dir
-        .logs()
-        .into_iter()
-        .filter(|log| topics.contains(&log.id().topic_id) && !log.is_closed())
-        .map(|log| ((log.id().topic_id, log.id().partition), log))
-        .collect();
     let (mut logs, mut absent) = (Vec::new(), Vec::new());
     for missing in partitions {
-        match found.remove(&(missing.0, missing.2)) {
+        match dir.log(missing.0, missing.2) {
             Some(log) => logs.push(log),
             None => absent.push(missing),
         }

@@ -63,7 +63,7 @@ impl Registry {
             partitions: partitions.clone().into(),
             version: 0,
         };
-        let (names, topics) = ([(TOPIC_ID, name.clone())].into(), [(name, Arc::new(topic))].into());
+        let (names, topics) = (vec![(TOPIC_ID, name.clone())].into(), vec![(name, Arc::new(topic))].into());
         let mut registry = Self {
             view: Arc::new(View { session: Some(1), names, topics, ..View::default() }),
             states: BTreeMap::new(),
@@ -94,7 +94,7 @@ impl Registry {
     }
 
     fn edit_topic(&mut self) -> &mut TopicView {
-        Arc::make_mut(self.edit().topics.values_mut().next().unwrap())
+        Arc::make_mut(&mut self.edit().topics[&TopicName::new(TOPIC)])
     }
 
     pub fn set_config(&mut self, name: &str, value: &str) {

@@ -53,7 +53,10 @@ impl Controller {
             match self.registry.elect(self.me, clock::now().raw()).await {
                 Ok(Some(fence)) => {
                     tracing::info!(broker = %self.me, epoch = fence.epoch, "this broker is the controller");
-                    self.lead(&fence, &mut views).await;
+                    tokio::select! {
+                        () = self.lead(&fence, &mut views) => {}
+                        () = self.complete_deletions(&fence) => {}
+                    }
                 }
                 Ok(None) => {
                     // Another broker is the controller: wait until it is gone.
@@ -144,14 +147,27 @@ impl Controller {
         if is_settled {
             *settled = Some(Arc::clone(view));
         }
-        for name in &view.deletions {
-            match self.registry.delete_topic(name, fence).await {
-                // The broker that received the request is deleting too; if it stops, the next pass finishes.
-                Ok(()) | Err(RegistryError::Conflict) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
         Ok(())
+    }
+
+    /// Deletes the marked topics. It runs beside the elections, because a wide topic takes many writes.
+    async fn complete_deletions(&self, fence: &Fence) {
+        let mut views = self.metadata.changes();
+        loop {
+            let marked = views.wait_for(|view| !view.deletions.is_empty());
+            let Ok(marked) = marked.await.map(|view| view.deletions.clone()) else { return };
+            for name in &marked {
+                match self.registry.delete_topic(name, fence).await {
+                    // The broker that got the request is deleting too; if it stops, the next pass finishes.
+                    Ok(()) | Err(RegistryError::Conflict) => {}
+                    Err(error) => {
+                        tracing::warn!(topic = %name, %error, "can't delete a topic; retrying");
+                        break;
+                    }
+                }
+            }
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, views.changed()).await;
+        }
     }
 
     /// Moves leaderships back to the preferred replicas of brokers whose imbalance is too high.

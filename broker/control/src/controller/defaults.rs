@@ -79,9 +79,7 @@ impl Admin {
             return Ok((ClusterSize { live, in_use: live, ever: live, coordinators }, view));
         }
         let ever = self.registry.session().children(path::BROKER_LIVES).await?.len();
-        // A small cluster need not look at every partition.
-        let holders = if ever > live { replica_counts(&view) } else { BTreeMap::new() };
-        let in_use = holders.keys().chain(view.brokers.keys()).collect::<BTreeSet<_>>().len();
+        let in_use = view.replica_counts.keys().chain(view.brokers.keys()).collect::<BTreeSet<_>>().len();
         Ok((ClusterSize { live, in_use, ever, coordinators }, view))
     }
 
@@ -90,14 +88,14 @@ impl Admin {
     #[boxed]
     pub async fn grow_topics(self) {
         let is_marked = |topic: &TopicView| topic.configs.get(GROW).is_some_and(|value| value == "true");
-        let is_due = |view: &View| {
-            view.controller == Some(self.me)
-                && view.brokers.len() >= REPLICAS
-                && view.topics.values().any(|topic| is_marked(topic))
-        };
+        let can_grow = |view: &Arc<View>| view.controller == Some(self.me) && view.brokers.len() >= REPLICAS;
         let mut views = self.metadata.changes();
-        while let Ok(view) = views.wait_for(|view| is_due(view)).await.map(|view| Arc::clone(&view)) {
-            let mut counts = replica_counts(&view);
+        while views.wait_for(can_grow).await.is_ok() {
+            let Some(view) = self.metadata.wait_for_topic(is_marked).await else { return };
+            if !can_grow(&view) {
+                continue;
+            }
+            let mut counts = view.replica_counts.iter().map(|(id, counts)| (*id, counts.all)).collect();
             for topic in view.topics.values().filter(|topic| is_marked(topic)) {
                 if let Err(error) = self.grow(&view, topic, &mut counts).await {
                     tracing::debug!(topic = %topic.name, %error, "can't add the missing replicas; retrying");
@@ -142,14 +140,4 @@ impl Admin {
         }
         Ok(())
     }
-}
-
-/// How many replicas each broker holds.
-fn replica_counts(view: &View) -> BTreeMap<BrokerId, usize> {
-    let mut counts = BTreeMap::new();
-    let partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
-    for broker in partitions.flat_map(|partition| &partition.replicas) {
-        *counts.entry(*broker).or_default() += 1;
-    }
-    counts
 }

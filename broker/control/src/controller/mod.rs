@@ -168,10 +168,7 @@ impl Admin {
                 format!("Topic '{name}' already exists."),
             ));
         }
-        // Metrics of both would have one name.
-        let unified = |byte| if byte == b'.' { b'_' } else { byte };
-        let alike = |other: &&TopicName| other.as_str().bytes().map(unified).eq(name.bytes().map(unified));
-        if let Some(other) = view.topics.keys().find(alike).filter(|_| !spec.is_internal) {
+        if let Some(other) = view.colliding_topic(name).filter(|_| !spec.is_internal) {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }

@@ -27,11 +27,7 @@ impl LeaderCounts {
     pub fn at(&mut self, view: &View) -> &mut Leads {
         if self.version != view.version {
             self.version = view.version;
-            self.leads.clear();
-            let partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
-            for first in partitions.filter_map(|partition| partition.replicas.first()) {
-                *self.leads.entry(*first).or_default() += 1;
-            }
+            self.leads = view.replica_counts.iter().map(|(id, counts)| (*id, counts.preferred)).collect();
         }
         &mut self.leads
     }
@@ -195,8 +191,6 @@ fn interleaved(brokers: &BTreeMap<BrokerId, Option<String>>) -> Vec<BrokerId> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use loggos_protocol::ids::{TopicId, TopicName};
     use proptest::prelude::*;
 
@@ -321,7 +315,7 @@ mod tests {
             partitions: vec![(PartitionId::new(0), partition)].into(),
             version: 1,
         };
-        view.topics.insert(topic.name.clone(), Arc::new(topic));
+        view.set_topic(&topic.name.clone(), Some(topic));
         view.version = 2;
         assert_eq!([make(&view)[0], make(&view)[0], make(&view)[0]].map(|id| id.raw()), [2, 3, 1]);
     }

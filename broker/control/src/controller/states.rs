@@ -1,7 +1,5 @@
 //! Turns elections into the partition states that are written to the registry. Pure.
 
-use std::sync::Arc;
-
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{NewState, Op, Registry};
@@ -40,11 +38,10 @@ pub fn new_state(
 pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
     let settled = settled
         .filter(|settled| settled.brokers == view.brokers && settled.broker_configs == view.broker_configs);
-    let topics = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
-    let unsettled = topics.filter_map(|topic| {
-        let known = settled.filter(|settled| !settled.deletions.contains(&topic.name));
-        match known.and_then(|settled| settled.topics.get(&topic.name)) {
-            Some(known) if Arc::ptr_eq(known, topic) => None,
+    let empty = View::default();
+    let unsettled = view.unmarked_topic_changes(settled.unwrap_or(&empty)).filter_map(|change| {
+        let topic = change.after?;
+        match change.before {
             Some(known) if known.id == topic.id && known.configs == topic.configs => {
                 let changed = topic.partitions_unlike(known).into_iter();
                 let changed = changed.filter(|(_, one)| one.is_reassigning() || needs_election(view, one));
@@ -109,6 +106,8 @@ fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elect
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use loggos_protocol::ids::{TopicId, TopicName};
 
     use super::*;
@@ -123,7 +122,7 @@ mod tests {
             partitions: (0..100).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
             version: 0,
         };
-        let settled = View { topics: [(name.clone(), Arc::new(topic))].into(), ..View::default() };
+        let settled = View { topics: vec![(name.clone(), Arc::new(topic))].into(), ..View::default() };
         let examined = |change: &dyn Fn(&mut View)| {
             let mut view = settled.clone();
             change(&mut view);

@@ -12,6 +12,7 @@
 mod checkpointing;
 mod maintenance;
 mod probing;
+mod remover;
 mod replicas;
 mod resumption;
 mod rewrite;
@@ -97,16 +98,16 @@ struct Inner {
     options: LogDirOptions,
     commit: Arc<Commit>,
     logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
-    /// Held while replicas are created or deleted, and while a checkpoint captures them.
-    structure: Mutex<()>,
+    /// Held while replicas are created or deleted, and while a checkpoint captures them. It has the newest
+    /// incarnation of any replica.
+    structure: Mutex<u64>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
     /// The logs whose directories recovery has left as the last checkpoint synced them.
     untouched: BTreeSet<Replica>,
     /// Held while a checkpoint is written.
     checkpointing: Mutex<()>,
-    /// Directories whose removal failed and is retried.
-    leftovers: Mutex<Vec<PathBuf>>,
+    remover: Arc<remover::Remover>,
     probing: probing::Probing,
     stop: Mutex<bool>,
     wake: Condvar,
@@ -176,17 +177,17 @@ impl LogDir {
         }
         let Recovered { logs, untouched, changed, needs_checkpoint, tails } = recovery.finish(&commit)?;
         let inner = Arc::new(Inner {
+            remover: remover::Remover::new(Arc::clone(&disk)),
+            structure: Mutex::new(logs.keys().map(|replica| replica.incarnation).max().unwrap_or(0)),
             disk,
             files,
             path: path.to_owned(),
             options,
             commit,
             logs: RwLock::new(logs),
-            structure: Mutex::new(()),
             recorded: Mutex::new(BTreeMap::new()),
             untouched,
             checkpointing: Mutex::new(()),
-            leftovers: Mutex::new(Vec::new()),
             probing: probing::Probing::default(),
             stop: Mutex::new(false),
             wake: Condvar::new(),
@@ -515,11 +516,35 @@ mod tests {
         let (disk, dir, log) = with_a_log();
         log.append_as_leader(records(10), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
         let (lsn, seen) = (dir.inner.commit.journal().durable_end(), dir.inner.capture());
-        dir.delete(&log).expect("deleted");
+        dir.delete(&[log]).expect("deleted");
         dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
         // The next one releases the journal past the deletion.
         dir.checkpoint().expect("another");
         let disk = disk.after_crash(1, Faults::default());
         assert!(open(&disk).logs().is_empty());
+    }
+
+    #[test]
+    fn many_logs_are_deleted_or_set_aside_with_one_journal_write() {
+        for is_stray in [false, true] {
+            let (disk, dir, _) = with_a_log();
+            let wide = |id| (TopicId::from_bytes([2; 16]), TopicName::new("wide"), PartitionId::new(id));
+            let wide: Vec<_> = (0..100).map(wide).collect();
+            let mut logs = dir.create(&wide, &TopicConfig::default()).expect("created");
+            dir.checkpoint().expect("a checkpoint");
+            let from = dir.inner.commit.journal().durable_end();
+            if is_stray { dir.set_aside(&mut logs) } else { dir.delete(&logs) }.expect("deleted");
+            let (path, mut groups) = (Path::new("/data"), Vec::new());
+            let copy: Arc<dyn Disk> = Arc::new(disk.after_crash(1, Faults::default()));
+            let mut count = |replayed| match replayed {
+                Replayed::Group { entries, .. } => groups.push(entries.len()),
+                Replayed::Corruption { .. } => panic!("the journal is corrupt"),
+            };
+            open_journal(&copy, path, dir.inner.options, Some(from), &mut count).expect("replayed");
+            assert_eq!(groups, [100]);
+            let disk = disk.after_crash(2, Faults::default());
+            assert_eq!(open(&disk).logs().len(), 1);
+            assert!(disk.list(path).expect("listed").iter().all(|entry| !entry.name.starts_with("wide")));
+        }
     }
 }

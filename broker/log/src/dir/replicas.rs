@@ -9,7 +9,17 @@ use super::{Inner, LogDir};
 use crate::entry::{self, Change, Replica};
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
+/// The most logs that one journal write deletes: their entries fill half of the smallest journal file.
+const DELETED_AT_ONCE: usize = 10_000;
+
 impl LogDir {
+    /// The open log of a topic partition.
+    pub fn log(&self, topic_id: TopicId, partition: PartitionId) -> Option<Arc<Log>> {
+        let replica = |incarnation| Replica { topic_id, partition, incarnation };
+        let logs = self.inner.logs.read();
+        logs.range(replica(0)..=replica(u64::MAX)).map(|(_, log)| log).rfind(|log| !log.is_closed()).cloned()
+    }
+
     /// Creates empty logs, all with one write. If one's directory can't be created, the others still are, and
     /// its error is returned. Waits for the disk.
     ///
@@ -21,14 +31,19 @@ impl LogDir {
         config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
         let inner = &self.inner;
-        let _structure = inner.structure.lock();
-        let now = (inner.clock)().raw().unsigned_abs();
-        let newest = inner.logs.read().keys().map(|replica| replica.incarnation).max().unwrap_or(0).max(now);
+        let mut incarnation = inner.structure.lock();
+        *incarnation = (*incarnation).max((inner.clock)().raw().unsigned_abs());
         let mut made = Vec::with_capacity(requested.len());
         let mut entries = Vec::with_capacity(requested.len());
         let mut failure = None;
-        for (incarnation, (topic_id, topic, partition)) in (newest + 1..).zip(requested) {
-            let id = LogId { topic_id: *topic_id, topic: topic.clone(), partition: *partition, incarnation };
+        for (topic_id, topic, partition) in requested {
+            *incarnation += 1;
+            let id = LogId {
+                topic_id: *topic_id,
+                topic: topic.clone(),
+                partition: *partition,
+                incarnation: *incarnation,
+            };
             // Before the journal has it, or replay would hit the same obstacle.
             if let Err(error) = inner.clear(&id) {
                 failure.get_or_insert(error);
@@ -63,27 +78,38 @@ impl LogDir {
         failure.map_or(Ok(logs), Err)
     }
 
-    /// Deletes a log: durably in the journal first, then its files, with retries if necessary. Waits for the
-    /// disk.
+    /// Deletes logs: durably in the journal first, with one write. Their paths are free when it returns, and
+    /// their files are removed in the background. Waits for the disk.
     ///
     /// # Errors
-    /// An error that takes the directory offline.
-    pub fn delete(&self, log: &Log) -> Result<(), LogError> {
+    /// An error that takes the directory offline. The logs are closed then.
+    pub fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
         let inner = &self.inner;
-        let _structure = inner.structure.lock();
-        log.close();
-        // A swap in progress must not continue in the directory of a new topic of this name.
-        drop(log.lock_segment_files()?);
-        inner.commit.change(entry::change(log.id(), &Change::Delete))?;
-        inner.commit.erasure.request();
-        inner.logs.write().remove(&log.id().replica());
-        inner.recorded.lock().remove(&log.id().replica());
-        inner.leftovers.lock().extend(replica_dir::remove(inner.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
-            let (topic, partition) = (&log.id().topic, log.id().partition);
-            let dir = log.dir.display();
-            tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
-            Some(log.dir.clone())
-        }));
+        logs.iter().for_each(|log| log.close());
+        for logs in logs.chunks(DELETED_AT_ONCE) {
+            let _structure = inner.structure.lock();
+            // A swap in progress must not continue in the directory of a new topic of this name.
+            logs.iter().try_for_each(|log| log.lock_segment_files().map(drop))?;
+            inner
+                .commit
+                .changes(logs.iter().map(|log| entry::change(log.id(), &Change::Delete)).collect())?;
+            inner.commit.erasure.request();
+            let mut renamed = Vec::with_capacity(logs.len());
+            for log in logs {
+                inner.logs.write().remove(&log.id().replica());
+                inner.recorded.lock().remove(&log.id().replica());
+                match replica_dir::mark_deleted(inner.disk.as_ref(), &log.dir) {
+                    Ok(path) => renamed.extend(path),
+                    Err(error) => {
+                        let (topic, partition, dir) =
+                            (&log.id().topic, log.id().partition, log.dir.display());
+                        tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
+                        inner.remover.failed.lock().push(log.dir.clone());
+                    }
+                }
+            }
+            inner.remover.remove(renamed, inner.options.inline);
+        }
         Ok(())
     }
 }
@@ -94,7 +120,7 @@ impl Inner {
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         let in_use = |replica: &Replica| self.logs.read().contains_key(replica);
         let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
-        self.leftovers.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
+        self.remover.failed.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
         Ok(())
     }
 
@@ -113,7 +139,7 @@ impl Inner {
     /// Tries again to remove what could not be removed.
     pub(super) fn remove_leftovers(&self) {
         let _structure = self.structure.lock();
-        self.leftovers.lock().retain(|path| {
+        self.remover.failed.lock().retain(|path| {
             // A new topic of the name may lie there by now.
             let in_use = self.logs.read().values().any(|log| log.dir == *path);
             !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()

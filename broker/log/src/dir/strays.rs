@@ -28,33 +28,33 @@ impl LogDir {
         let dir = all.join((self.inner.clock)().to_string());
         // Afterwards the segments hold everything, and no replay looks for them.
         let ready = self.checkpoint().map_err(io::Error::other).and_then(|()| disk.create_dir_all(&dir));
-        for log in std::mem::take(strays) {
-            log.close();
-            let to = dir.join(log.dir.file_name().unwrap_or_default());
-            let rename = || {
-                disk.rename(&log.dir, &to)?;
+        let target = |log: &Log| dir.join(log.dir.file_name().unwrap_or_default());
+        let mut failure = ready.err();
+        let is_ready = failure.is_none();
+        strays.iter().for_each(|log| log.close());
+        let mut rename =
+            |log: &Log| disk.rename(&log.dir, &target(log)).map_err(|error| failure = Some(error));
+        let mut moved: Vec<_> = strays.extract_if(.., |log| is_ready && rename(log).is_ok()).collect();
+        if !moved.is_empty()
+            && let Err(error) =
                 [&dir, &all, self.path()].into_iter().try_for_each(|parent| disk.sync_dir(parent))
-            };
-            let renamed = if ready.is_ok() { rename() } else { Ok(()) };
-            match ready.as_ref().and(renamed.as_ref()) {
-                Ok(()) => {
-                    tracing::warn!(
-                        log = %log.id(), dir = %to.display(),
-                        "a replica left the registry while this broker was away: it is set aside, and deleted in seven days"
-                    );
-                    self.delete(&log)?;
-                }
-                Err(error) => {
-                    tracing::error!(
-                        log = %log.id(),
-                        error = error.to_string(),
-                        "a stray replica can't be set aside: it stays unserved in its directory until it can"
-                    );
-                    strays.push(log);
-                }
-            }
+        {
+            strays.append(&mut moved);
+            failure = Some(error);
         }
-        Ok(())
+        if let Some((log, error)) = strays.first().zip(failure) {
+            tracing::error!(
+                log = %log.id(), logs = strays.len(), %error,
+                "a stray replica can't be set aside: it stays unserved in its directory until it can"
+            );
+        }
+        for log in &moved {
+            tracing::warn!(
+                log = %log.id(), dir = %target(log).display(),
+                "a replica left the registry while this broker was away: it is set aside, and deleted in seven days"
+            );
+        }
+        self.delete(&moved)
     }
 
     /// Deletes the stray replicas whose week is over. Waits for the disk.

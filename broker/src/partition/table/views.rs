@@ -10,7 +10,7 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use super::Table;
 use crate::config::TopicConfig;
-use crate::log::{Log, LogError};
+use crate::log::{Log, LogError, LogId};
 use crate::metadata::{PartitionView, View};
 use crate::partition::Partition;
 use crate::partition::changes::{ChangedTopic, changed_topics};
@@ -30,7 +30,6 @@ impl Table {
             // A newer view was applied already.
             return Ok(());
         }
-        let began = Instant::now();
         let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
         let is_whole = self.take_configs(view) || was_interrupted || !is_continuous(&last, view);
         let (replaced, changed) = if is_whole {
@@ -38,25 +37,17 @@ impl Table {
         } else {
             (changed_topics(view, &last), changed_topics(&last, view))
         };
-        // Deletions go first, because a new topic of the same name uses the same directories.
-        if is_whole || self.loses_replicas(&replaced, view) {
-            self.drop_unassigned(&last, view)?;
-        }
-        self.dir.set_aside(&mut self.strays.lock())?;
-        self.create_missing(&changed)?;
-        let (mut taken, mut given) = (0, 0);
-        for topic in &changed {
-            let led = self.update(topic);
-            (taken, given) = (taken + led.0, given + led.1);
-        }
+        let unassigned = self.close_unassigned((!is_whole).then_some(&replaced[..]), view);
+        // Roles go first, so that a failover doesn't wait for the disk.
         self.count_leaders(is_whole, &replaced, &changed);
+        self.update(&changed);
+        // Deletions precede creations, because a new topic of the same name uses the same directories.
+        self.delete(unassigned, &last, view)?;
+        self.dir.set_aside(&mut self.strays.lock())?;
+        self.create_missing(changed)?;
         *last = Arc::clone(view);
         self.is_interrupted.store(false, Ordering::Release);
         drop(last);
-        if taken + given > 0 {
-            let elapsed_ms = began.elapsed().as_millis() as u64;
-            tracing::info!(taken, given, elapsed_ms, "partition leadership changed");
-        }
         self.applied.send_replace(view.version);
         Ok(())
     }
@@ -71,15 +62,10 @@ impl Table {
             return;
         }
         let freed = self.dir.set_aside(&mut self.strays.lock());
-        if let Err(error) = freed.and_then(|()| self.create_missing(&topics)) {
+        if let Err(error) = freed.and_then(|()| self.create_missing(topics)) {
             tracing::warn!(%error, "can't create partition logs; retrying");
             self.uncreated.lock().extend(uncreated);
         }
-        for topic in &topics {
-            self.update(topic);
-        }
-        drop(last);
-        self.applied.send_modify(|_| ());
     }
 
     fn count_leaders(&self, is_whole: bool, replaced: &[ChangedTopic<'_>], changed: &[ChangedTopic<'_>]) {
@@ -116,24 +102,14 @@ impl Table {
         found.is_some_and(|found| self.is_mine(found))
     }
 
-    fn loses_replicas(&self, replaced: &[ChangedTopic<'_>], view: &View) -> bool {
-        replaced.iter().any(|ChangedTopic { topic, partitions }| {
-            partitions
-                .iter()
-                .any(|(id, before)| self.is_mine(before) && !self.is_assigned(view, topic.id, **id))
-        })
-    }
-
-    /// Opens or creates the missing logs of `topics`, and notes the topics for which that failed.
-    fn create_missing(&self, topics: &[ChangedTopic<'_>]) -> Result<(), LogError> {
+    /// Opens or creates the missing replicas of `topics`, and notes the topics for which that failed.
+    fn create_missing(&self, mut topics: Vec<ChangedTopic<'_>>) -> Result<(), LogError> {
         let mut missing = Vec::new();
-        for ChangedTopic { topic, partitions } in topics {
-            for &(id, partition) in partitions {
-                if self.is_mine(partition) && self.get_by_id(topic.id, *id).is_none() {
-                    missing.push((topic.id, topic.name.clone(), *id));
-                }
-            }
-        }
+        topics.retain_mut(|ChangedTopic { topic, partitions }| {
+            partitions.retain(|(id, one)| self.is_mine(one) && self.get_by_id(topic.id, **id).is_none());
+            missing.extend(partitions.iter().map(|(id, _)| (topic.id, topic.name.clone(), **id)));
+            !partitions.is_empty()
+        });
         if missing.is_empty() {
             return Ok(());
         }
@@ -152,11 +128,26 @@ impl Table {
             self.names.write().insert(partition.topic().clone(), partition.topic_id());
             self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
         }
+        self.update(&topics);
         Ok(())
     }
 
+    /// Applies configs and roles to the replicas that exist, and wakes the tasks that follow them.
+    fn update(&self, topics: &[ChangedTopic<'_>]) {
+        let (began, mut taken, mut given) = (Instant::now(), 0, 0);
+        for topic in topics.iter().filter(|changed| self.topics.read().contains_key(&changed.topic.id)) {
+            let led = self.update_topic(topic);
+            (taken, given) = (taken + led.0, given + led.1);
+        }
+        if taken + given > 0 {
+            let elapsed_ms = began.elapsed().as_millis() as u64;
+            tracing::info!(taken, given, elapsed_ms, "partition leadership changed");
+        }
+        self.applied.send_modify(|_| ());
+    }
+
     /// Applies a topic's configs and roles; returns how many leaderships this broker has gained and lost.
-    fn update(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
+    fn update_topic(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
         let config = Arc::new(TopicConfig::new(&topic.configs, &self.configs()));
         let epoch = *self.epoch.lock();
         let (mut taken, mut given, mut changed) = (0, 0, Vec::new());
@@ -185,37 +176,44 @@ impl Table {
         (taken, given)
     }
 
-    /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has
-    /// seen the replica go, between two views of one connection; the others are set aside.
-    fn drop_unassigned(&self, last: &View, view: &View) -> Result<(), LogError> {
-        let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
-        let assigns = |view: &View, log: &Log| self.is_assigned(view, log.id().topic_id, log.id().partition);
-        let (mut strays, mut deleted) = (self.strays.lock(), Ok(()));
-        for log in self.dir.logs().into_iter().filter(|log| !log.is_closed() && !assigns(view, log)) {
-            let (topic, topic_id, partition) = (&log.id().topic, log.id().topic_id, log.id().partition);
-            if let Some(partition) = self.take(topic_id, partition) {
-                partition.close();
-                self.subscribers.publish(&[partition]);
-            }
-            if (is_watched && assigns(last, &log)) || log.size() == 0 {
-                tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
-                // On a failed disk each of them is only closed, and the next attempt gives the others their
-                // roles.
-                deleted = deleted.and(self.dir.delete(&log));
-            } else {
-                strays.push(log);
-            }
+    /// Closes the replicas that are no longer this broker's, among those that `view` has `replaced` or else
+    /// among all, and returns their logs.
+    fn close_unassigned(&self, replaced: Option<&[ChangedTopic<'_>]>, view: &View) -> Vec<Arc<Log>> {
+        let mut logs = if replaced.is_some() { Vec::new() } else { self.dir.logs() };
+        logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
+        for ChangedTopic { topic, partitions } in replaced.unwrap_or_default() {
+            let lost = partitions
+                .iter()
+                .filter(|(id, one)| self.is_mine(one) && !self.is_assigned(view, topic.id, **id));
+            logs.extend(lost.filter_map(|(id, _)| self.dir.log(topic.id, **id)));
         }
-        deleted
+        let closed: Vec<_> = logs.iter().filter_map(|log| self.take(log.id())).collect();
+        closed.iter().for_each(|partition| partition.close());
+        self.subscribers.publish(&closed);
+        logs
     }
 
-    fn take(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
+    /// Records are deleted only where this broker has seen the replica go, between two views of one
+    /// connection; the other logs become strays.
+    fn delete(&self, logs: Vec<Arc<Log>>, last: &View, view: &View) -> Result<(), LogError> {
+        let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
+        let (deleted, strays): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| {
+            (is_watched && self.is_assigned(last, log.id().topic_id, log.id().partition)) || log.size() == 0
+        });
+        self.strays.lock().extend(strays);
+        for LogId { topic, topic_id, partition, .. } in deleted.iter().map(|log| log.id()) {
+            tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
+        }
+        self.dir.delete(&deleted)
+    }
+
+    fn take(&self, id: &LogId) -> Option<Arc<Partition>> {
         let mut topics = self.topics.write();
-        let partitions = topics.get_mut(&topic)?;
-        let taken = partitions.remove(&partition);
+        let partitions = topics.get_mut(&id.topic_id)?;
+        let taken = partitions.remove(&id.partition);
         if partitions.is_empty() {
-            topics.remove(&topic);
-            self.names.write().retain(|_, id| *id != topic);
+            topics.remove(&id.topic_id);
+            self.names.write().remove(&id.topic);
         }
         taken
     }
@@ -261,8 +259,7 @@ mod tests {
                 partitions: vec![(PartitionId::new(0), partition)].into(),
                 version: 0,
             };
-            view.names.insert(id, name.clone());
-            view.topics.insert(name, Arc::new(topic));
+            view.set_topic(&name, Some(topic));
         }
         Arc::new(view)
     }
@@ -284,11 +281,11 @@ mod tests {
         assert_eq!(changed_by(view(2, &[("a", 1), ("b", 2)])), ["a", "b"]);
         assert_eq!(changed_by(view(3, &[("a", 1), ("c", 3)])), ["b", "c"]);
         let mut elected = View::clone(&view(4, &[("a", 1), ("c", 3)]));
-        let topic = Arc::make_mut(elected.topics.values_mut().next().expect("a topic"));
+        let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("a")]);
         topic.partitions[&PartitionId::new(0)].leader = BrokerId::new(2);
         assert_eq!(changed_by(Arc::new(elected.clone())), ["a"]);
         assert_eq!(table.leaders(), [ME, BrokerId::new(2)].into());
-        elected.topics.pop_last();
+        elected.set_topic(&TopicName::new("c"), None);
         assert_eq!(changed_by(Arc::new(elected.clone())), ["c"]);
         assert_eq!(table.leaders(), [BrokerId::new(2)].into());
         table.set_epoch(BrokerEpoch::new(2));
@@ -351,5 +348,30 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn roles_do_not_wait_for_a_deletion() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = table(dir.path());
+        table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
+        let mut elected = View::clone(&view(2, &[("b", 2)]));
+        let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("b")]);
+        let (state, leader) = (&mut topic.partitions[&PartitionId::new(0)], BrokerId::new(2));
+        (state.leader, state.leader_epoch, state.state_version) =
+            (leader, state.leader_epoch.next(), Some(1));
+        std::thread::scope(|scope| {
+            // The deletion needs this lock.
+            let (_blocked, applied) = (table.strays.lock(), table.applied());
+            scope.spawn(|| table.apply(&Arc::new(elected)).expect("applied"));
+            let deadline = Instant::now() + std::time::Duration::from_secs(60);
+            while !applied.has_changed().expect("the table exists") {
+                assert!(Instant::now() < deadline, "the followers are not woken");
+                std::thread::yield_now();
+            }
+            assert_eq!((table.all()[0].role().leader, table.leaders()), (leader, [leader].into()));
+            assert!(!has(&table, "a") && dir.path().join("a-0").exists());
+        });
+        assert!(!dir.path().join("a-0").exists());
     }
 }

@@ -93,11 +93,11 @@ impl Backup {
 
     /// Runs until it is aborted. Without `--tier` it sleeps until a topic is tiered, unless one once was.
     pub async fn run(self, has_option: bool) {
-        if !has_option && !matches!(self.tier.registry.session().get(CATALOG).await, Ok(Some(_))) {
-            let mut views = self.metadata.changes();
-            if views.wait_for(|view| view.topics.values().any(|topic| is_tiered(topic))).await.is_err() {
-                return;
-            }
+        if !has_option
+            && !matches!(self.tier.registry.session().get(CATALOG).await, Ok(Some(_)))
+            && self.metadata.wait_for_topic(is_tiered).await.is_none()
+        {
+            return;
         }
         tokio::join!(self.follow(), self.guard_ownership(), self.pack_for_rounds(), self.lead_rounds());
     }

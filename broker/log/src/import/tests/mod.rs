@@ -290,7 +290,7 @@ fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result
             log.survey()?;
             log.repair(dir, NOW, &mut |missing| log.placeholders(missing, NOW))?;
         }
-        _ => dir.delete(log)?,
+        _ => dir.delete(&dir.logs())?,
     }
     append().and_then(|_| append()).and_then(|_| dir.checkpoint())
 }

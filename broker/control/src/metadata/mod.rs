@@ -1,27 +1,23 @@
 //! This broker's view of the cluster, read from the registry and kept current by watches. Brokers don't push
 //! metadata to each other.
-//!
-//! A view is immutable; a change makes a new one that shares the unchanged parts.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod view;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
-use imbl::ordmap::DiffItem;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{
-    BrokerEpoch, BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid,
-};
-use loggos_protocol::registry::endpoints::Endpoints;
+use loggos_config::Configs;
+use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, TopicName};
 use loggos_protocol::registry::path::{self, Subject};
-use loggos_protocol::registry::record::Elr;
-use loggos_registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
+use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
-use loggos_config::{BrokerConfig, ConfigSources, Configs, GroupConfig};
+pub use view::{BrokerView, PartitionView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
+use view::{min_in_sync_of, topic_view};
 
-const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 /// The capacity of the queue of changes; a watcher waits when it is full.
 const CHANGES_MAX: usize = 8192;
 /// This many changes at once are likely to be followed by more, as when a broker joins or leaves.
@@ -33,230 +29,6 @@ const TOPIC_READS: usize = 4;
 /// Groups whose configs are read at the same time.
 const GROUP_READS: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// A live broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokerView {
-    pub host: String,
-    pub port: u16,
-    /// Where other brokers connect, as `host:port`.
-    pub replication: String,
-    pub endpoints: Endpoints,
-    pub rack: Option<String>,
-    pub features: BTreeSet<String>,
-    pub epoch: BrokerEpoch,
-    /// How many times its id has been registered.
-    pub incarnation_count: i32,
-    /// The incarnations whose data its directory has completely.
-    pub incarnations: Vec<String>,
-}
-
-/// A topic's partitions. A clone shares its structure, so a new view costs only its changes.
-pub type Partitions = imbl::OrdMap<PartitionId, PartitionView>;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicView {
-    pub name: TopicName,
-    pub id: TopicId,
-    pub configs: Configs,
-    pub partitions: Partitions,
-    /// The version of its node.
-    pub version: i32,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionView {
-    /// Its replicas, the preferred leader first.
-    pub replicas: Vec<BrokerId>,
-    /// The replicas that a reassignment in progress adds.
-    pub adding: Vec<BrokerId>,
-    /// The replicas that it removes when it completes.
-    pub removing: Vec<BrokerId>,
-    /// The leader, or `NONE`.
-    pub leader: BrokerId,
-    pub leader_epoch: LeaderEpoch,
-    pub isr: Vec<BrokerId>,
-    pub elr: Elr,
-    /// Brokers that had all records in the named incarnation, whose data directory is missing.
-    pub awaited: BTreeMap<BrokerId, String>,
-    /// The version of its state's node; `None` before it has one.
-    pub state_version: Option<i32>,
-    /// The transaction that wrote its state.
-    pub state_written: Zxid,
-    /// The controller that elected its leader.
-    pub controller_epoch: i32,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct View {
-    /// Increases with each view.
-    pub version: u64,
-    /// The session in which all of it was read, if there is one.
-    pub session: Option<i64>,
-    /// The version of the view that was last read in full, as after a reconnect. The registry may have been
-    /// rolled back before it.
-    pub read_whole_at: u64,
-    pub cluster_id: String,
-    pub controller: Option<BrokerId>,
-    /// The live brokers.
-    pub brokers: BTreeMap<BrokerId, BrokerView>,
-    pub topics: BTreeMap<TopicName, Arc<TopicView>>,
-    pub names: BTreeMap<TopicId, TopicName>,
-    /// Dynamic broker configs; the cluster default is under `None`.
-    pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
-    /// The overrides of the groups that have any.
-    pub group_configs: imbl::OrdMap<GroupId, Configs>,
-    /// The `min.insync.replicas` that this broker was started with.
-    pub static_min_in_sync: Option<usize>,
-    /// Topics that are marked for deletion.
-    pub deletions: BTreeSet<TopicName>,
-}
-
-impl Default for PartitionView {
-    /// A partition that no controller has seen.
-    fn default() -> Self {
-        Self {
-            replicas: Vec::new(),
-            adding: Vec::new(),
-            removing: Vec::new(),
-            leader: BrokerId::NONE,
-            leader_epoch: LeaderEpoch::NONE,
-            isr: Vec::new(),
-            elr: Elr::NONE,
-            awaited: BTreeMap::new(),
-            state_version: None,
-            state_written: Zxid::new(0),
-            controller_epoch: 0,
-        }
-    }
-}
-
-impl PartitionView {
-    pub fn set_state(&mut self, stored: StoredState) {
-        self.leader = stored.state.leader;
-        self.leader_epoch = stored.state.leader_epoch;
-        self.isr = stored.state.isr;
-        self.elr = stored.state.elr;
-        self.awaited = stored.state.awaited;
-        self.controller_epoch = stored.state.controller_epoch;
-        self.state_version = Some(stored.version);
-        self.state_written = stored.written;
-    }
-
-    pub fn is_reassigning(&self) -> bool {
-        !self.adding.is_empty() || !self.removing.is_empty()
-    }
-
-    /// The replicas after the reassignment.
-    pub fn target(&self) -> Vec<BrokerId> {
-        self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
-    }
-
-    /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
-    /// it served in this leader epoch, and must not lead in it (docs/decisions/0005).
-    pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
-        self.state_written.raw() < epoch.raw()
-    }
-}
-
-impl TopicView {
-    /// The partitions that `other` lacks, or has differently.
-    pub fn partitions_unlike<'a>(&'a self, other: &Self) -> Vec<(&'a PartitionId, &'a PartitionView)> {
-        let unlike = other.partitions.diff(&self.partitions).filter_map(|difference| match difference {
-            DiffItem::Add(id, partition) | DiffItem::Update { new: (id, partition), .. } => {
-                Some((id, partition))
-            }
-            DiffItem::Remove(..) => None,
-        });
-        unlike.collect()
-    }
-}
-
-impl View {
-    pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
-        self.names.get(&id).and_then(|name| self.topics.get(name))
-    }
-
-    /// A broker's dynamic configs, or with `None` the cluster default.
-    pub fn dynamic_configs(&self, broker: Option<BrokerId>) -> Configs {
-        self.broker_configs.get(&broker).cloned().unwrap_or_default()
-    }
-
-    /// The configs of a broker that was started with `startup`.
-    pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
-        let (broker, cluster_default) = (self.dynamic_configs(Some(broker)), self.dynamic_configs(None));
-        BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default })
-    }
-
-    /// A group's effective configs; without overrides they are shared with `broker`.
-    pub fn group_config(&self, group: &GroupId, broker: &BrokerConfig) -> Arc<GroupConfig> {
-        match self.group_configs.get(group) {
-            Some(overrides) => Arc::new(GroupConfig::new(overrides, broker)),
-            None => Arc::clone(&broker.group_defaults),
-        }
-    }
-
-    /// A topic's `min.insync.replicas`, unless its leader is configured unlike the other brokers.
-    pub fn min_in_sync(&self, topic: &TopicView) -> usize {
-        let dynamic = [Some(&topic.configs), self.broker_configs.get(&None)];
-        let dynamic = dynamic.into_iter().flatten().find_map(min_in_sync_of);
-        dynamic.or(self.static_min_in_sync).unwrap_or(1)
-    }
-
-    /// Whether a live broker is of a version without this feature.
-    pub fn lacks(&self, broker: BrokerId, feature: &str) -> bool {
-        self.brokers.get(&broker).is_some_and(|known| !known.features.contains(feature))
-    }
-
-    fn set_topic(&mut self, name: &TopicName, stored: Option<StoredTopic>) {
-        if let Some(gone) = self.topics.remove(name) {
-            self.names.remove(&gone.id);
-        }
-        if let Some(stored) = stored {
-            self.names.insert(stored.id, name.clone());
-            self.topics.insert(name.clone(), Arc::new(topic_view(name, stored)));
-        }
-    }
-
-    /// Applies partition states that were read after this view.
-    fn set_states(&mut self, read: Vec<((TopicName, PartitionId), Option<StoredState>)>) {
-        for ((name, partition), stored) in read {
-            let Some(stored) = stored else { continue };
-            let Some(topic) = self.topics.get_mut(&name) else { continue };
-            let known = Arc::make_mut(topic).partitions.get_mut(&partition);
-            let Some(known) = known else { continue };
-            if known.state_version.is_none_or(|version| version < stored.version) {
-                known.set_state(stored);
-            }
-        }
-    }
-}
-
-fn min_in_sync_of(configs: &Configs) -> Option<usize> {
-    configs.get(MIN_IN_SYNC)?.trim().parse().ok()
-}
-
-fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
-    let partitions = stored.partitions.into_iter().map(|(id, stored)| {
-        let mut view = PartitionView {
-            replicas: stored.replicas,
-            adding: stored.adding,
-            removing: stored.removing,
-            ..PartitionView::default()
-        };
-        if let Some(state) = stored.state {
-            view.set_state(state);
-        }
-        (id, view)
-    });
-    TopicView {
-        name: name.clone(),
-        id: stored.id,
-        configs: stored.configs,
-        partitions: partitions.collect(),
-        version: stored.version,
-    }
-}
 
 #[derive(Clone)]
 pub struct Metadata {
@@ -300,6 +72,20 @@ impl Metadata {
         let mut views = self.views.clone();
         let found = tokio::time::timeout(deadline, views.wait_for(|view| condition(view))).await;
         found.ok()?.ok().map(|view| Arc::clone(&view))
+    }
+
+    /// Waits for a view with a topic that meets `condition`; `None` if there will be no more views.
+    #[boxed]
+    pub async fn wait_for_topic(&self, condition: fn(&TopicView) -> bool) -> Option<Arc<View>> {
+        let (mut views, mut before) = (self.changes(), Arc::new(View::default()));
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            if view.topic_changes(&before).any(|change| change.after.is_some_and(|topic| condition(topic))) {
+                return Some(view);
+            }
+            before = view;
+            views.changed().await.ok()?;
+        }
     }
 }
 
@@ -415,10 +201,16 @@ async fn read(
             Subject::State(name, partition) => states.push((name, partition)),
             Subject::BrokerConfigs => view.broker_configs = registry.broker_configs().await?,
             Subject::Controller => view.controller = registry.controller().await?,
-            Subject::Deletions => view.deletions = registry.marked_deleted().await?.into_iter().collect(),
+            Subject::Deletions => {
+                let marked = registry.marked_deleted().await?.into_iter().collect();
+                topics.extend(view.deletions.difference(&marked).cloned());
+                view.deletions = marked;
+            }
             Subject::Other => {}
         }
     }
+    // A wide topic is deleted in many writes, so it is read only after the last, which removes the mark.
+    topics.retain(|name| !view.deletions.contains(name) || !view.topics.contains_key(name));
     // A topic that is read anyway brings its states.
     states.retain(|(name, _)| !topics.contains(name));
     let read = registry.states(&states).await?;
@@ -427,7 +219,7 @@ async fn read(
         topics.into_iter().map(|name| async { registry.topic(&name).await.map(|stored| (name, stored)) });
     let mut reads = futures::stream::iter(reads).buffer_unordered(TOPIC_READS);
     while let Some((name, stored)) = reads.try_next().await? {
-        view.set_topic(&name, stored);
+        view.set_topic(&name, stored.map(|stored| topic_view(&name, stored)));
     }
     view.session.take_if(|session| *session != registry.session().id());
     Ok(())
@@ -503,7 +295,7 @@ impl Watcher {
 
     async fn let_changes_collect(&self) {
         let partitions: usize =
-            self.publish.borrow().topics.values().map(|topic| topic.partitions.len()).sum();
+            self.publish.borrow().replica_counts.values().map(|counts| counts.preferred).sum();
         if partitions >= BURST_PARTITIONS_PER_MS {
             tokio::time::sleep(Duration::from_millis((partitions / BURST_PARTITIONS_PER_MS) as u64)).await;
         }
@@ -564,39 +356,6 @@ impl Watcher {
                     failures.log(&error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(32))]
-        #[test]
-        fn partitions_unlike_finds_what_a_comparison_of_all_finds(
-            count in 0..3000,
-            edits in proptest::collection::vec((0..3100, proptest::option::of(0..3)), 0..40),
-        ) {
-            let before = TopicView {
-                name: TopicName::new("t"),
-                id: TopicId::NONE,
-                configs: Configs::new(),
-                partitions: (0..count).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
-                version: 0,
-            };
-            let mut after = before.clone();
-            for (id, state_version) in edits {
-                let partition = PartitionView { state_version, ..PartitionView::default() };
-                after.partitions.insert(PartitionId::new(id), partition);
-            }
-            for (one, other) in [(&after, &before), (&before, &after)] {
-                let all = one.partitions.iter().filter(|(id, known)| other.partitions.get(*id) != Some(*known));
-                prop_assert_eq!(one.partitions_unlike(other), all.collect::<Vec<_>>());
             }
         }
     }

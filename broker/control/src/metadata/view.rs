@@ -1,0 +1,368 @@
+//! The cluster's metadata at one moment. A view is immutable, and the next one shares its unchanged parts, so
+//! making it and comparing the two cost only what has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::ordmap::DiffItem;
+use loggos_config::{BrokerConfig, ConfigSources, Configs, GroupConfig};
+use loggos_protocol::ids::{
+    BrokerEpoch, BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid,
+};
+use loggos_protocol::registry::endpoints::Endpoints;
+use loggos_protocol::registry::record::Elr;
+use loggos_registry::{StoredState, StoredTopic};
+
+const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
+
+/// A live broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerView {
+    pub host: String,
+    pub port: u16,
+    /// Where other brokers connect, as `host:port`.
+    pub replication: String,
+    pub endpoints: Endpoints,
+    pub rack: Option<String>,
+    pub features: BTreeSet<String>,
+    pub epoch: BrokerEpoch,
+    /// How many times its id has been registered.
+    pub incarnation_count: i32,
+    /// The incarnations whose data its directory has completely.
+    pub incarnations: Vec<String>,
+}
+
+/// A topic's partitions. A clone shares its structure, so a new view costs only its changes.
+pub type Partitions = imbl::OrdMap<PartitionId, PartitionView>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicView {
+    pub name: TopicName,
+    pub id: TopicId,
+    pub configs: Configs,
+    pub partitions: Partitions,
+    /// The version of its node.
+    pub version: i32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionView {
+    /// Its replicas, the preferred leader first.
+    pub replicas: Vec<BrokerId>,
+    /// The replicas that a reassignment in progress adds.
+    pub adding: Vec<BrokerId>,
+    /// The replicas that it removes when it completes.
+    pub removing: Vec<BrokerId>,
+    /// The leader, or `NONE`.
+    pub leader: BrokerId,
+    pub leader_epoch: LeaderEpoch,
+    pub isr: Vec<BrokerId>,
+    pub elr: Elr,
+    /// Brokers that had all records in the named incarnation, whose data directory is missing.
+    pub awaited: BTreeMap<BrokerId, String>,
+    /// The version of its state's node; `None` before it has one.
+    pub state_version: Option<i32>,
+    /// The transaction that wrote its state.
+    pub state_written: Zxid,
+    /// The controller that elected its leader.
+    pub controller_epoch: i32,
+}
+
+/// The replicas that are assigned to a broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaCounts {
+    pub all: usize,
+    /// Those that are their partition's preferred leader.
+    pub preferred: usize,
+}
+
+/// The topics of one name in two views that differ in it. A recreated topic has another id.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicChange<'a> {
+    pub name: &'a TopicName,
+    pub before: Option<&'a Arc<TopicView>>,
+    pub after: Option<&'a Arc<TopicView>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// Increases with each view.
+    pub version: u64,
+    /// The session in which all of it was read, if there is one.
+    pub session: Option<i64>,
+    /// The version of the view that was last read in full, as after a reconnect. The registry may have been
+    /// rolled back before it.
+    pub read_whole_at: u64,
+    pub cluster_id: String,
+    pub controller: Option<BrokerId>,
+    /// The live brokers.
+    pub brokers: BTreeMap<BrokerId, BrokerView>,
+    pub topics: imbl::OrdMap<TopicName, Arc<TopicView>>,
+    pub names: imbl::OrdMap<TopicId, TopicName>,
+    /// The brokers that hold replicas, live or not.
+    pub replica_counts: BTreeMap<BrokerId, ReplicaCounts>,
+    /// Dynamic broker configs; the cluster default is under `None`.
+    pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
+    /// The overrides of the groups that have any.
+    pub group_configs: imbl::OrdMap<GroupId, Configs>,
+    /// The `min.insync.replicas` that this broker was started with.
+    pub static_min_in_sync: Option<usize>,
+    /// Topics that are marked for deletion.
+    pub deletions: BTreeSet<TopicName>,
+}
+
+impl Default for PartitionView {
+    /// A partition that no controller has seen.
+    fn default() -> Self {
+        Self {
+            replicas: Vec::new(),
+            adding: Vec::new(),
+            removing: Vec::new(),
+            leader: BrokerId::NONE,
+            leader_epoch: LeaderEpoch::NONE,
+            isr: Vec::new(),
+            elr: Elr::NONE,
+            awaited: BTreeMap::new(),
+            state_version: None,
+            state_written: Zxid::new(0),
+            controller_epoch: 0,
+        }
+    }
+}
+
+impl PartitionView {
+    pub fn set_state(&mut self, stored: StoredState) {
+        self.leader = stored.state.leader;
+        self.leader_epoch = stored.state.leader_epoch;
+        self.isr = stored.state.isr;
+        self.elr = stored.state.elr;
+        self.awaited = stored.state.awaited;
+        self.controller_epoch = stored.state.controller_epoch;
+        self.state_version = Some(stored.version);
+        self.state_written = stored.written;
+    }
+
+    pub fn is_reassigning(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
+    /// The replicas after the reassignment.
+    pub fn target(&self) -> Vec<BrokerId> {
+        self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
+    }
+
+    /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
+    /// it served in this leader epoch, and must not lead in it (docs/decisions/0005).
+    pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
+        self.state_written.raw() < epoch.raw()
+    }
+}
+
+impl TopicView {
+    /// The partitions that `other` lacks, or has differently.
+    pub fn partitions_unlike<'a>(&'a self, other: &Self) -> Vec<(&'a PartitionId, &'a PartitionView)> {
+        let unlike = other.partitions.diff(&self.partitions).filter_map(|difference| match difference {
+            DiffItem::Add(id, partition) | DiffItem::Update { new: (id, partition), .. } => {
+                Some((id, partition))
+            }
+            DiffItem::Remove(..) => None,
+        });
+        unlike.collect()
+    }
+}
+
+impl View {
+    pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
+        self.names.get(&id).and_then(|name| self.topics.get(name))
+    }
+
+    /// A broker's dynamic configs, or with `None` the cluster default.
+    pub fn dynamic_configs(&self, broker: Option<BrokerId>) -> Configs {
+        self.broker_configs.get(&broker).cloned().unwrap_or_default()
+    }
+
+    /// The configs of a broker that was started with `startup`.
+    pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
+        let (broker, cluster_default) = (self.dynamic_configs(Some(broker)), self.dynamic_configs(None));
+        BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default })
+    }
+
+    /// A group's effective configs; without overrides they are shared with `broker`.
+    pub fn group_config(&self, group: &GroupId, broker: &BrokerConfig) -> Arc<GroupConfig> {
+        match self.group_configs.get(group) {
+            Some(overrides) => Arc::new(GroupConfig::new(overrides, broker)),
+            None => Arc::clone(&broker.group_defaults),
+        }
+    }
+
+    /// A topic's `min.insync.replicas`, unless its leader is configured unlike the other brokers.
+    pub fn min_in_sync(&self, topic: &TopicView) -> usize {
+        let dynamic = [Some(&topic.configs), self.broker_configs.get(&None)];
+        let dynamic = dynamic.into_iter().flatten().find_map(min_in_sync_of);
+        dynamic.or(self.static_min_in_sync).unwrap_or(1)
+    }
+
+    /// Whether a live broker is of a version without this feature.
+    pub fn lacks(&self, broker: BrokerId, feature: &str) -> bool {
+        self.brokers.get(&broker).is_some_and(|known| !known.features.contains(feature))
+    }
+
+    /// The topics that were created, changed or deleted since `before`.
+    pub fn topic_changes<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicChange<'a>> {
+        before.topics.diff(&self.topics).map(|difference| match difference {
+            DiffItem::Add(name, new) => TopicChange { name, before: None, after: Some(new) },
+            DiffItem::Remove(name, old) => TopicChange { name, before: Some(old), after: None },
+            DiffItem::Update { old: (name, old), new: (_, new) } => {
+                TopicChange { name, before: Some(old), after: Some(new) }
+            }
+        })
+    }
+
+    /// The same, where a topic counts as deleted once it is marked for deletion.
+    pub fn unmarked_topic_changes<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicChange<'a>> {
+        let mut names: BTreeSet<_> = self.topic_changes(before).map(|change| change.name).collect();
+        names.extend(self.deletions.symmetric_difference(&before.deletions));
+        names.into_iter().map(move |name| {
+            let of = |view: &'a Self| view.topics.get(name).filter(|_| !view.deletions.contains(name));
+            TopicChange { name, before: of(before), after: of(self) }
+        })
+    }
+
+    /// A topic whose name equals `name` if `.` and `_` are taken as one, as they are in metrics.
+    pub fn colliding_topic(&self, name: &str) -> Option<TopicName> {
+        let is_used = |prefix: &TopicName| {
+            self.topics.get_next(prefix).is_some_and(|(next, _)| next.as_str().starts_with(prefix.as_str()))
+        };
+        let mut words = name.split(['.', '_']);
+        let mut prefixes = vec![TopicName::new(words.next()?)];
+        for word in words {
+            let longer =
+                prefixes.iter().flat_map(|prefix| ['.', '_'].map(|joint| format!("{prefix}{joint}{word}")));
+            prefixes = longer.map(TopicName::new).filter(is_used).collect();
+        }
+        prefixes.into_iter().find(|other| self.topics.contains_key(other))
+    }
+
+    /// Adds, replaces or removes a topic, with its entries in `names` and `replica_counts`.
+    pub fn set_topic(&mut self, name: &TopicName, topic: Option<TopicView>) {
+        if let Some(gone) = self.topics.remove(name) {
+            self.names.remove(&gone.id);
+            self.count_replicas(&gone, |count| *count -= 1);
+        }
+        if let Some(topic) = topic {
+            self.names.insert(topic.id, name.clone());
+            self.count_replicas(&topic, |count| *count += 1);
+            self.topics.insert(name.clone(), Arc::new(topic));
+        }
+        self.replica_counts.retain(|_, counts| counts.all > 0);
+    }
+
+    fn count_replicas(&mut self, topic: &TopicView, step: fn(&mut usize)) {
+        for (rank, broker) in topic.partitions.values().flat_map(|one| one.replicas.iter().enumerate()) {
+            let counts = self.replica_counts.entry(*broker).or_default();
+            step(&mut counts.all);
+            if rank == 0 {
+                step(&mut counts.preferred);
+            }
+        }
+    }
+
+    /// Applies partition states that were read after this view.
+    pub(super) fn set_states(&mut self, read: Vec<((TopicName, PartitionId), Option<StoredState>)>) {
+        for ((name, partition), stored) in read {
+            let Some(stored) = stored else { continue };
+            let Some(topic) = self.topics.get_mut(&name) else { continue };
+            let known = Arc::make_mut(topic).partitions.get_mut(&partition);
+            let Some(known) = known else { continue };
+            if known.state_version.is_none_or(|version| version < stored.version) {
+                known.set_state(stored);
+            }
+        }
+    }
+}
+
+pub(super) fn min_in_sync_of(configs: &Configs) -> Option<usize> {
+    configs.get(MIN_IN_SYNC)?.trim().parse().ok()
+}
+
+pub(super) fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
+    let partitions = stored.partitions.into_iter().map(|(id, stored)| {
+        let mut view = PartitionView {
+            replicas: stored.replicas,
+            adding: stored.adding,
+            removing: stored.removing,
+            ..PartitionView::default()
+        };
+        if let Some(state) = stored.state {
+            view.set_state(state);
+        }
+        (id, view)
+    });
+    TopicView {
+        name: name.clone(),
+        id: stored.id,
+        configs: stored.configs,
+        partitions: partitions.collect(),
+        version: stored.version,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn changes_counts_and_collisions_match_a_scan_of_all_topics(
+            edits in proptest::collection::vec(("[ab._]{1,5}", proptest::option::weighted(0.8, 0..4)), 0..300),
+        ) {
+            let mut view = View::default();
+            for (version, (name, leader)) in (0..).zip(edits) {
+                let is_alike = |other: &&TopicName| other.as_str().replace('.', "_") == name.replace('.', "_");
+                prop_assert_eq!(view.colliding_topic(&name), view.topics.keys().find(is_alike).cloned());
+
+                let (before, name) = (view.clone(), TopicName::new(name));
+                view.set_topic(&name, leader.map(|leader: i32| {
+                    let replicas = [leader, leader + 1].map(BrokerId::new).into();
+                    let partition = PartitionView { replicas, ..PartitionView::default() };
+                    let partitions = Partitions::unit(PartitionId::new(0), partition);
+                    TopicView { name: name.clone(), id: TopicId::NONE, configs: Configs::new(), partitions, version }
+                }));
+                let expected = Some((before.topics.get(&name), view.topics.get(&name))).filter(|(a, b)| a != b);
+                prop_assert!(view.topic_changes(&before).map(|one| (one.before, one.after)).eq(expected));
+            }
+            let mut counts = BTreeMap::<BrokerId, ReplicaCounts>::new();
+            for partition in view.topics.values().flat_map(|topic| topic.partitions.values()) {
+                partition.replicas.iter().for_each(|broker| counts.entry(*broker).or_default().all += 1);
+                counts.entry(partition.replicas[0]).or_default().preferred += 1;
+            }
+            prop_assert_eq!(view.replica_counts, counts);
+        }
+
+        #[test]
+        fn partitions_unlike_finds_what_a_comparison_of_all_finds(
+            count in 0..3000,
+            edits in proptest::collection::vec((0..3100, proptest::option::of(0..3)), 0..40),
+        ) {
+            let before = TopicView {
+                name: TopicName::new("t"),
+                id: TopicId::NONE,
+                configs: Configs::new(),
+                partitions: (0..count).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
+                version: 0,
+            };
+            let mut after = before.clone();
+            for (id, state_version) in edits {
+                let partition = PartitionView { state_version, ..PartitionView::default() };
+                after.partitions.insert(PartitionId::new(id), partition);
+            }
+            for (one, other) in [(&after, &before), (&before, &after)] {
+                let all = one.partitions.iter().filter(|(id, known)| other.partitions.get(*id) != Some(*known));
+                prop_assert_eq!(one.partitions_unlike(other), all.collect::<Vec<_>>());
+            }
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Removes the renamed directories of deleted replicas on a thread of its own, because that can take minutes.
+//! The next start removes those that a stop leaves.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use loggos_storage::disk::Disk;
+use parking_lot::Mutex;
+
+pub(super) struct Remover {
+    disk: Arc<dyn Disk>,
+    /// `None` while no thread runs.
+    queue: Mutex<Option<Vec<PathBuf>>>,
+    /// Directories whose removal failed, and is retried after each checkpoint.
+    pub(super) failed: Mutex<Vec<PathBuf>>,
+}
+
+impl Remover {
+    pub(super) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
+        Arc::new(Self { disk, queue: Mutex::default(), failed: Mutex::default() })
+    }
+
+    /// Waits for the disk only if it `is_inline`, or no thread can be started.
+    pub(super) fn remove(self: &Arc<Self>, paths: Vec<PathBuf>, is_inline: bool) {
+        match &mut *self.queue.lock() {
+            Some(queue) => return queue.extend(paths),
+            idle => *idle = Some(paths),
+        }
+        let (thread, remover) =
+            (std::thread::Builder::new().name("log-deletion".to_owned()), Arc::clone(self));
+        if is_inline || thread.spawn(move || remover.run()).is_err() {
+            self.run();
+        }
+    }
+
+    fn run(&self) {
+        while let Some(path) = self.next() {
+            if self.disk.remove_dir_all(&path).is_err() {
+                self.failed.lock().push(path);
+            }
+        }
+    }
+
+    fn next(&self) -> Option<PathBuf> {
+        let mut queue = self.queue.lock();
+        queue.take_if(|paths| paths.is_empty());
+        queue.as_mut()?.pop()
+    }
+}
