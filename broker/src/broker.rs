@@ -29,6 +29,7 @@ use crate::dialer::{BrokerCredentials, Dialer};
 use crate::disk_health::{self, SteppingAside, Watchdog};
 use crate::error::BrokerError;
 use crate::facts::Collector;
+use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
 use crate::lifecycle::controlled_shutdown;
@@ -180,9 +181,10 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     tasks.spawn("topic-growth", admin.clone().grow_topics());
     spawn_disk_health(&mut tasks, &table, &metadata, &admin, &dialer, &watchdog);
     spawn_replicas(&mut tasks, id, &table, &metadata, &registry, &dialer);
+    tasks.spawn("log-cleaner", cleaner::run(admin.clone(), Arc::clone(&table)));
     let tier = Tier::new(store, registry.clone(), Arc::clone(&table));
     tier.spawn(&mut tasks);
-    let backup = Backup::new(Arc::clone(&tier), id, metadata.clone(), trust.clone());
+    let backup = Backup::new(Arc::clone(&tier), id, metadata.clone(), admin.clone(), trust.clone());
     tasks.spawn("backup", backup.run(options.tier.is_some()));
     tokio::join!(await_ready(&metadata, &table, id, epoch), clock_survey::await_first());
     let configured = Arc::clone(&table);
@@ -213,7 +215,9 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         Arc::clone(&groups),
         Arc::clone(&shares),
     ));
-    transactions.try_enable().await;
+    if let Err(reason) = admin.require(Feature::Transactions).await {
+        tracing::info!(%reason, "transactions are not enabled yet");
+    }
     let offsets_topic =
         Arc::new(OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), Arc::clone(&table)));
     tasks.spawn("offsets-topic", Arc::clone(&offsets_topic).run());
@@ -316,7 +320,6 @@ fn spawn_replicas(
     };
     tasks.spawn("leader-changes", follow(metadata.clone(), Arc::clone(table)));
     tasks.spawn("retention", expire(Arc::clone(table)));
-    tasks.spawn("log-cleaner", cleaner::run(metadata.clone(), Arc::clone(table)));
     tasks.spawn("scrubber", repair::scrub(Arc::clone(table)));
     tasks.spawn("repair", repairer.run());
     tasks.spawn("producer-limit", crate::producer_limit::run(Arc::clone(table)));

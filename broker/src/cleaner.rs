@@ -11,9 +11,9 @@ use loggos_registry::clock;
 use tokio::sync::oneshot;
 
 use crate::config::BrokerConfig;
-use crate::features;
+use crate::controller::{Admin, FeatureError};
+use crate::features::Feature;
 use crate::log::{CleanerResources, LogError};
-use crate::metadata::{Metadata, View};
 use crate::partition::{Partition, Table};
 use crate::tasks;
 
@@ -34,6 +34,8 @@ loggos_metrics::declare! {
 /// How long a round waits for the checkpoint that its passes need.
 const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(10);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
+/// How long a round waits to learn whether the stopped brokers support compaction.
+const REGISTRY_DEADLINE: Duration = Duration::from_secs(1);
 /// The shortest pause between rounds, whatever `log.cleaner.backoff.ms` says.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause after one read, so that a new rate takes effect soon.
@@ -61,8 +63,9 @@ impl PartlyDeleted {
 }
 
 /// Runs a round every `log.cleaner.backoff.ms`.
-pub async fn run(metadata: Metadata, table: Arc<Table>) {
+pub async fn run(admin: Admin, table: Arc<Table>) {
     let (mut has_backlog, mut partly_deleted) = (false, PartlyDeleted::default());
+    let mut is_supported = false;
     loop {
         if !std::mem::take(&mut has_backlog) {
             tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
@@ -73,7 +76,12 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
         if partitions.is_empty() && erased.is_empty() {
             continue;
         }
-        let paused = pause_reason(&table.configs(), &metadata.view());
+        match tokio::time::timeout(REGISTRY_DEADLINE, admin.require(Feature::Compaction)).await {
+            // While the registry is unreachable, no broker can join.
+            Err(_) | Ok(Err(FeatureError::Registry(_))) => {}
+            Ok(outcome) => is_supported = outcome.is_ok(),
+        }
+        let paused = pause_reason(&table.configs(), is_supported);
         let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
         // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the
         // logs.
@@ -92,12 +100,10 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
     }
 }
 
-fn pause_reason(configs: &BrokerConfig, view: &View) -> Option<&'static str> {
+fn pause_reason(configs: &BrokerConfig, is_supported: bool) -> Option<&'static str> {
     if !configs.log_cleaner_enable {
         return Some("disabled by log.cleaner.enable");
     }
-    // Version 0.1.0 can't follow a compacted log.
-    let is_supported = view.brokers.values().all(|broker| broker.features.contains(features::COMPACTION));
     (!is_supported).then_some("waiting until all brokers are updated")
 }
 

@@ -29,3 +29,38 @@ pub const SUPPORTED: &[(&str, i16)] = &[
     (TIER, 1),
     (TRANSACTION_VERSION, 2),
 ];
+
+/// What no broker may use before all support it; see `Admin::require`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    Compaction,
+    /// Share groups, streams groups and group configs.
+    GroupTypes,
+    SchemaValidation,
+    Tiering,
+    Transactions,
+}
+
+impl Feature {
+    /// The name by which a broker shows its support. Levels are not stored for stopped brokers, so a later
+    /// extension needs a name of its own.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Compaction => COMPACTION,
+            // Schema validation was released together with share groups, and without a name.
+            Self::GroupTypes | Self::SchemaValidation => SHARE_VERSION,
+            Self::Tiering => TIER,
+            Self::Transactions => TRANSACTION_VERSION,
+        }
+    }
+
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Compaction => "compaction",
+            Self::GroupTypes => "share groups, streams groups and group configs",
+            Self::SchemaValidation => "schema validation",
+            Self::Tiering => "tiered storage",
+            Self::Transactions => "transactions",
+        }
+    }
+}

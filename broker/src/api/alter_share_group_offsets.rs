@@ -16,6 +16,8 @@ use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, code_and_message, invalid_request, names};
 use crate::controller::AdminError;
+use crate::controller::FeatureError;
+use crate::features::Feature;
 
 pub(super) fn guard(
     request: &mut AlterShareGroupOffsetsRequest,
@@ -91,7 +93,7 @@ pub(super) async fn handle(
             TopicResult::default().with_topic_id(known.map(|known| known.id.raw()).unwrap_or_default());
         results.push(result.with_topic_name(topic.topic_name.clone()).with_partitions(partitions.collect()));
     }
-    let altered = match context.admin.require_group_features().await {
+    let altered = match context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable) {
         Ok(()) => context.groups.alter_share_offsets(&GroupId::new(request.group_id.as_str()), starts).await,
         Err(error) => Err((error.code, error.message)),
     };

@@ -8,7 +8,7 @@ use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
 pub(super) use super::guard::allow;
 use super::{RequestContext, names};
-use crate::features::{SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
+use crate::features::{Feature, SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
 
 /// The first version with features.
 const FEATURES: i16 = 3;
@@ -33,7 +33,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
         return response.with_finalized_features_epoch(-1);
     }
     let transactions = context.transactions.is_enabled();
-    let groups = context.admin.has_group_features();
+    let groups = context.admin.is_offered(Feature::GroupTypes);
     let features = [
         (GROUP_VERSION, 1, true),
         (SHARE_VERSION, 2, groups),

@@ -16,7 +16,8 @@ use super::describe_configs::{
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{Context, RequestContext, code_and_message, group_configs, invalid_request};
 use crate::config::change::Change;
-use crate::controller::{AdminError, Entity};
+use crate::controller::{AdminError, Entity, FeatureError};
+use crate::features::Feature;
 use crate::group::ownership::table::GROUP_ID_MAX;
 
 /// The operation that needs no value.
@@ -150,7 +151,12 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
         }
         GROUP if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
         GROUP if name.len() > GROUP_ID_MAX => Err(invalid_request("The group id is too long.")),
-        GROUP => context.admin.require_group_features().await.map(|()| Entity::Group(GroupId::new(name))),
+        GROUP => context
+            .admin
+            .require(Feature::GroupTypes)
+            .await
+            .map_err(FeatureError::unavailable)
+            .map(|()| Entity::Group(GroupId::new(name))),
         BROKER if name.is_empty() => Ok(Entity::Broker(None)),
         BROKER => {
             let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));

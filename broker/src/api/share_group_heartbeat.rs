@@ -10,6 +10,8 @@ use loggos_protocol::kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHea
 use super::guard::{Check, Denial, Verdict};
 use super::share_requests::MEMBER_ID_MAX;
 use super::{RequestContext, names};
+use crate::controller::FeatureError;
+use crate::features::Feature;
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
 use crate::group::ownership::table::Groups;
 use crate::group::share::state::ShareHeartbeat;
@@ -61,7 +63,8 @@ async fn heartbeat(
 ) -> Result<HeartbeatReply, Rejection> {
     check(&request).map_err(|message| (ErrorCode::INVALID_REQUEST, message.to_owned()))?;
     if request.member_epoch == JOINING
-        && let Err(error) = context.admin.require_group_features().await
+        && let Err(error) =
+            context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable)
     {
         // Clients retry this without a word.
         context.log_error_with(error.code, "a new member of a share group", &error);

@@ -12,7 +12,8 @@ use super::consumer_group_heartbeat::error_message;
 use super::guard::{Check, Denial, Verdict};
 use super::metadata::is_internal;
 use super::{RequestContext, names};
-use crate::controller::{AdminError, Placement, TopicSpec};
+use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
+use crate::features::Feature;
 use crate::group::event::{Event, Rejection, Reply};
 use crate::group::ownership::table::Groups;
 use crate::group::streams::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply, topics_in};
@@ -72,7 +73,12 @@ async fn heartbeat(
         return Err((ErrorCode::STREAMS_INVALID_TOPOLOGY, message));
     }
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), Groups::now())?);
-    context.admin.require_group_features().await.map_err(|error| (error.code, error.message))?;
+    context
+        .admin
+        .require(Feature::GroupTypes)
+        .await
+        .map_err(FeatureError::unavailable)
+        .map_err(|error| (error.code, error.message))?;
     match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {
         Ok(Reply::StreamsHeartbeat(reply)) => reply,
         Ok(_) => Err((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned())),

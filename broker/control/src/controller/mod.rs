@@ -28,7 +28,7 @@ mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
@@ -49,6 +49,7 @@ use placement::{LeaderCounts, Leads};
 
 pub use active::Controller;
 pub use moves::{Target, TopicPartition};
+pub use upgrade::FeatureError;
 
 /// The size of a broker's block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1000;
@@ -134,7 +135,8 @@ pub struct Admin {
     /// The configs that the broker was started with, and when.
     start: Arc<Configs>,
     started: Instant,
-    has_group_features: Arc<AtomicBool>,
+    /// One bit for each feature that is known to be finalized.
+    finalized: Arc<AtomicU32>,
 }
 
 impl Admin {
@@ -148,7 +150,7 @@ impl Admin {
             leader_counts: Arc::default(),
             start,
             started,
-            has_group_features: Arc::default(),
+            finalized: Arc::default(),
         }
     }
 
@@ -177,6 +179,7 @@ impl Admin {
         let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
         self.tier_by_default(&spec.name, &mut configs).await?;
         self.check_tiering(&spec.name, &Configs::new(), &configs).await?;
+        self.require_for_configs(&Configs::new(), &configs).await?;
         let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         schemas::pin(&spec.name, replicas.len(), &Configs::new(), &mut configs)?;
@@ -363,6 +366,7 @@ impl Admin {
                     self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
                 schemas::pin(topic, partitions, &before, &mut after)?;
                 self.check_tiering(topic, &before, &after).await?;
+                self.require_for_configs(&before, &after).await?;
             }
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);

@@ -1,24 +1,17 @@
 //! Which topics may be tiered, and which are by default. The rules for a topic's configs are Kafka's
 //! (KIP-405, KIP-950).
 
-use std::collections::BTreeSet;
-
 use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{Configs, TopicConfig};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::{Admin, AdminError};
-use crate::features::{TIER, TIER_STORE};
+use super::{Admin, AdminError, FeatureError};
+use crate::features::{Feature, TIER_STORE};
 use crate::group::offsets_topic;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum TieringError {
-    #[error(
-        "Tiered storage needs the feature {TIER} on all brokers, and broker {0} lacks it; upgrade that broker \
-         and start it."
-    )]
-    OldBroker(BrokerId),
     #[error(
         "Tiered storage in a cluster needs a store that all brokers share, and broker {0} has none; start it \
          with --tier URL."
@@ -61,8 +54,9 @@ impl Admin {
         {
             return Ok(());
         }
-        match check_brokers(&self.broker_features(&view).await?) {
+        match self.check_brokers().await {
             Ok(()) => drop(configs.insert(remote_storage_enable.name.to_owned(), true.to_string())),
+            Err(error) if error.code != ErrorCode::INVALID_CONFIG => return Err(error),
             Err(reason) => tracing::warn!(%topic, %reason, "a new topic isn't tiered"),
         }
         Ok(())
@@ -88,16 +82,16 @@ impl Admin {
         if topic.as_str() == offsets_topic::TOPIC {
             return Err(TieringError::OffsetsTopic.into());
         }
-        Ok(check_brokers(&self.broker_features(&view).await?)?)
+        self.check_brokers().await
     }
-}
 
-fn check_brokers(brokers: &[(BrokerId, BTreeSet<String>)]) -> Result<(), TieringError> {
-    let lacks = |feature| brokers.iter().find(|(_, features)| !features.contains(feature)).map(|(id, _)| *id);
-    match (lacks(TIER), lacks(TIER_STORE)) {
-        (Some(id), _) => Err(TieringError::OldBroker(id)),
-        (None, Some(id)) if brokers.len() > 1 => Err(TieringError::NoSharedStore(id)),
-        _ => Ok(()),
+    /// Only a lone broker tiers without a shared store.
+    async fn check_brokers(&self) -> Result<(), AdminError> {
+        self.require(Feature::Tiering).await.map_err(FeatureError::invalid_config)?;
+        let view = self.metadata.view();
+        let has_others = view.brokers.keys().chain(view.replica_counts.keys()).any(|id| *id != self.me);
+        let without = self.broker_without(&view, TIER_STORE).await?.filter(|_| has_others);
+        without.map_or(Ok(()), |id| Err(TieringError::NoSharedStore(id).into()))
     }
 }
 
@@ -126,19 +120,6 @@ mod tests {
     use loggos_config::BrokerConfig;
 
     use super::*;
-
-    #[test]
-    fn only_a_lone_broker_tiers_without_a_shared_store() {
-        let check = |features: &[&[&str]]| {
-            let owned = features.iter().map(|names| names.iter().map(ToString::to_string).collect());
-            check_brokers(&(1..).map(BrokerId::new).zip(owned).collect::<Vec<_>>())
-        };
-        let (shared, second): (&[&str], _) = (&[TIER, TIER_STORE], BrokerId::new(2));
-        assert_eq!(check(&[&[TIER]]), Ok(()));
-        assert_eq!(check(&[shared, shared]), Ok(()));
-        assert_eq!(check(&[shared, &[TIER]]), Err(TieringError::NoSharedStore(second)));
-        assert_eq!(check(&[&[TIER], &[]]), Err(TieringError::OldBroker(second)));
-    }
 
     #[test]
     fn a_topics_own_local_retention_is_within_its_retention() {

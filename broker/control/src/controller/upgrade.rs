@@ -1,9 +1,10 @@
-//! What a rolling upgrade holds back until all brokers support it.
+//! The gate that holds a [`Feature`] back during a rolling upgrade (docs/decisions/0058).
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use loggos_boxed::boxed;
+use loggos_config::Configs;
+use loggos_config::keys::topic::{confluent_key_schema_validation, confluent_value_schema_validation};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -11,58 +12,224 @@ use loggos_protocol::registry::record::{LifeRecord, Record};
 use loggos_registry::RegistryError;
 
 use super::{Admin, AdminError};
-use crate::features::SHARE_VERSION;
+use crate::features::Feature;
 use crate::metadata::View;
 
+#[derive(Debug, thiserror::Error)]
+pub enum FeatureError {
+    #[error(
+        "All brokers need the feature {} for {}, and broker {broker} lacks it; upgrade that broker and start it.",
+        feature.name(), feature.description()
+    )]
+    Unsupported { feature: Feature, broker: BrokerId },
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+}
+
+impl FeatureError {
+    /// For a request to a coordinator, which clients retry.
+    pub fn unavailable(self) -> AdminError {
+        AdminError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, self.to_string())
+    }
+
+    /// For a config that needs the feature.
+    pub(super) fn invalid_config(self) -> AdminError {
+        match self {
+            Self::Unsupported { .. } => AdminError::new(ErrorCode::INVALID_CONFIG, self.to_string()),
+            Self::Registry(error) => error.into(),
+        }
+    }
+}
+
+/// The node that finalizes a feature whose state is in the registry, and must be served from then on.
+const fn marker(feature: Feature) -> Option<&'static str> {
+    match feature {
+        Feature::GroupTypes => Some(path::GROUP_CONFIGS),
+        Feature::Transactions => Some(path::TRANSACTIONS),
+        Feature::Compaction | Feature::SchemaValidation | Feature::Tiering => None,
+    }
+}
+
 impl Admin {
-    /// Succeeds once all brokers support share groups, streams groups and group configs, and from then on.
-    /// Nothing of these may be stored before, because an older broker can't read it.
-    ///
-    /// # Errors
-    /// `COORDINATOR_NOT_AVAILABLE`, which clients retry.
+    /// Succeeds if `feature` is finalized, or if all live brokers and all stopped ones that hold replicas
+    /// support it. That finalizes a feature that has a marker.
     #[boxed]
-    pub async fn require_group_features(&self) -> Result<(), AdminError> {
-        if self.has_group_features.load(Ordering::Relaxed) {
+    pub async fn require(&self, feature: Feature) -> Result<(), FeatureError> {
+        if self.is_finalized(feature) {
             return Ok(());
         }
-        let unavailable = |message| AdminError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, message);
-        let failed = |error: RegistryError| unavailable(error.to_string());
-        let session = self.registry.session();
-        if session.get(path::GROUP_CONFIGS).await.map_err(failed)?.is_none() {
-            let view = self.metadata.view();
-            let brokers = self.broker_features(&view).await.map_err(|error| unavailable(error.message))?;
-            if let Some((old, _)) = brokers.iter().find(|(_, features)| !features.contains(SHARE_VERSION)) {
-                return Err(unavailable(format!(
-                    "Share groups, streams groups and group configs need the feature {SHARE_VERSION} on all \
-                     brokers, and broker {old} lacks it; upgrade that broker and start it."
-                )));
+        let (session, view) = (self.registry.session(), self.metadata.view());
+        let Some(marker) = marker(feature) else { return self.check_support(&view, feature).await };
+        if session.get_latest(marker).await?.is_none() {
+            // A view without this broker may lack others too.
+            view.brokers.get(&self.me).ok_or(RegistryError::Expired)?;
+            self.check_support(&view, feature).await?;
+            match feature {
+                Feature::Transactions => self.registry.enable_transactions().await?,
+                _ => session.create_if_absent(marker, b"").await?,
             }
-            session.create_if_absent(path::GROUP_CONFIGS, b"").await.map_err(failed)?;
         }
-        self.has_group_features.store(true, Ordering::Relaxed);
+        self.finalized.fetch_or(1 << feature as u32, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Whether to report those features as finalized, without a read of the registry.
-    pub fn has_group_features(&self) -> bool {
-        self.has_group_features.load(Ordering::Relaxed)
-            || self.metadata.view().brokers.values().all(|broker| broker.features.contains(SHARE_VERSION))
+    /// Whether an earlier [`Admin::require`] has found or written the feature's marker.
+    pub fn is_finalized(&self, feature: Feature) -> bool {
+        self.finalized.load(Ordering::Relaxed) & (1 << feature as u32) != 0
     }
 
-    /// The features of the live brokers, and those that the other holders of replicas had when they last ran.
-    pub(super) async fn broker_features(
+    /// Whether to tell clients of a feature that its first use finalizes, without a read of the registry.
+    pub fn is_offered(&self, feature: Feature) -> bool {
+        self.is_finalized(feature) || live_broker_without(&self.metadata.view(), feature.name()).is_none()
+    }
+
+    async fn check_support(&self, view: &View, feature: Feature) -> Result<(), FeatureError> {
+        let lacking = self.broker_without(view, feature.name()).await?;
+        lacking.map_or(Ok(()), |broker| Err(FeatureError::Unsupported { feature, broker }))
+    }
+
+    /// A live broker without this name in its registration, or a holder of replicas that last ran without it.
+    /// One that has never run, as after an import, doesn't count.
+    pub(super) async fn broker_without(
         &self,
         view: &View,
-    ) -> Result<Vec<(BrokerId, BTreeSet<String>)>, AdminError> {
-        let partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
-        let holders = partitions.flat_map(|partition| &partition.replicas).copied();
-        let down: BTreeSet<_> = holders.filter(|id| !view.brokers.contains_key(id)).collect();
-        let mut all: Vec<_> = view.brokers.iter().map(|(id, live)| (*id, live.features.clone())).collect();
-        for id in down {
-            let node = self.registry.session().get_many(&[path::lives(id)]).await?.pop().flatten();
-            let last = node.and_then(|node| LifeRecord::from_bytes(&node.data).ok());
-            all.push((id, last.iter().flat_map(LifeRecord::features).map(str::to_owned).collect()));
+        name: &str,
+    ) -> Result<Option<BrokerId>, RegistryError> {
+        if let Some(live) = live_broker_without(view, name) {
+            return Ok(Some(live));
         }
-        Ok(all)
+        for id in view.replica_counts.keys().filter(|id| !view.brokers.contains_key(id)) {
+            let Some(node) = self.registry.session().get(&path::lives(*id)).await? else { continue };
+            if !LifeRecord::from_bytes(&node.data).is_ok_and(|last| last.features().any(|had| had == name)) {
+                return Ok(Some(*id));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Requires the features that a change of a topic's configs turns on; a new topic had no configs.
+    pub(super) async fn require_for_configs(
+        &self,
+        before: &Configs,
+        after: &Configs,
+    ) -> Result<(), AdminError> {
+        for key in [confluent_key_schema_validation.name, confluent_value_schema_validation.name] {
+            let is_on = |configs: &Configs| configs.get(key).is_some_and(|value| value == "true");
+            if is_on(after) && !is_on(before) {
+                self.require(Feature::SchemaValidation).await.map_err(FeatureError::invalid_config)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn live_broker_without(view: &View, name: &str) -> Option<BrokerId> {
+    view.brokers.keys().copied().find(|id| view.lacks(*id, name))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use loggos_coordinator::{Coordinator, CoordinatorOptions};
+    use loggos_protocol::ids::{BrokerEpoch, TopicName};
+    use loggos_registry::Registry;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::features::{SUPPORTED, TIER_STORE};
+    use crate::metadata::{BrokerView, ReplicaCounts};
+
+    const ALL: [Feature; 5] = [
+        Feature::Compaction,
+        Feature::GroupTypes,
+        Feature::SchemaValidation,
+        Feature::Tiering,
+        Feature::Transactions,
+    ];
+
+    /// Broker 1, in a cluster whose live brokers have these features and whose `stopped` ones hold replicas.
+    fn admin(registry: &Registry, live: &[&[&str]], stopped: &[i32]) -> Admin {
+        let broker = |features: &&[&str]| {
+            let (host, port, replication, endpoints, rack, incarnation_count, incarnations) =
+                Default::default();
+            let (features, epoch) = (features.iter().map(ToString::to_string).collect(), BrokerEpoch::new(1));
+            BrokerView {
+                host,
+                port,
+                replication,
+                endpoints,
+                rack,
+                features,
+                epoch,
+                incarnation_count,
+                incarnations,
+            }
+        };
+        let view = View {
+            brokers: (1..).map(BrokerId::new).zip(live.iter().map(broker)).collect(),
+            replica_counts: stopped.iter().map(|id| (BrokerId::new(*id), ReplicaCounts::default())).collect(),
+            ..View::default()
+        };
+        Admin::new(
+            BrokerId::new(1),
+            registry.clone(),
+            watch::channel(Arc::new(view)).1.into(),
+            Configs::new(),
+        )
+    }
+
+    #[tokio::test]
+    async fn every_feature_waits_for_live_and_stopped_brokers_and_tiering_for_a_shared_store() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let options = CoordinatorOptions {
+            data_dir: dir.path().to_owned(),
+            client_listen: any_port,
+            peer_listen: any_port,
+            ..CoordinatorOptions::default()
+        };
+        let coordinator = Coordinator::start(options).await.expect("a server starts");
+        let address = coordinator.client_addr().to_string();
+        let registry = Registry::connect(&address, Duration::from_secs(30)).await.expect("a session");
+        registry.ensure_roots("cluster").await.expect("a new tree");
+        let new: Vec<&str> = SUPPORTED.iter().map(|(name, _)| *name).collect();
+        // Broker 2 last ran an old version, 3 this one, and 4 never ran.
+        let upgraded = format!(r#"{{"version":1,"life":"a","features":{new:?}}}"#);
+        for (node, data) in [("", ""), ("/2", ""), ("/3", &upgraded)] {
+            let path = format!("{}{node}", path::BROKER_LIVES);
+            registry.session().create_if_absent(&path, data.as_bytes()).await.expect("a node");
+        }
+        let mixed = [admin(&registry, &[&new, &[]], &[]), admin(&registry, &[&new], &[2, 3])];
+        for feature in ALL {
+            for admin in &mixed {
+                let error = admin.require(feature).await.expect_err("an old broker").to_string();
+                assert!(error.contains("broker 2 lacks it") && !admin.is_finalized(feature), "{error}");
+            }
+            admin(&registry, &[&new], &[3, 4]).require(feature).await.expect("all support it");
+            let stays = matches!(feature, Feature::GroupTypes | Feature::Transactions);
+            assert_eq!(mixed[0].require(feature).await.is_ok(), stays, "{feature:?}");
+        }
+
+        let (none, on) = (Configs::new(), |key: &str| Configs::from([(key.to_owned(), true.to_string())]));
+        let validated = on(confluent_value_schema_validation.name);
+        let rejected = mixed[1].require_for_configs(&none, &validated).await;
+        assert_eq!(rejected.map_err(|error| error.code), Err(ErrorCode::INVALID_CONFIG));
+        assert_eq!(mixed[1].require_for_configs(&validated, &validated).await, Ok(()));
+
+        let (shared, tiered) = ([&new[..], &[TIER_STORE]].concat(), on("remote.storage.enable"));
+        for (admin, expected) in [
+            (admin(&registry, &[&new], &[]), "Ok"),
+            (admin(&registry, &[&shared, &shared], &[]), "Ok"),
+            (admin(&registry, &[&shared, &new], &[]), "broker 2 has none"),
+            (admin(&registry, &[&shared], &[3]), "broker 3 has none"),
+            (admin(&registry, &[&new, &[]], &[]), "broker 2 lacks it"),
+        ] {
+            let outcome = format!("{:?}", admin.check_tiering(&TopicName::new("t"), &none, &tiered).await);
+            assert!(outcome.contains(expected), "{outcome}");
+        }
+        coordinator.shutdown().await;
     }
 }

@@ -16,6 +16,7 @@ use loggos_registry::{RegistryError, StoredTransaction, clock};
 
 use super::routing;
 use super::service::{Command, Transactions, unavailable};
+use crate::features::Feature;
 use crate::metadata::View;
 
 loggos_metrics::declare! {
@@ -85,7 +86,7 @@ impl Transactions {
             }
             let has_changed = brokers != scanned_for;
             if (has_changed || scanned_at.elapsed() >= interval)
-                && self.try_enable().await
+                && self.admin.require(Feature::Transactions).await.is_ok()
                 && self.take_inventory().await.is_ok()
             {
                 interval = if has_changed { RESCAN_AFTER } else { SCAN_EVERY };

@@ -2,7 +2,7 @@
 //! requests to the `driver`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
@@ -18,6 +18,7 @@ use super::machine::{Operation, Reply, Request};
 use super::peers::Peers;
 use super::routing;
 use crate::controller::Admin;
+use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::metadata::{Metadata, View};
 
@@ -51,7 +52,6 @@ pub struct Transactions {
     pub(super) commands: mpsc::Sender<Command>,
     /// The ids in this broker's buckets: those of the last scan, and those created since.
     pub(super) ids: AtomicUsize,
-    enabled: AtomicBool,
     forwarder: Forwarder,
 }
 
@@ -92,32 +92,13 @@ impl Transactions {
             peers,
             commands,
             ids: AtomicUsize::new(0),
-            enabled: AtomicBool::new(false),
         };
         (Arc::new(transactions), queue)
     }
 
     /// Whether the cluster has finalized `transaction.version`.
     pub fn is_enabled(&self) -> bool {
-        self.enabled.load(Ordering::Relaxed)
-    }
-
-    /// Finalizes `transaction.version` once every live broker supports it. Returns whether it is finalized.
-    #[boxed]
-    pub async fn try_enable(&self) -> bool {
-        if self.is_enabled() {
-            return true;
-        }
-        let view = self.metadata.view();
-        let enabled = if view.brokers.contains_key(&self.me)
-            && routing::candidates(&view).count() == view.brokers.len()
-        {
-            self.registry.enable_transactions().await.map(|()| true)
-        } else {
-            self.registry.transactions_enabled().await
-        };
-        self.enabled.fetch_or(enabled.map_err(|error| unavailable(&error)) == Ok(true), Ordering::Relaxed);
-        self.is_enabled()
+        self.admin.is_finalized(Feature::Transactions)
     }
 
     pub fn coordinator(&self, view: &View, id: &TransactionalId) -> Option<BrokerId> {

@@ -11,7 +11,7 @@ use loggos_tier::walk;
 use tokio::time::Instant;
 
 use super::{Backup, BackupError, POLL_INTERVAL};
-use crate::features;
+use crate::features::Feature;
 use crate::tier::Ownership;
 
 /// A check is repeated so often while the catalog changes under it.
@@ -117,7 +117,7 @@ impl Backup {
 
     async fn claim(&self, mut catalog: Catalog, version: Option<i32>) -> Result<(), BackupError> {
         let (registry, view) = (&self.tier.registry, self.metadata.view());
-        if !self.is_controller() || view.brokers.keys().any(|id| view.lacks(*id, features::TIER)) {
+        if !self.is_controller() || self.admin.require(Feature::Tiering).await.is_err() {
             return Err(BackupError::Unclaimed);
         }
         let heads = walk::all_heads(registry.session()).await?;
