@@ -9,12 +9,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_runtime::data_dir::IMPORT_IN_PROGRESS;
+use loggos_runtime::data_dir::{FORMAT_FILE, IMPORT_IN_PROGRESS};
 use loggos_storage::disk::{Disk, FsDisk, OpenMode};
 
 const LOCK: &str = "lock";
 /// A directory with only these counts as empty.
-const IGNORED: [&str; 2] = [LOCK, "lost+found"];
+const IGNORED: [&str; 3] = [LOCK, FORMAT_FILE, "lost+found"];
 /// All that an import may write.
 const PARTS: [&str; 2] = ["broker", "coordinator"];
 

@@ -1,14 +1,28 @@
 //! A server's data directory, as far as both servers and tools use it.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::{fmt, fs, io};
 
 use loggos_storage::disk::{Disk, FsDisk};
+use serde::{Deserialize, Serialize};
 
 /// The file in which a running server records its addresses.
 pub const ADDRESSES_FILE: &str = "addresses.json";
 /// A subdirectory that exists until `loggos import` has finished.
 pub const IMPORT_IN_PROGRESS: &str = "import-in-progress";
+/// The file that records the oldest version that may open the directory.
+pub const FORMAT_FILE: &str = "format";
+/// The stored format that this version writes, and the first version that reads it. Raise both with a change
+/// that an earlier version would misread (docs/decisions/0058).
+const FORMAT: (u32, &str) = (3, "0.2.0");
+
+/// The first line of [`FORMAT_FILE`]; the second is its checksum.
+#[derive(Serialize, Deserialize)]
+struct Format {
+    format: u32,
+    oldest_version: String,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
@@ -21,16 +35,55 @@ pub enum ClaimError {
     InUse(PathBuf),
     #[error("--data-dir: {} is not writable: {}", .0.display(), .1)]
     NotWritable(PathBuf, #[source] io::Error),
+    #[error(
+        "--data-dir: {} was written by a newer version: its format {format} needs Loggos {oldest_version} or \
+         later, and this is {} with format {}; nothing was changed",
+        dir.display(), env!("CARGO_PKG_VERSION"), FORMAT.0
+    )]
+    NewerFormat { dir: PathBuf, format: u32, oldest_version: String },
 }
 
-/// Creates the data directory and locks it against a second process.
+/// Creates the data directory, locks it against a second process, and checks and records its format.
 pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError> {
     if dir.join(IMPORT_IN_PROGRESS).exists() {
         return Err(ClaimError::UnfinishedImport(dir.to_owned()));
     }
     FsDisk.create_dir_all(dir).map_err(|error| ClaimError::Create(dir.to_owned(), error))?;
-    FsDisk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
+    let lock = FsDisk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => ClaimError::InUse(dir.to_owned()),
         _ => ClaimError::NotWritable(dir.to_owned(), error),
-    })
+    })?;
+    match read_format(dir) {
+        Some(Format { format, oldest_version }) if format > FORMAT.0 => {
+            return Err(ClaimError::NewerFormat { dir: dir.to_owned(), format, oldest_version });
+        }
+        Some(Format { format, .. }) if format == FORMAT.0 => {}
+        // A server must start on a full disk, so that topics can be deleted.
+        _ => write_format(dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "can't record the data directory's format; retrying at the next start");
+        }),
+    }
+    Ok(lock)
+}
+
+fn with_checksum(line: &str) -> String {
+    format!("{line}{:08x}\n", crc32fast::hash(line.as_bytes()))
+}
+
+/// `None` if the file is missing or corrupt.
+fn read_format(dir: &Path) -> Option<Format> {
+    let text = fs::read_to_string(dir.join(FORMAT_FILE)).ok()?;
+    let line = text.split_inclusive('\n').next().filter(|line| with_checksum(line) == text)?;
+    serde_json::from_str(line).ok()
+}
+
+fn write_format(dir: &Path) -> io::Result<()> {
+    let line =
+        serde_json::to_string(&Format { format: FORMAT.0, oldest_version: FORMAT.1.to_owned() })? + "\n";
+    let temporary = dir.join(FORMAT_FILE).with_extension("new");
+    let mut file = fs::File::create(&temporary)?;
+    file.write_all(with_checksum(&line).as_bytes())?;
+    file.sync_data()?;
+    fs::rename(temporary, dir.join(FORMAT_FILE))?;
+    FsDisk.sync_dir(dir)
 }

@@ -31,6 +31,16 @@ pub(super) struct Checkpoint {
     pub logs: Vec<LogRecord>,
 }
 
+/// What the checkpoints of all versions have.
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the checkpoint has a newer version")]
+pub(super) struct NewerVersion;
+
 /// One log's state: everything before `end` is durable in its segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LogRecord {
@@ -156,7 +166,8 @@ impl Checkpoint {
         disk.sync_dir(dir)
     }
 
-    /// Reads it; `None` if there is none. `InvalidData` if it is corrupt.
+    /// Reads it; `None` if there is none. `InvalidData` if it is corrupt, and [`NewerVersion`] inside the
+    /// error if it is intact but of a later format.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE);
         if !disk.exists(&path)? {
@@ -170,10 +181,12 @@ impl Checkpoint {
         if format!("{:08x}\n", crc32fast::hash(text)).as_bytes() != crc {
             return Err(corrupt());
         }
-        let checkpoint: Self = serde_json::from_slice(text)?;
-        if checkpoint.version != VERSION {
-            return Err(corrupt());
+        match serde_json::from_slice::<Self>(text) {
+            Ok(checkpoint) if checkpoint.version == VERSION => Ok(Some(checkpoint)),
+            _ if serde_json::from_slice::<Versioned>(text)?.version > VERSION => {
+                Err(io::Error::other(NewerVersion))
+            }
+            _ => Err(corrupt()),
         }
-        Ok(Some(checkpoint))
     }
 }

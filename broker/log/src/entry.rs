@@ -162,6 +162,11 @@ pub(super) struct Replica {
     pub incarnation: u64,
 }
 
+/// Whether an entry is of a kind that a later version has added.
+pub(super) fn is_newer(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|kind| *kind > FRAGMENT)
+}
+
 /// Reads an entry back; `None` for bytes that no version of ours wrote.
 pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
     let fixed: &[u8; HEAD] = bytes.first_chunk()?;

@@ -37,6 +37,9 @@ pub enum LogError {
         /// Where, in bytes.
         position: u64,
     },
+    /// An intact checkpoint or journal entry that this version can't read.
+    #[error("{} was written by a newer version of Loggos; start that version or a later one", path.display())]
+    NewerFormat { path: PathBuf },
     /// These offsets are known to be corrupt or missing.
     #[error("the offsets from {first} up to {next} are corrupt or missing")]
     Missing {

@@ -226,10 +226,19 @@ impl Input<'_> {
             };
             Ok(OpenRun { offsets, count: u16::try_from(state >> 2).or(Err(StoredError::Corrupt))?, next })
         })?;
-        if !input.bytes.is_empty() {
-            return Err(StoredError::Corrupt);
-        }
+        input.skip_tagged_fields()?;
         Ok((Stored { leader_epoch, sequence, end, end_epoch, runs }, overlay))
+    }
+
+    /// Skips the fields that later versions append. This version knows none, and drops them when it writes.
+    fn skip_tagged_fields(&mut self) -> Result<(), StoredError> {
+        let mut previous = 0;
+        while !self.bytes.is_empty() {
+            let (tag, length) = (self.number::<u64>()?, self.number::<usize>()?);
+            self.bytes = self.bytes.get(length..).filter(|_| tag > previous).ok_or(StoredError::Corrupt)?;
+            previous = tag;
+        }
+        Ok(())
     }
 
     fn number<T: TryFrom<u64>>(&mut self) -> Result<T, StoredError> {
@@ -310,5 +319,15 @@ mod tests {
         assert_eq!([0..10, 3..15, 12..15, 0..8].map(|log| stored.lag(log)), [4, 8, 3, 3]);
         stored.truncate(8);
         assert_eq!((stored.start(), stored.end, stored.lag(0..8)), (2, 8, 3));
+    }
+
+    #[test]
+    fn tagged_fields_of_a_later_version_are_skipped() {
+        let stored = random(&mut StdRng::seed_from_u64(0));
+        let decode = |fields: &[u8]| Stored::decode(&[&stored.encode(), fields].concat(), None);
+        assert_eq!(decode(&[1, 2, 0xff, 0xff, 0x80, 1, 0]), Ok(Some(stored.clone())));
+        for malformed in [&[1][..], &[1, 2, 0], &[0, 0], &[2, 0, 2, 0]] {
+            assert_eq!(decode(malformed), Err(StoredError::Corrupt), "{malformed:?}");
+        }
     }
 }

@@ -15,6 +15,7 @@ mod disk_full;
 mod fetch_fairness;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
+mod newer_formats;
 #[cfg(feature = "librdkafka-tests")]
 mod on_zookeeper;
 #[cfg(feature = "librdkafka-tests")]

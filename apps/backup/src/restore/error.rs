@@ -51,6 +51,10 @@ pub enum RestoreError {
     TakenOver(String),
     #[error("node {path} of the snapshot can't be read: {source}")]
     Node { path: String, source: RecordError },
+    #[error(
+        "the snapshot's node {0} was written by a newer version; restore with that version or a later one"
+    )]
+    NewerNode(String),
     #[error("can't restore {partition}: {source}{}", advice(source))]
     Tail { partition: TopicPartition, source: TierError },
     #[error("{0}{advice}", advice = advice(.0))]

@@ -110,7 +110,7 @@ impl Plan {
         plan.add_groups(nodes);
         let kept = plan.topics.iter().filter(|(name, topic)| **name == topic.new.name);
         let (shares, unreadable) =
-            Shares::new(nodes, &kept.map(|(name, topic)| (topic.new.id, name)).collect());
+            Shares::new(nodes, &kept.map(|(name, topic)| (topic.new.id, name)).collect())?;
         plan.shares = shares;
         plan.note(
             "These share partitions have no readable state, and start at their first record",

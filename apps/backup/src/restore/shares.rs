@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::path;
-use loggos_share::Stored;
+use loggos_share::{Stored, StoredError};
 use loggos_tier::snapshot::Nodes;
+
+use super::error::RestoreError;
 
 #[derive(Default)]
 pub struct Shares {
@@ -16,8 +18,11 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// The share partitions of `topics`, and the names of those whose state can't be read.
-    pub fn new(nodes: &Nodes, topics: &BTreeMap<TopicId, &TopicName>) -> (Self, Vec<String>) {
+    /// The share partitions of `topics`, and the names of those whose state is corrupt.
+    pub fn new(
+        nodes: &Nodes,
+        topics: &BTreeMap<TopicId, &TopicName>,
+    ) -> Result<(Self, Vec<String>), RestoreError> {
         let (mut shares, mut unreadable) = (Self::default(), Vec::new());
         for (path, data) in nodes {
             let segments: Vec<&str> = path.split('/').collect();
@@ -31,16 +36,19 @@ impl Shares {
             let Some((group, index)) = path::group_of(group).zip(index.parse().ok()) else { continue };
             let partition = TopicPartition::new((*topic).clone(), PartitionId::new(index));
             let base = nodes.get(&path::share_base(path)).map(Vec::as_slice);
-            // A base that was written between the two reads is a complete state of its own.
-            let stored =
-                Stored::decode(data, base).or_else(|_| Stored::decode(base.unwrap_or_default(), None));
+            let stored = match Stored::decode(data, base) {
+                Err(StoredError::Format(_)) => return Err(RestoreError::NewerNode(path.clone())),
+                // A base that was written between the two reads is a complete state of its own.
+                Err(_) => Stored::decode(base.unwrap_or_default(), None),
+                stored => stored,
+            };
             let stored = stored.ok().flatten().unwrap_or_else(|| {
                 unreadable.push(format!("{group} in {partition}"));
                 Stored::starting_at(0)
             });
             shares.states.insert(path.clone(), (group.to_string(), partition, stored));
         }
-        (shares, unreadable)
+        Ok((shares, unreadable))
     }
 
     /// The nodes, none beyond its partition's end, and a note on each that was.
@@ -81,7 +89,10 @@ mod tests {
             (node(&topic, 2), vec![0xff]),
             (node(&deleted, 0), old.encode()),
         ]);
-        let (shares, unreadable) = Shares::new(&nodes, &BTreeMap::from([(id, &name)]));
+        let topics = BTreeMap::from([(id, &name)]);
+        let newer = Shares::new(&Nodes::from([(node(&topic, 0), vec![2])]), &topics);
+        assert!(matches!(newer, Err(RestoreError::NewerNode(_))));
+        let (shares, unreadable) = Shares::new(&nodes, &topics).expect("known formats");
         assert_eq!(unreadable, ["g in t-2"]);
         let (restored, lowered) =
             shares.nodes(&[(TopicPartition::new("t", PartitionId::new(0)), Offset::new(5))].into());

@@ -140,6 +140,9 @@ impl LogDir {
                 tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
                 Found::Corrupt
             }
+            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<checkpoint::NewerVersion>()) => {
+                return Err(LogError::NewerFormat { path: path.join(checkpoint::FILE) });
+            }
             Err(error) if is_corruption(&error) => {
                 tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
                 Found::Corrupt
@@ -167,6 +170,10 @@ impl LogDir {
             }
             opened => opened?,
         };
+        if recovery.is_newer {
+            journal.close();
+            return Err(LogError::NewerFormat { path: path.join(JOURNAL) });
+        }
         if journal.durable_end() < fence {
             recovery.lose_entries()?;
         }
@@ -545,6 +552,19 @@ mod tests {
             let disk = disk.after_crash(2, Faults::default());
             assert_eq!(open(&disk).logs().len(), 1);
             assert!(disk.list(path).expect("listed").iter().all(|entry| !entry.name.starts_with("wide")));
+        }
+    }
+
+    #[test]
+    fn a_journal_entry_of_a_newer_version_is_not_taken_for_corruption() {
+        let (disk, dir, _) = with_a_log();
+        let entry = loggos_storage::journal::Entry { head: vec![200; 50], body: Default::default() };
+        dir.inner.commit.changes(vec![entry]).expect("journalled");
+        let disk = disk.after_crash(1, Faults::default());
+        for _ in 0..2 {
+            let opened = LogDir::open(Arc::new(disk.clone()), dir.path(), dir.inner.options, dir.inner.clock);
+            assert!(matches!(opened, Err(LogError::NewerFormat { .. })));
+            assert!(!disk.exists(Path::new("/data/suspect")).expect("a directory"));
         }
     }
 }

@@ -58,6 +58,8 @@ pub(super) struct Recovery {
     has_lost_entries: bool,
     /// What went wrong during the replay, other than with one log.
     failure: Option<LogError>,
+    /// Whether the replay has stopped at an entry of a later version.
+    pub(super) is_newer: bool,
     has_checkpoint: bool,
     /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
@@ -114,6 +116,7 @@ impl Recovery {
             is_suspect: false,
             has_lost_entries: false,
             failure: None,
+            is_newer: false,
             has_checkpoint: matches!(checkpoint, Found::Intact(_)),
             undescribed: Vec::new(),
             fence,
@@ -248,6 +251,10 @@ impl Recovery {
     /// Replays a part of the journal.
     pub(super) fn replay(&mut self, replayed: Replayed) {
         match replayed {
+            _ if self.is_newer => {}
+            Replayed::Group { entries, .. } if entries.iter().any(|bytes| entry::is_newer(bytes)) => {
+                self.is_newer = true
+            }
             Replayed::Corruption { path, position } => {
                 tracing::error!(path = %path.display(), position, "the journal is corrupt; recovering from the segments, whose logs may lack their last records");
                 self.failure = self.failure.take().or(self.lose_entries().err());
@@ -257,7 +264,7 @@ impl Recovery {
                 for bytes in entries {
                     let Some((replica, change)) = entry::decode(&bytes) else {
                         tracing::error!(
-                            "skipping a journal entry of an unknown kind; treating the journal as corrupt"
+                            "skipping a malformed journal entry; treating the journal as corrupt"
                         );
                         self.failure = self.failure.take().or(self.lose_entries().err());
                         continue;
