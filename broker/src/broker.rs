@@ -320,7 +320,7 @@ fn spawn_replicas(
     };
     tasks.spawn("leader-changes", follow(metadata.clone(), Arc::clone(table)));
     tasks.spawn("retention", expire(Arc::clone(table)));
-    tasks.spawn("scrubber", repair::scrub(Arc::clone(table)));
+    tasks.spawn("scrubber", crate::scrubber::run(Arc::clone(table)));
     tasks.spawn("repair", repairer.run());
     tasks.spawn("producer-limit", crate::producer_limit::run(Arc::clone(table)));
     tasks.spawn("replica-fetchers", follower::run(id, metadata.clone(), Arc::clone(table), dialer.clone()));
@@ -536,17 +536,25 @@ async fn expire(table: Arc<Table>) {
 }
 
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval per partition while no log and no role changes, and its limit.
+const GAUGES_IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
 async fn gauges(table: Arc<Table>) {
+    let (mut seen, mut due) = (None, Instant::now());
     loop {
-        let table = Arc::clone(&table);
-        // It visits every partition and segment.
-        let _ = tasks::spawn_blocking(move || set_gauges(&table)).await;
+        let state = (table.dir().disk_status().journal_end, *table.applied().borrow());
+        if seen.replace(state) != Some(state) || Instant::now() >= due {
+            let table = Arc::clone(&table);
+            // It visits every partition and segment.
+            due =
+                Instant::now() + tasks::spawn_blocking(move || set_gauges(&table)).await.unwrap_or_default();
+        }
         tokio::time::sleep(GAUGES_INTERVAL).await;
     }
 }
 
-fn set_gauges(table: &Table) {
+/// Returns how long they may stand on an idle broker.
+fn set_gauges(table: &Table) -> Duration {
     let partitions = table.all();
     let bytes: u64 = partitions.iter().map(|partition| partition.log().size()).sum();
     let leading = partitions.iter().filter(|partition| partition.leads()).count();
@@ -558,4 +566,6 @@ fn set_gauges(table: &Table) {
     REPLICA_LAG_RECORDS.set(lag as f64);
     JOURNAL_USED_RATIO.set(table.dir().journal_used());
     DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());
+    let (each, limit) = GAUGES_IDLE_INTERVAL;
+    if lag > 0 { Duration::ZERO } else { each.mul_f64(partitions.len() as f64).min(limit) }
 }

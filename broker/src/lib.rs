@@ -11,7 +11,7 @@
 //! | [`clock_survey`] | checks the wall clock against the other brokers' |
 //! | `cleaner` | schedules log compaction |
 //! | `producer_limit` | evicts the longest idle producers |
-//! | `repair` | finds and repairs corrupt batches |
+//! | `scrubber`, `repair` | find and repair corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
 //! | [`tier`] | tiered storage: uploads, eviction, cold reads and snapshots |
 //! | [`share`] | delivery to share groups: locks, retries and dead letters |
@@ -41,6 +41,7 @@ mod orphans;
 pub mod partition;
 mod producer_limit;
 mod repair;
+mod scrubber;
 mod server;
 pub mod share;
 mod tasks;

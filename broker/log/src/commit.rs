@@ -1,6 +1,7 @@
 //! How a log directory commits to disk: the journal, the syncs that bypass it, and the logs that wait for a
 //! timed flush.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
@@ -9,8 +10,9 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
 use parking_lot::Mutex;
 
+use crate::activity::Activity;
 use crate::break_even::BreakEven;
-use crate::entry::Written;
+use crate::entry::{Replica, Written};
 use crate::journal_erasure::JournalErasure;
 use crate::sync_pool::{self, SyncPool};
 use crate::{Core, Log, LogDirOptions, LogError, ProducerGrowth};
@@ -57,6 +59,9 @@ pub(super) struct Commit {
     pub is_full: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
+    /// The logs that need a repair, and some that did.
+    pub to_repair: Mutex<BTreeSet<Replica>>,
+    pub activity: Activity,
 }
 
 pub struct Backpressure(pub(super) Arc<Commit>);
@@ -109,11 +114,14 @@ impl Commit {
             failed: Mutex::default(),
             is_full: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
+            to_repair: Mutex::default(),
+            activity: Activity::default(),
         })
     }
 
     pub(super) fn want_checkpoint(&self) {
         self.wants_checkpoint.store(true, Ordering::Release);
+        self.activity.note();
     }
 
     pub(super) fn take_checkpoint_request(&self) -> bool {
@@ -184,6 +192,7 @@ impl Commit {
             return core.fail(&error);
         }
         core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
+        self.activity.note();
         while !entries.is_empty() {
             let rest = entries.split_off(first_piece(&entries));
             let (theirs, is_last) = (Arc::clone(core), rest.is_empty());
@@ -216,6 +225,7 @@ impl Commit {
             let _ = sender.send(result);
         });
         self.journal.append(entries, done)?;
+        self.activity.note();
         self.journal.write_queued(false);
         match receiver.recv() {
             Ok(result) => result.map_err(LogError::from),
@@ -225,6 +235,7 @@ impl Commit {
 
     pub(super) fn watch(&self, log: Weak<Log>) {
         self.watched.lock().push(log);
+        self.activity.note();
     }
 
     /// Performs the timed flushes that are due; returns whether any log still waits.
@@ -239,6 +250,7 @@ impl Commit {
     /// Notes that `log` has enough in the page cache for a writeback.
     pub(super) fn want_writeback(&self, log: Weak<Log>) {
         self.dirty.lock().push(log);
+        self.activity.note();
     }
 
     /// Starts those writebacks, so that a checkpoint finds little to do; returns whether there were any.

@@ -116,6 +116,14 @@ impl Log {
         };
         let base = self.segments.read().iter().find(|segment| segment.path() == path).map(|found| found.base);
         self.integrity.lock().reported.extend(base);
+        self.request_repair();
+    }
+
+    /// Must follow each change that can make a sound log need a repair.
+    pub(super) fn request_repair(&self) {
+        if self.needs_repair() {
+            self.commit.to_repair.lock().insert(self.id().replica());
+        }
     }
 
     /// Reads the reported segments and records their holes. Waits for the disk.

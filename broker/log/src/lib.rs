@@ -23,11 +23,13 @@
 //! | `producer_limit` | the bound on the producer state of all logs |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
+//! | `activity` | wakes the maintenance thread of an idle directory |
 //! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
 //! | `import` | a log directory out of Kafka's partition directories |
 //!
 //! Synchronous: no tokio, no socket.
 
+mod activity;
 mod aside;
 mod break_even;
 mod cached_part;

@@ -157,6 +157,8 @@ impl Log {
         let mut integrity = self.integrity.lock();
         integrity.is_producer_state_partial = !corrupt.is_empty();
         integrity.reported.extend(corrupt);
+        drop(integrity);
+        self.request_repair();
         writer.changes += 1;
         Ok(())
     }

@@ -122,7 +122,10 @@ impl ReadAhead {
         let Some(log) = log.upgrade() else { return };
         let from = segment.unchecked.lock().first_from(position).unwrap_or(position);
         if let Ok(Some(last)) = segment.find_ending_at(from, log.config().index_interval_bytes) {
-            let _ = log.scrub(last.header.next_offset(), len);
+            let from = last.header.next_offset().max(log.log_start());
+            if let Ok(Some(mut slice)) = log.read(from, log.flushed_end(), (len, true)) {
+                let _ = slice.verify();
+            }
         }
     }
 }

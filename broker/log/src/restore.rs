@@ -560,6 +560,7 @@ impl Recovering {
         let log =
             Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
         *log.integrity.lock() = self.integrity;
+        log.request_repair();
         *log.segments.write() = self.segments;
         log.replace_producers(self.producers, self.producers_from);
         *log.producer_files.lock() = ProducerFiles::new(self.producer_snapshot);

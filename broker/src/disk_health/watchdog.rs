@@ -23,6 +23,9 @@ loggos_metrics::declare! {
 }
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+/// The interval for a healthy disk after so many samples without a write to the journal.
+const SAMPLE_IDLE_EVERY: Duration = Duration::from_millis(500);
+const IDLE_SAMPLES: u32 = 100;
 /// The network threads are blocked when no task has run for so many samples.
 const BLOCKED_SAMPLES: u32 = 15;
 
@@ -79,11 +82,17 @@ impl Sampler {
         let mut monitor = Monitor::new(clock::moment());
         let mut canary: Option<(tokio::task::JoinHandle<()>, u32)> = None;
         set_gauges(DiskState::Healthy);
-        while stopped.recv_timeout(SAMPLE_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let (mut journal_end, mut idle_samples, mut pause) = (None, 0u32, SAMPLE_EVERY);
+        while stopped.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
             let timeout = self.table.configs().loggos_disk_timeout;
             let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
-            let seen =
-                monitor.observe(&self.table.dir().disk_status(), others_are_slow, timeout, clock::moment());
+            let status = self.table.dir().disk_status();
+            let seen = monitor.observe(&status, others_are_slow, timeout, clock::moment());
+            let is_idle = journal_end.replace(status.journal_end) == Some(status.journal_end)
+                && status.waits == [None; 3]
+                && seen.health.state == DiskState::Healthy;
+            idle_samples = if is_idle { idle_samples.saturating_add(1) } else { 0 };
+            pause = if idle_samples < IDLE_SAMPLES { SAMPLE_EVERY } else { SAMPLE_IDLE_EVERY };
             if seen.wants_probe {
                 let _ = probe.try_send(());
             }

@@ -31,7 +31,8 @@ const REST_MAX: Duration = Duration::from_secs(1);
 /// From this many replicas on, idle partitions let the controller's elections go first, at most for so long.
 const MANY_REPLICAS: usize = 5000;
 const ELECTIONS_FIRST_MAX: Duration = Duration::from_secs(5);
-/// All partitions are checked this often per `replica.lag.time.max.ms`, and when a broker joins or leaves.
+/// Partitions with followers are checked this often per `replica.lag.time.max.ms`, and all of them when a
+/// broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
 /// With very many, those sweeps take one part in this many of the time, but are no rarer than Kafka's.
 const SWEEP_REST_FACTOR: u32 = 100;
@@ -47,13 +48,22 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     let (mut pending, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
     let (mut next_check, mut swept, mut sweep_rest) = (Instant::now(), Instant::now(), Duration::ZERO);
     let mut idle = Idle { partitions: Vec::new(), until: Instant::now() };
+    let (mut followed, mut pause) = (PartitionSet::new(), Duration::ZERO);
     loop {
         tokio::select! {
-            () = tokio::time::sleep_until(next_check) => {}
+            () = tokio::time::sleep(pause.max(next_check.duration_since(Instant::now()))) => {}
             changed = applied.changed() => if changed.is_err() { return },
         }
         let lag = table.configs().replica_lag_time_max;
         let (mut candidates, view) = (subscription.take(), metadata.view());
+        for (key, partition) in &candidates {
+            let role = partition.role();
+            if role.leader == table.me() && role.replicas.len() > 1 {
+                followed.insert(*key, Arc::clone(partition));
+            } else {
+                followed.remove(key);
+            }
+        }
         let began = Instant::now();
         let is_check_due = began >= next_check;
         if is_check_due {
@@ -67,9 +77,15 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         let sweep_interval = sweep_rest.clamp(lag / SWEEPS_PER_LAG, lag / SWEEPS_PER_LAG_MIN);
         let is_sweep = view.brokers != brokers || swept.elapsed() >= sweep_interval;
         let mut candidates: Vec<_> = if is_sweep {
+            let is_whole = began < idle.until || !idle.partitions.is_empty();
             idle.partitions.clear();
             (brokers, swept) = (view.brokers.clone(), Instant::now());
-            table.all()
+            if is_whole {
+                table.all()
+            } else {
+                candidates.retain(|key, _| !followed.contains_key(key));
+                candidates.into_values().chain(followed.values().cloned()).collect()
+            }
         } else {
             candidates.into_values().collect()
         };
@@ -87,6 +103,8 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
                 if pending.len() < STATES_MAX { Duration::ZERO } else { began.elapsed() * REST_FACTOR };
             next_check = began + rest.clamp(CHECK_INTERVAL, REST_MAX);
         }
+        let is_settled = pending.is_empty() && idle.partitions.is_empty();
+        pause = if is_settled { sweep_interval.saturating_sub(swept.elapsed()) } else { Duration::ZERO };
         let mut chunks = Vec::new();
         while !due.is_empty() {
             chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));

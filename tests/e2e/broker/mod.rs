@@ -25,4 +25,5 @@ mod panics;
 mod partition_requests;
 mod reconnect;
 mod restart;
+mod scrubber;
 mod wildcard_listener;

@@ -94,7 +94,12 @@ fn on_a_real_zookeeper_leaders_are_replaced_as_well() {
 
 #[test]
 fn a_corrupt_batch_is_found_and_repaired_from_a_peer() {
-    let mut cluster = Cluster::combined(&["--set", "loggos.scrub.bytes.per.second=100000000"]);
+    let mut cluster = Cluster::combined(&[
+        "--set",
+        "loggos.scrub.bytes.per.second=100000000",
+        "--set",
+        "loggos.scrub.interval.ms=1000",
+    ]);
     cluster.create("rotten", 1);
     let plan = Plan::on(&cluster, "rotten", 1);
     let load = ProduceLoad::start(plan.clone());

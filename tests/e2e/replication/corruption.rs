@@ -188,7 +188,7 @@ fn a_broker_that_comes_back_short_waits_for_a_healthy_one_that_is_down() {
 
 #[test]
 fn two_replicas_that_are_corrupt_at_different_offsets_repair_each_other() {
-    let cluster = Cluster::combined(&STEADY);
+    let cluster = Cluster::combined(&[&STEADY[..], &["--set", "loggos.scrub.interval.ms=2000"]].concat());
     fill(&cluster.brokers[0], "both", &[11, 12], "2");
     let healthy = contents(&cluster.brokers[0], "both");
     // Bytes that the running brokers have written themselves: only the scrubber reads them again.

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::wire::{Client, name};
 use loggos_harness::{Server, eventually, free_port, http_get, is_root, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
@@ -322,4 +323,35 @@ fn a_server_without_a_quorum_is_alive_and_not_ready() {
     assert_eq!(http_get(http, "/healthz").0, 200);
     cluster.servers[1].restart();
     eventually("it is ready", || http_get(http, "/readyz").0 == 200);
+}
+
+#[test]
+fn a_failover_does_not_wait_for_the_deletion_of_a_wide_topic() {
+    let mut cluster = Cluster::start(None);
+    let bootstrap = cluster.servers[1].bootstrap();
+    loggos_ok(&[
+        "topic",
+        "create",
+        "wide",
+        "--partitions",
+        "300",
+        "--replication-factor",
+        "3",
+        "--bootstrap",
+        &bootstrap,
+    ]);
+    let directories = |server: &Server| {
+        let entries = std::fs::read_dir(server.data_dir().join("broker")).expect("a directory").flatten();
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("wide-")).count()
+    };
+    eventually("its logs exist", || cluster.servers.iter().all(|server| directories(server) == 300));
+    // A journal write for each log would take two minutes.
+    cluster
+        .disks
+        .iter()
+        .for_each(|disk| disk.inject(Fault::Slow(Duration::from_millis(400)), "broker/journal"));
+    loggos_ok(&["topic", "delete", "wide", "--bootstrap", &bootstrap]);
+    cluster.servers[0].stop();
+    Brokers::new(&bootstrap).produce("idle", 0, &batch_of(["after the failover"]));
+    eventually("its logs are gone", || cluster.servers[1..].iter().all(|server| directories(server) == 0));
 }

@@ -108,6 +108,8 @@ configs! {
         loggos_producer_states_max: usize = ("loggos.producer.states.max", Int(at_least(1)), "200000");
         /// Rate at which flushed data is checked for corruption; 0 disables it.
         loggos_scrub_bytes_per_second: i64 = ("loggos.scrub.bytes.per.second", Long(at_least(0)), "4194304");
+        /// The pause between two passes of the scrubber.
+        loggos_scrub_interval: Duration = ("loggos.scrub.interval.ms", Long(at_least(100)), "21600000");
         /// How often the tier is listed for objects that failed uploads have left.
         loggos_tier_orphan_scan_interval: Duration =
             ("loggos.tier.orphan.scan.interval.ms", Long(at_least(100)), "86400000");

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use super::Inner;
 use crate::{LogError, sync_pool};
 
-/// The thread's interval while a flush or writeback is pending, and otherwise.
+/// The thread's interval while a flush or writeback is pending, while logs are written, and otherwise.
 const TICK: Duration = Duration::from_millis(10);
-const TICK_IDLE: Duration = Duration::from_millis(100);
+const TICK_ACTIVE: Duration = Duration::from_millis(100);
+const TICK_IDLE: Duration = Duration::from_secs(2);
 /// The backoff after a failed checkpoint.
 const RETRY: Duration = Duration::from_secs(1);
 /// Checkpoints that logs request take at most one part in this many of the time.
@@ -37,7 +38,7 @@ impl Inner {
     fn maintain(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
-        let (mut pause, mut erased_at) = (TICK_IDLE, Instant::now());
+        let (mut pause, mut erased_at) = (TICK_ACTIVE, Instant::now());
         while self.sleep(pause) {
             let is_waiting = self.commit.tick();
             let is_busy = self.commit.write_back();
@@ -50,7 +51,20 @@ impl Inner {
                 self.checkpoint_if_due(&mut schedule);
                 self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::THREADS);
             }
-            pause = if is_waiting || is_busy { TICK } else { TICK_IDLE };
+            pause = if is_waiting || is_busy {
+                TICK
+            } else if self.commit.activity.take()
+                || schedule.is_requested
+                || schedule.has_failed
+                || self.needs_checkpoint()
+            {
+                TICK_ACTIVE
+            } else {
+                let next_checkpoint =
+                    self.options.checkpoint_interval.saturating_sub(schedule.last.elapsed());
+                self.commit.activity.wait(next_checkpoint.clamp(TICK_ACTIVE, TICK_IDLE));
+                Duration::ZERO
+            };
         }
     }
 

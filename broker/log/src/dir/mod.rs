@@ -315,6 +315,7 @@ impl LogDir {
             return;
         }
         self.inner.wake.notify_all();
+        self.inner.commit.activity.note();
         if let Some(thread) = self.maintenance.lock().take() {
             let _ = thread.join();
         }

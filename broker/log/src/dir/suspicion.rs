@@ -3,13 +3,14 @@
 
 use std::io::{self, IoSlice};
 use std::path::Path;
+use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, PartitionId, TopicId};
 use loggos_storage::disk::OpenMode;
 
 use super::LogDir;
-use crate::LogError;
 use crate::recovery::SUSPECT_FILE;
+use crate::{Log, LogError};
 
 /// Where the scrubber continues: topic id, partition and offset, as text. It is a hint, and is never synced.
 const SCRUB_FILE: &str = "scrub";
@@ -34,6 +35,15 @@ impl LogDir {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The logs that [need a repair](Log::needs_repair). It doesn't visit the others.
+    pub fn logs_to_repair(&self) -> Vec<Arc<Log>> {
+        let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
+        let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
+        let logs: Vec<_> = logs.filter(|log| log.needs_repair()).collect();
+        logs.iter().for_each(|log| log.request_repair());
+        logs
     }
 
     /// Where the scrubber stopped, if that was within a pass.

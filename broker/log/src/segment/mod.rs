@@ -376,6 +376,10 @@ impl Segment {
         position < self.file.synced_len()
     }
 
+    pub(super) fn synced_len(&self) -> u64 {
+        self.file.synced_len()
+    }
+
     pub(super) fn is_dirty(&self) -> bool {
         !self.is_named() || self.file.is_unsynced()
     }

@@ -1,0 +1,39 @@
+//! Lets a log directory's maintenance thread sleep while nothing is written.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+#[derive(Default)]
+pub(super) struct Activity {
+    is_noted: AtomicBool,
+    waiting: Mutex<()>,
+    noted: Condvar,
+}
+
+impl Activity {
+    /// Under load this is one read of a flag.
+    #[inline]
+    pub(super) fn note(&self) {
+        if !self.is_noted.load(Ordering::Acquire) {
+            let _waiting = self.waiting.lock();
+            self.is_noted.store(true, Ordering::Release);
+            self.noted.notify_one();
+        }
+    }
+
+    /// Whether there was any since the last call.
+    pub(super) fn take(&self) -> bool {
+        self.is_noted.swap(false, Ordering::AcqRel)
+    }
+
+    /// Returns once there was any since the last [`Activity::take`], or after `timeout`.
+    pub(super) fn wait(&self, timeout: Duration) {
+        self.noted.wait_while_for(
+            &mut self.waiting.lock(),
+            |()| !self.is_noted.load(Ordering::Acquire),
+            timeout,
+        );
+    }
+}

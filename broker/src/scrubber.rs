@@ -1,0 +1,138 @@
+//! Finds corruption in data that nobody reads: rereads all logs from the disk after each start, and then
+//! every few hours. `repair` handles what it finds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::Offset;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::log::{LogError, ScrubPosition, Scrubbed};
+use crate::partition::Table;
+use crate::tasks::spawn_blocking;
+
+loggos_metrics::declare! {
+    SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",
+        "Bytes of logs that were read again to find corruption";
+}
+
+/// Bytes read at once.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A smaller read counts as this many bytes against the rate, because it costs as much.
+const READ_COST_BYTES: usize = 64 << 10;
+/// The first pass leaves the disk to the start for so long.
+const START_DELAY: Duration = Duration::from_secs(10);
+/// How often the position is stored during a pass.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until it is aborted.
+pub async fn run(table: Arc<Table>) {
+    let mut scrubber = Scrubber { table, saved_at: Instant::now() };
+    scrubber.pause(START_DELAY).await;
+    loop {
+        scrubber.pass().await;
+        scrubber.pause(Duration::MAX).await;
+    }
+}
+
+struct Scrubber {
+    table: Arc<Table>,
+    saved_at: Instant,
+}
+
+impl Scrubber {
+    /// Waits for `loggos.scrub.interval.ms`, which may change meanwhile, but no longer than `limit`.
+    async fn pause(&self, limit: Duration) {
+        let (began, mut applied) = (Instant::now(), self.table.applied());
+        let left = || self.table.configs().loggos_scrub_interval.min(limit).saturating_sub(began.elapsed());
+        while let Ok(Ok(())) = timeout(left(), applied.changed()).await {}
+    }
+
+    /// In bytes per second. Waits while the scrubber is disabled.
+    async fn rate(&self) -> f64 {
+        let mut applied = self.table.applied();
+        loop {
+            match self.table.configs().loggos_scrub_bytes_per_second {
+                0 => applied.changed().await.expect("this holds the table"),
+                rate => return rate as f64,
+            }
+        }
+    }
+
+    async fn pass(&mut self) {
+        self.rate().await;
+        let table = Arc::clone(&self.table);
+        let interrupted = spawn_blocking(move || table.dir().scrub_position()).await.ok().flatten();
+        let logs = self.table.dir().logs().into_iter();
+        let starts = logs.map(|log| (log.id().topic_id, log.id().partition, Offset::ZERO)).collect();
+        self.saved_at = Instant::now();
+        for start in order(starts, interrupted) {
+            self.scrub(start).await;
+            tokio::task::coop::consume_budget().await;
+        }
+        self.save(None).await;
+    }
+
+    /// Holds the log only during a read, so that a deletion frees its space.
+    async fn scrub(&mut self, (topic_id, partition, mut at): ScrubPosition) {
+        let (mut end, mut surveyed) = (None, None);
+        loop {
+            let rate = self.rate().await;
+            let Some(log) = self.table.dir().log(topic_id, partition) else { return };
+            // A log can grow faster than it is scrubbed.
+            if at.max(log.log_start()) >= *end.get_or_insert(log.flushed_end()) {
+                return;
+            }
+            let topic = log.id().topic.clone();
+            let scrubbed = spawn_blocking(move || {
+                log.scrub(at, CHUNK_BYTES).and_then(|found| log.survey().map(|()| found))
+            });
+            match scrubbed.await {
+                Ok(Ok(Scrubbed::Intact { next, bytes })) => {
+                    at = next;
+                    SCRUBBED_BYTES.increment(bytes as u64);
+                    sleep(Duration::from_secs_f64(bytes.max(READ_COST_BYTES) as f64 / rate)).await;
+                }
+                // The survey has found the hole, which the next read passes over.
+                Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
+                // It may have been truncated or deleted meanwhile; the next pass checks again.
+                Ok(Ok(_) | Err(LogError::OutOfRange { .. } | LogError::Closed)) | Err(_) => return,
+                Ok(Err(error)) => {
+                    return tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying in the next pass");
+                }
+            }
+            if self.saved_at.elapsed() >= SAVE_INTERVAL {
+                self.save(Some((topic_id, partition, at))).await;
+            }
+        }
+    }
+
+    async fn save(&mut self, position: Option<ScrubPosition>) {
+        let table = Arc::clone(&self.table);
+        let _ = spawn_blocking(move || table.dir().set_scrub_position(position)).await;
+        self.saved_at = Instant::now();
+    }
+}
+
+/// Orders the sorted `starts` of all logs so that an interrupted pass is completed first. The logs before it
+/// follow, because they may have been corrupted while the broker was down.
+fn order(mut starts: Vec<ScrubPosition>, interrupted: Option<ScrubPosition>) -> Vec<ScrubPosition> {
+    let done = starts.partition_point(|start| Some(*start) <= interrupted);
+    starts.rotate_left(done);
+    interrupted.into_iter().chain(starts).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{PartitionId, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn a_resumed_pass_continues_where_it_was_and_covers_all_logs() {
+        let at = |partition, offset| (TopicId::NONE, PartitionId::new(partition), Offset::new(offset));
+        let starts = vec![at(0, 0), at(1, 0), at(2, 0)];
+        assert_eq!(order(starts.clone(), None), starts);
+        assert_eq!(order(starts, Some(at(1, 7))), [at(1, 7), at(2, 0), at(0, 0), at(1, 0)]);
+    }
+}
