@@ -5,7 +5,8 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::Arc;
 
-use loggos_protocol::batch;
+use loggos_protocol::batch::{self, BatchHeader};
+use loggos_protocol::error::BatchError;
 use loggos_protocol::ids::Offset;
 use loggos_storage::buffer::Buffer;
 use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode, is_unreadable};
@@ -48,66 +49,78 @@ impl Log {
     }
 
     fn scrub_slice(&self, mut slice: LogSlice) -> Result<Scrubbed, LogError> {
-        let Some((buffer, stored)) = read_directly(&slice) else {
-            return Ok(Scrubbed::Intact { next: slice.verify()?, bytes: slice.len() });
-        };
-        let (epochs, mut next, mut bytes) = (self.writer.lock().epochs.clone(), slice.base, 0);
-        for view in batch::scan(&buffer[stored]).map_while(Result::ok) {
-            let header = &view.header;
-            if !slice.segment.follows(next, header.base_offset)
-                || !epochs.admits(header)
-                || view.check_crc().is_err()
-            {
-                break;
+        let mut corrupt_from = None;
+        if let Some((buffer, stored)) = read_directly(&mut slice) {
+            let stored = &buffer[stored];
+            let (next, bytes) = self.intact_prefix(&slice, stored);
+            let is_rest_partial = match BatchHeader::decode(&stored[bytes..]) {
+                Ok(header) => bytes + header.total_len() > stored.len(),
+                Err(error) => matches!(error, BatchError::Cut { .. }),
+            };
+            if bytes > 0 && is_rest_partial && stored.len() == slice.len {
+                return Ok(Scrubbed::Intact { next, bytes });
             }
-            (next, bytes) = (header.next_offset(), bytes + view.bytes.len());
+            corrupt_from = Some(slice.position + bytes as u64);
         }
-        if bytes == 0 {
-            // The ordinary check reports the batch, unless the page cache has an intact copy.
-            slice.len = slice.first_len as usize;
-            (next, bytes) = (slice.verify()?, slice.len());
-            self.rewrite_from_cache(&slice)?;
+        // This reports the corruption and ends the slice there, unless the page cache has an intact copy.
+        let (next, bytes) = (slice.verify()?, slice.len());
+        if let Some(from) = corrupt_from.filter(|from| *from < slice.position + bytes as u64) {
+            self.rewrite_from_cache(&slice, from)?;
         }
         Ok(Scrubbed::Intact { next, bytes })
     }
 
-    /// Writes cached bytes over their own position, which repairs the disk without another replica.
-    fn rewrite_from_cache(&self, slice: &LogSlice) -> Result<(), LogError> {
+    /// The offset after the intact batches with which the `stored` bytes of a slice begin, and their length.
+    fn intact_prefix(&self, slice: &LogSlice, stored: &[u8]) -> (Offset, usize) {
+        let (epochs, mut next, mut bytes) = (self.writer.lock().epochs.clone(), slice.base, 0);
+        for view in batch::scan(stored).map_while(Result::ok) {
+            let fits = slice.segment.follows(next, view.header.base_offset) && epochs.admits(&view.header);
+            if !fits || view.check_crc().is_err() {
+                break;
+            }
+            (next, bytes) = (view.header.next_offset(), bytes + view.bytes.len());
+        }
+        (next, bytes)
+    }
+
+    /// Writes a slice's cached bytes from `position` on over themselves, which needs no other replica.
+    fn rewrite_from_cache(&self, slice: &LogSlice, position: u64) -> Result<(), LogError> {
         let (segment, path) = (&slice.segment, slice.path());
         let failed = |error| LogError::io("rewrite a corrupt batch in", path, error);
         let locks = (self.writer.lock(), self.lock_segment_files()?);
         self.core.check()?;
-        let page_end = (slice.position + slice.len as u64).next_multiple_of(DIRECT_ALIGNMENT as u64);
         // A direct write may be in flight to the last page, and a replaced segment's path names another file.
-        if (segment.is_dirty() && !segment.is_synced_at(page_end - 1))
-            || !self.segments.read().iter().any(|listed| Arc::ptr_eq(listed, segment))
-        {
+        let synced = segment.synced_len();
+        let limit = if segment.is_dirty() { synced - synced % DIRECT_ALIGNMENT as u64 } else { synced };
+        let len = limit.min(slice.position + slice.len as u64).saturating_sub(position) as usize;
+        if len == 0 || !self.segments.read().iter().any(|listed| Arc::ptr_eq(listed, segment)) {
             return Ok(());
         }
+        let cached = LogSlice { position, len, ..slice.clone() }.read().map_err(failed)?;
         let file =
             segment.disk().open(path, OpenMode { unshared: true, ..OpenMode::default() }).map_err(failed)?;
-        file.write_all_at(&[IoSlice::new(&slice.read().map_err(failed)?)], slice.position).map_err(failed)?;
+        file.write_all_at(&[IoSlice::new(&cached)], position).map_err(failed)?;
         drop(locks);
         file.sync_data().map_err(failed)?;
         tracing::warn!(
-            log = %self.id(), path = %path.display(), position = slice.position,
+            log = %self.id(), path = %path.display(), position,
             "a batch was corrupt on the disk, and is rewritten from the page cache; check the disk"
         );
         Ok(())
     }
 }
 
-/// A slice's bytes on the disk, up to the first unreadable page. `None` if its first batch is not synced yet,
-/// or without direct I/O.
-fn read_directly(slice: &LogSlice) -> Option<(Buffer, Range<usize>)> {
-    let LogSlice { segment, position, .. } = slice;
-    let len = segment.synced_len().saturating_sub(*position).min(slice.len as u64);
+/// Ends a slice with its synced bytes, and reads them from the disk up to the first unreadable page. `None`
+/// if its first batch is not synced yet, or without direct I/O.
+fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
+    let (segment, position) = (&slice.segment, slice.position);
+    let len = segment.synced_len().saturating_sub(position).min(slice.len as u64);
     if len < slice.first_len || slice.first_len > BATCH_BYTES_MAX {
         return None;
     }
     let mode = OpenMode { read_only: true, direct: true, ..OpenMode::default() };
     let file = segment.disk().open(segment.path(), mode).ok()?;
-    let start = *position as usize % DIRECT_ALIGNMENT;
+    let start = position as usize % DIRECT_ALIGNMENT;
     let (from, end) = (position - start as u64, start + len as usize);
     let mut buffer = Buffer::new(end.next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
     let read = match file.read_at(&mut buffer, from) {
@@ -117,6 +130,7 @@ fn read_directly(slice: &LogSlice) -> Option<(Buffer, Range<usize>)> {
         }
         read => read.ok()?,
     };
+    slice.len = len as usize;
     Some((buffer, start..read.clamp(start, end)))
 }
 
