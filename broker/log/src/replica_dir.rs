@@ -155,9 +155,10 @@ fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> 
     for number in 0.. {
         let end = if number == 0 { suffix.to_owned() } else { format!(".{number}{suffix}") };
         let max_len = NAME_MAX - end.len();
-        let len =
-            (0..=name.len().min(max_len)).rev().find(|at| name.is_char_boundary(*at)).unwrap_or_default();
-        let found = path.with_file_name(format!("{}{end}", &name[..len]));
+        // The end is kept, because only the partition number tells a wide topic's directories apart.
+        let excess = name.len().saturating_sub(max_len);
+        let start = (excess..name.len()).find(|at| name.is_char_boundary(*at)).unwrap_or(name.len());
+        let found = path.with_file_name(format!("{}{end}", &name[start..]));
         if !disk.exists(&found)? {
             return Ok(found);
         }
