@@ -65,7 +65,7 @@ impl PartlyDeleted {
 /// Runs a round every `log.cleaner.backoff.ms`.
 pub async fn run(admin: Admin, table: Arc<Table>) {
     let (mut has_backlog, mut partly_deleted) = (false, PartlyDeleted::default());
-    let mut is_supported = false;
+    let mut is_supported: Option<bool> = None;
     loop {
         if !std::mem::take(&mut has_backlog) {
             tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
@@ -79,9 +79,15 @@ pub async fn run(admin: Admin, table: Arc<Table>) {
         match tokio::time::timeout(REGISTRY_DEADLINE, admin.require(Feature::Compaction)).await {
             // While the registry is unreachable, no broker can join.
             Err(_) | Ok(Err(FeatureError::Registry(_))) => {}
-            Ok(outcome) => is_supported = outcome.is_ok(),
+            Ok(Ok(())) => is_supported = Some(true),
+            Ok(Err(reason)) => {
+                if is_supported != Some(false) {
+                    tracing::warn!(%reason, "compaction is paused");
+                }
+                is_supported = Some(false);
+            }
         }
-        let paused = pause_reason(&table.configs(), is_supported);
+        let paused = pause_reason(&table.configs(), is_supported == Some(true));
         let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
         // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the
         // logs.

@@ -18,7 +18,8 @@ use crate::metadata::View;
 #[derive(Debug, thiserror::Error)]
 pub enum FeatureError {
     #[error(
-        "All brokers need the feature {} for {}, and broker {broker} lacks it; upgrade that broker and start it.",
+        "All brokers need the feature {} for {}, and broker {broker} lacks it; upgrade that broker and start it, \
+         or reassign its replicas if it is lost.",
         feature.name(), feature.description()
     )]
     Unsupported { feature: Feature, broker: BrokerId },
