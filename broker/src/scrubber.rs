@@ -22,6 +22,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const READ_COST_BYTES: usize = 64 << 10;
 /// The first pass leaves the disk to the start for so long.
 const START_DELAY: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How often the position is stored during a pass.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -66,22 +67,30 @@ impl Scrubber {
         let logs = self.table.dir().logs().into_iter();
         let starts = logs.map(|log| (log.id().topic_id, log.id().partition, Offset::ZERO)).collect();
         self.saved_at = Instant::now();
+        let mut failed: Vec<ScrubPosition> = Vec::new();
         for start in order(starts, interrupted) {
-            self.scrub(start).await;
+            failed.extend(self.scrub(start).await);
             tokio::task::coop::consume_budget().await;
+        }
+        // The next pass is hours away, so a transient error gets a second attempt.
+        if !failed.is_empty() {
+            self.pause(RETRY_PAUSE).await;
+        }
+        for position in failed {
+            self.scrub(position).await;
         }
         self.save(None).await;
     }
 
-    /// Holds the log only during a read, so that a deletion frees its space.
-    async fn scrub(&mut self, (topic_id, partition, mut at): ScrubPosition) {
+    /// Holds the log only during a read, so that a deletion frees its space. Returns where it failed.
+    async fn scrub(&mut self, (topic_id, partition, mut at): ScrubPosition) -> Option<ScrubPosition> {
         let (mut end, mut surveyed) = (None, None);
         loop {
             let rate = self.rate().await;
-            let Some(log) = self.table.dir().log(topic_id, partition) else { return };
+            let log = self.table.dir().log(topic_id, partition)?;
             // A log can grow faster than it is scrubbed.
             if at.max(log.log_start()) >= *end.get_or_insert(log.flushed_end()) {
-                return;
+                return None;
             }
             let topic = log.id().topic.clone();
             let scrubbed = spawn_blocking(move || {
@@ -95,10 +104,12 @@ impl Scrubber {
                 }
                 // The survey has found the hole, which the next read passes over.
                 Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
-                // It may have been truncated or deleted meanwhile; the next pass checks again.
-                Ok(Ok(_) | Err(LogError::OutOfRange { .. } | LogError::Closed)) | Err(_) => return,
+                Ok(Ok(_) | Err(LogError::Closed)) | Err(_) => return None,
+                // Retention or a truncation came between.
+                Ok(Err(LogError::OutOfRange { .. })) => return Some((topic_id, partition, at)),
                 Ok(Err(error)) => {
-                    return tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying in the next pass");
+                    tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying later");
+                    return Some((topic_id, partition, at));
                 }
             }
             if self.saved_at.elapsed() >= SAVE_INTERVAL {
