@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use loggos_protocol::batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_registry::clock;
+use loggos_registry::lease::Moment;
 use loggos_tier::part::{Builder, Built, PART_BYTES};
 use loggos_tier::{Head, History, Page};
 
@@ -24,7 +26,7 @@ pub(super) struct Waiting {
     /// The offsets that were measured last, and their bytes.
     measured: (Offset, Offset, u64),
     /// When the oldest was first seen.
-    since: Option<Timestamp>,
+    since: Option<Moment>,
     /// Everything before it is due.
     requested: Offset,
 }
@@ -83,13 +85,13 @@ impl Partition {
             (start, end, bytes) if (start, end) == (from, upto) => bytes,
             _ => self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?).max(1),
         };
-        let since = known.since.filter(|_| known.measured.0 == from).unwrap_or(now);
+        let since = known.since.filter(|_| known.measured.0 == from).unwrap_or_else(clock::moment);
         let mut state = self.tiering.state.lock();
         (state.waiting.measured, state.waiting.since) = ((from, upto, bytes), (bytes > 0).then_some(since));
         drop(state);
         let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
         let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
-        let waited = now.raw().saturating_sub(since.raw());
+        let waited = clock::moment().since(since);
         // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
         let is_awaited = from < self.log.active_base() && waited >= WAIT_MIN_MS;
         let due = if self.lacks_tombstones_for(&head, epoch) {
