@@ -62,7 +62,7 @@ fn seeds() -> Seeds {
 /// Seeds that only a run from seed 0 has.
 fn from_zero(more: impl IntoIterator<Item = u64>) -> impl Iterator<Item = u64> {
     let is_from_zero = !seeds().is_replay() && seeds().all().start == 0;
-    more.into_iter().filter(move |_| is_from_zero)
+    more.into_iter().take_while(move |_| is_from_zero)
 }
 
 fn tiered_seeds() -> impl Iterator<Item = u64> {
