@@ -52,6 +52,7 @@ pub(crate) async fn await_first() {
 
 async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
     let (mut agreement, mut was_confirmed) = (Agreement::default(), true);
+    let mut backoff = START_PAUSE;
     loop {
         let view = metadata.view();
         let brokers: Vec<_> = view.brokers.keys().copied().filter(|id| *id != me).collect();
@@ -65,6 +66,12 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
                 agreement.record(wall.raw(), clock::reading());
                 clock::set_reference(agreement.reference());
             }
+        }
+        // Peers that are starting refuse connections for a moment.
+        if agreement.reference() == Reference::Unknown && backoff < PAUSE {
+            tokio::time::sleep(backoff).await;
+            backoff = backoff * 3 / 2;
+            continue;
         }
         loop {
             was_confirmed = report(agreement.reference(), was_confirmed);
