@@ -108,7 +108,9 @@ fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
 
 #[test]
 fn a_wrong_clock_loses_nothing() {
-    simulate(wrong_clock_seeds(2), &[]);
+    // In these, a broker stamps producers by a clock that is behind, before its first survey.
+    let found = from_zero([20_000_000_045, 20_000_000_062, 20_000_000_089]);
+    simulate(wrong_clock_seeds(2).chain(found), &[]);
 }
 
 #[test]

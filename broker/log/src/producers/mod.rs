@@ -223,7 +223,7 @@ impl Producers {
     /// Removes the producers that were last seen before `before` and have no open transaction; whether there
     /// were any.
     pub fn expire(&mut self, before: Timestamp) -> bool {
-        self.remove_where(|state| state.seen < before) > 0
+        self.remove_where(|state| state.last_active() < before) > 0
     }
 
     /// Removes the producers that meet `condition` and have no open transaction, and returns their number.

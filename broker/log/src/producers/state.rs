@@ -116,6 +116,11 @@ pub fn precedes(first: Sequence, later: Sequence) -> bool {
 }
 
 impl ProducerState {
+    /// The time that expiry goes by. Its last batch counts too, as this broker's clock may have been behind.
+    pub(super) fn last_active(&self) -> Timestamp {
+        self.batches.back().map_or(self.seen, |batch| batch.timestamp.max(self.seen))
+    }
+
     pub fn first_offset(&self) -> Option<Offset> {
         self.transaction.map(|open| open.first_offset)
     }
