@@ -224,6 +224,7 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
                 ["brokers", "topics", _, "partitions", _, _]
                 | ["consumers", _, _, _, _, ..]
                 | ["consumers", _, "ids", _]
+                | ["consumers", _, "pieces"]
                 | ["transactions", _, _]
                 | ["tier", "heads", _, _]
                 | ["config", "topics", _]

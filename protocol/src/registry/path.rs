@@ -14,6 +14,7 @@
 //! /latest_producer_id_block
 //! /consumers/<group>                                          who coordinates a group; a broker-run group's state
 //! /consumers/<group>/ids/<member>                             a member; ephemeral where members run the group
+//! /consumers/<group>/pieces/<name>                            a piece of a large member (ours)
 //! /consumers/<group>/owners/<topic>/<p>                       who holds a partition; ephemeral likewise
 //! /consumers/<group>/offsets/<topic>/<p>                      what was committed
 //! /consumers/<group>/topology                                 a streams group's topology (ours)
@@ -154,14 +155,20 @@ pub fn deletion(topic: &TopicName) -> String {
     format!("{DELETE_TOPICS}/{topic}")
 }
 
+/// The node of the empty group id. No other id is encoded as this.
+const EMPTY_GROUP: &str = "%";
+
 /// A group: whatever isn't a letter, a digit, `_` or `-` is percent-encoded, dots at the beginning too.
 pub fn group(group: &GroupId) -> String {
-    format!("{GROUPS}/{}", encoded(group.as_str()))
+    match group.as_str() {
+        "" => format!("{GROUPS}/{EMPTY_GROUP}"),
+        id => format!("{GROUPS}/{}", encoded(id)),
+    }
 }
 
 /// The group that a node of that name is of.
 pub fn group_of(name: &str) -> Option<GroupId> {
-    decoded(name).map(GroupId::new)
+    decoded(if name == EMPTY_GROUP { "" } else { name }).map(GroupId::new)
 }
 
 /// The bytes that are percent-encoded in the name of a node.
@@ -193,6 +200,11 @@ pub fn member(id: &GroupId, member: &MemberId) -> String {
 /// The member that a node of that name is of.
 pub fn member_of(name: &str) -> Option<MemberId> {
     decoded(name).map(MemberId::new)
+}
+
+/// The parent of the pieces of members that are too large for one node.
+pub fn member_pieces(id: &GroupId) -> String {
+    format!("{}/pieces", group(id))
 }
 
 /// A streams group's topology.
@@ -328,10 +340,10 @@ mod tests {
 
     #[test]
     fn any_group_id_is_a_node_s_name_and_back() {
-        for id in ["g", "a/b", "..", ".x.y", "ü %", "console-consumer-1"] {
+        for id in ["g", "", "%", "a/b", "..", ".x.y", "ü %", "console-consumer-1"] {
             let path = group(&GroupId::new(id));
             let name = path.strip_prefix("/consumers/").expect("a group's path");
-            assert!(!name.contains('/') && !name.starts_with('.'), "{name}");
+            assert!(!name.is_empty() && !name.contains('/') && !name.starts_with('.'), "{name}");
             assert_eq!(group_of(name), Some(GroupId::new(id)));
         }
         assert_eq!(group_of("%zz"), None);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{GroupId, MemberId};
+use loggos_protocol::ids::MemberId;
 use loggos_protocol::registry::path;
 
 use super::{ABSENT, CLAIMS, GroupNodes, GroupStore, Place, READS};
@@ -15,8 +15,6 @@ use crate::{Op, RegistryError};
 const OPS_MAX: usize = 500;
 /// Bytes per `multi`; ZooKeeper rejects 1 MiB.
 const BYTES_MAX: usize = 512 << 10;
-/// The approximate bytes that a node's path and lengths add to its data.
-const OP_OVERHEAD: usize = 100;
 
 /// A change of a group. If it isn't written completely, the group must be claimed again.
 #[derive(Clone, Debug, Default)]
@@ -42,9 +40,9 @@ impl GroupStore {
     ) -> Result<(), RegistryError> {
         let group = nodes.group.clone();
         let path = path::group(&group);
-        let rest = child_ops(nodes, change);
+        let rest = child_ops(nodes, change)?;
         let topology = nodes.topology.take_op(&group);
-        let bytes: usize = change.head.len() + rest.iter().chain(&topology).map(weight).sum::<usize>();
+        let bytes: usize = change.head.len() + rest.iter().chain(&topology).map(Op::bytes).sum::<usize>();
         let fits = rest.len() + 5 <= OPS_MAX && bytes <= BYTES_MAX;
         let mut ops = match nodes.fence.version() {
             Some(version) => {
@@ -52,8 +50,6 @@ impl GroupStore {
             }
             None => vec![
                 Op::create(path.clone(), change.head.clone()),
-                Op::create(path::members(&group), Vec::new()),
-                Op::create(path::owners(&group), Vec::new()),
                 Op::create(path::offsets(&group), Vec::new()),
             ],
         };
@@ -94,14 +90,12 @@ impl GroupStore {
         let Some(version) = nodes.fence.version() else { return Ok(()) };
         let mut deletions: Vec<Op> =
             nodes.members.keys().map(|id| delete_op(path::member(&group, id))).collect();
-        deletions.extend(self.delete_owners_and_offsets(&group).await?);
-        deletions.push(delete_op(path::members(&group)));
-        // A group's kind may have nodes of its own.
-        let known =
-            [path::members(&group), path::owners(&group), path::offsets(&group), path::topology(&group)];
-        for name in self.session().children(&path::group(&group)).await? {
-            let child = format!("{}/{name}", path::group(&group));
-            if !known.contains(&child) {
+        for child in self.child_paths(&group).await? {
+            if child == path::members(&group) {
+                deletions.push(delete_op(child));
+            } else if child == path::owners(&group) || child == path::offsets(&group) {
+                deletions.extend(self.delete_partitions(child).await?);
+            } else if child != path::topology(&group) {
                 self.delete_subtree(nodes, &child).await?;
             }
         }
@@ -157,16 +151,14 @@ impl GroupStore {
         Err(RegistryError::Conflict)
     }
 
-    /// The operations that delete a group's owners and offsets, children first.
-    pub(super) async fn delete_owners_and_offsets(&self, group: &GroupId) -> Result<Vec<Op>, RegistryError> {
+    /// The operations that delete the parent of a group's owners or offsets, children first.
+    pub(super) async fn delete_partitions(&self, parent: String) -> Result<Vec<Op>, RegistryError> {
         let mut deletions = Vec::new();
-        for parent in [path::owners(group), path::offsets(group)] {
-            for (topic, names) in self.topics_below(&parent).await? {
-                deletions.extend(names.iter().map(|name| delete_op(format!("{parent}/{topic}/{name}"))));
-                deletions.push(delete_op(format!("{parent}/{topic}")));
-            }
-            deletions.push(delete_op(parent));
+        for (topic, names) in self.topics_below(&parent).await? {
+            deletions.extend(names.iter().map(|name| delete_op(format!("{parent}/{topic}/{name}"))));
+            deletions.push(delete_op(format!("{parent}/{topic}")));
         }
+        deletions.push(delete_op(parent));
         Ok(deletions)
     }
 }
@@ -176,20 +168,16 @@ pub(super) const fn delete_op(path: String) -> Op {
 }
 
 /// The operations of a change, except that on the group's own node.
-fn child_ops(nodes: &GroupNodes, change: &GroupChange) -> Vec<Op> {
-    let group = &nodes.group;
+fn child_ops(nodes: &mut GroupNodes, change: &GroupChange) -> Result<Vec<Op>, RegistryError> {
     let mut ops = Vec::new();
-    let mut topics = nodes.owner_topics.clone();
-    for (id, value) in &change.members {
-        let path = path::member(group, id);
-        match (nodes.members.get(id), value) {
-            (Some(before), Some(now)) if before == now => {}
-            (Some(_), Some(now)) => ops.push(Op::Set { path, data: now.clone(), version: None }),
-            (None, Some(now)) => ops.push(Op::create(path, now.clone())),
-            (Some(_), None) => ops.push(delete_op(path)),
-            (None, None) => {}
-        }
+    let needs_parents = !change.members.is_empty() || !change.owners.is_empty();
+    if needs_parents && !std::mem::replace(&mut nodes.has_member_parents, true) {
+        ops.extend([path::members, path::owners].map(|parent| Op::create(parent(&nodes.group), Vec::new())));
     }
+    for (id, value) in &change.members {
+        nodes.member_ops(id, value.as_ref(), &mut ops)?;
+    }
+    let (group, mut topics) = (&nodes.group, nodes.owner_topics.clone());
     for (key, owner) in &change.owners {
         let (topic, partition) = key;
         let path = path::owner(group, topic, *partition);
@@ -206,7 +194,7 @@ fn child_ops(nodes: &GroupNodes, change: &GroupChange) -> Vec<Op> {
             (None, None) => {}
         }
     }
-    ops
+    Ok(ops)
 }
 
 fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
@@ -246,20 +234,12 @@ fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
     }
 }
 
-fn weight(op: &Op) -> usize {
-    OP_OVERHEAD
-        + match op {
-            Op::Create { data, .. } | Op::Set { data, .. } => data.len(),
-            Op::Check { .. } | Op::Delete { .. } => 0,
-        }
-}
-
 /// Splits operations into requests that fit the size limit, with space for one check.
 pub(super) fn chunks(ops: &[Op]) -> Vec<&[Op]> {
     let mut pieces = Vec::new();
     let (mut start, mut bytes) = (0, 0);
     for (at, op) in ops.iter().enumerate() {
-        let weight = weight(op);
+        let weight = op.bytes();
         if at > start && (at - start + 1 >= OPS_MAX || bytes + weight > BYTES_MAX) {
             pieces.push(&ops[start..at]);
             (start, bytes) = (at, 0);

@@ -54,7 +54,8 @@ impl GroupStore {
         self.create_parents(group).await?;
         let parents = [path::members(group), path::owners(group), path::offsets(group), path::group(group)]
             .map(delete_op);
-        let mut children = self.delete_owners_and_offsets(group).await?;
+        let mut children = self.delete_partitions(path::owners(group)).await?;
+        children.extend(self.delete_partitions(path::offsets(group)).await?);
         // A member that joins in between needs the parents, so they go together with the group.
         children.retain(|op| !parents.contains(op));
         self.write_unless_members(group, &children).await?;

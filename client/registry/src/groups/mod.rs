@@ -19,6 +19,7 @@ use super::{Registry, RegistryError};
 
 mod change;
 mod member_run;
+mod pieces;
 mod round;
 mod shortcuts;
 mod store;
@@ -68,6 +69,9 @@ pub struct GroupNodes {
     /// The same by owner, once all are known.
     held: Option<BTreeMap<MemberId, BTreeSet<Place>>>,
     topology: topology::TopologyNode,
+    pieces: pieces::Pieces,
+    /// Whether the parents of members and owners exist. A group of standalone consumers needs neither.
+    has_member_parents: bool,
 }
 
 impl GroupNodes {
@@ -194,6 +198,20 @@ impl GroupStore {
         Err(RegistryError::Conflict)
     }
 
+    /// As [`GroupStore::claim_group`], but without a write if the node still has the `version` that the
+    /// caller gave it. The caller must have no write in flight, and be on the same connection as then.
+    #[boxed]
+    pub async fn resume_group(&self, group: &GroupId, version: i32) -> Result<Claim, RegistryError> {
+        let is_broker_run =
+            |data: &[u8]| GroupMark::from_bytes(data).is_ok_and(|mark| mark.run_by == RunBy::Broker);
+        match self.session().get(&path::group(group)).await? {
+            Some(node) if node.version == version && is_broker_run(&node.data) => {
+                self.read_claimed(nodes(group, version), node.data).await
+            }
+            _ => self.claim_group(group).await,
+        }
+    }
+
     /// The version of a group's node, at least as new as any that was written before this call; `None`
     /// without a node. A later claim of the group has changed it.
     #[boxed]
@@ -225,14 +243,17 @@ impl GroupStore {
 
     async fn read_claimed(&self, mut nodes: GroupNodes, head: Vec<u8>) -> Result<Claim, RegistryError> {
         let group = nodes.group.clone();
-        self.create_parents(&group).await?;
-        let names = self.session().children(&path::members(&group)).await?;
-        let members = names.iter().filter_map(|name| path::member_of(name));
-        let paths = members.map(|id| (path::member(&group, &id), id)).collect();
-        nodes.members = self.read_many(paths).await?;
-        for (topic, names) in self.topics_below(&path::owners(&group)).await? {
-            nodes.owners.extend(partitions_in(&topic, &names).map(|key| (key, None)));
-            nodes.owner_topics.insert(topic);
+        let children = self.child_paths(&group).await?;
+        let parents =
+            [path::members, path::owners, path::offsets].map(|path| children.contains(&path(&group)));
+        if parents != [false, false, true] {
+            if parents.contains(&false) {
+                self.create_parents(&group).await?;
+            }
+            self.read_members(&mut nodes).await?;
+        }
+        if children.contains(&path::member_pieces(&group)) {
+            self.join_pieces(&mut nodes).await?;
         }
         let mut topics = BTreeSet::new();
         let mut paths = Vec::new();
@@ -242,6 +263,25 @@ impl GroupStore {
         }
         let offsets = self.read_many(paths).await?;
         Ok(Claim::Ours { nodes, head, offsets, topics })
+    }
+
+    async fn read_members(&self, nodes: &mut GroupNodes) -> Result<(), RegistryError> {
+        let group = nodes.group.clone();
+        nodes.has_member_parents = true;
+        let names = self.session().children(&path::members(&group)).await?;
+        let members = names.iter().filter_map(|name| path::member_of(name));
+        let paths = members.map(|id| (path::member(&group, &id), id)).collect();
+        nodes.members = self.read_many(paths).await?;
+        for (topic, names) in self.topics_below(&path::owners(&group)).await? {
+            nodes.owners.extend(partitions_in(&topic, &names).map(|key| (key, None)));
+            nodes.owner_topics.insert(topic);
+        }
+        Ok(())
+    }
+
+    async fn child_paths(&self, group: &GroupId) -> Result<Vec<String>, RegistryError> {
+        let path = path::group(group);
+        Ok(self.session().children(&path).await?.iter().map(|name| format!("{path}/{name}")).collect())
     }
 
     async fn create_parents(&self, group: &GroupId) -> Result<(), RegistryError> {
@@ -288,6 +328,8 @@ fn nodes(group: &GroupId, version: i32) -> GroupNodes {
         owner_topics: BTreeSet::new(),
         held: (version == ABSENT).then(BTreeMap::new),
         topology: topology::TopologyNode::default(),
+        pieces: pieces::Pieces::default(),
+        has_member_parents: false,
     }
 }
 

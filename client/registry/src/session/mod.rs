@@ -8,6 +8,7 @@
 //! | `capabilities` | detects operations that an older ZooKeeper lacks |
 //! | `node`, `tree_watch` | nodes, operations and watches |
 //! | `security`, `node_acls` | TLS and login; the nodes' ACLs in an external ZooKeeper |
+//! | `request_size` | keeps a broker from sending a request that would close its connection |
 //! | `four_letter` | four-letter words |
 //! | `ephemeral` | the calls that locks and leases need |
 //!
@@ -21,6 +22,7 @@ mod four_letter;
 mod lifecycle;
 mod node;
 mod node_acls;
+mod request_size;
 mod security;
 mod servers;
 mod tree_watch;
@@ -40,6 +42,8 @@ use super::RegistryError;
 use capabilities::{Capabilities, Capability};
 pub(crate) use established::Established;
 pub use node::{Done, Op, Znode};
+pub(crate) use request_size::REQUEST_BYTES_MAX;
+use request_size::op_bytes;
 pub use security::RegistrySecurity;
 use servers::Servers;
 pub use tree_watch::TreeWatch;
@@ -252,15 +256,30 @@ impl Session {
         self.shared.established.read().clone()
     }
 
+    /// Rejects a broker's oversized request. Other clients may know of a higher `jute.maxbuffer`.
+    fn check_size(&self, ops: impl IntoIterator<Item = usize>) -> Result<(), RegistryError> {
+        if !self.shared.dialer.is_broker {
+            return Ok(());
+        }
+        request_size::check(self.shared.established.read().client.path(), ops)
+    }
+
+    fn create_bytes(&self, path: &str, data: &[u8]) -> usize {
+        let acl: usize = self.acls(path).iter().map(|acl| 12 + acl.scheme().len() + acl.id().len()).sum();
+        op_bytes(path, Some(data)) + 4 + acl
+    }
+
     /// A node, if there is one.
     #[boxed]
     pub async fn get(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
+        self.check_size([op_bytes(path, None)])?;
         read(&self.client(), path).await
     }
 
     /// Reads a node after a `sync`, so that all earlier writes are visible.
     #[boxed]
     pub async fn get_latest(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
+        self.check_size([op_bytes(path, None)])?;
         // One client for both, because another's server may lag.
         let client = self.client();
         call(|| client.sync("/")).await?;
@@ -274,7 +293,8 @@ impl Session {
         Ok(call(|| client.check_stat(path)).await?.map(|stat| Timestamp::new(stat.ctime)))
     }
 
-    /// Reads many nodes in one request and at one point in time, in the order of `paths`.
+    /// Reads many nodes in one request and at one point in time, in the order of `paths`. A broker reads
+    /// them one by one if the paths exceed a request.
     #[boxed]
     pub async fn get_many(&self, paths: &[String]) -> Result<Vec<Option<Znode>>, RegistryError> {
         let client = self.client();
@@ -283,8 +303,15 @@ impl Session {
             paths.iter().try_for_each(|path| reader.add_get_data(path))?;
             reader.commit().await
         };
-        let Some(read) = self.shared.capabilities.if_supported(Capability::ReadMany, &client, read).await?
-        else {
+        let sizes = || paths.iter().map(|path| op_bytes(path, None));
+        // A caller that needs one point in time counts the paths, but can't know the chroot.
+        let read = if self.shared.dialer.is_broker && request_size::check("", sizes()).is_err() {
+            None
+        } else {
+            self.check_size(sizes())?;
+            self.shared.capabilities.if_supported(Capability::ReadMany, &client, read).await?
+        };
+        let Some(read) = read else {
             // Without multiRead the reads are concurrent, and may see different times.
             let reads = paths.iter().cloned().map(|path| async move { self.get(&path).await });
             return futures::stream::iter(reads).buffered(READS).try_collect().await;
@@ -309,6 +336,7 @@ impl Session {
     #[boxed]
     pub async fn children(&self, path: &str) -> Result<Vec<String>, RegistryError> {
         let client = self.client();
+        self.check_size([op_bytes(path, None)])?;
         match call(|| client.list_children(path)).await {
             Ok(mut names) => {
                 names.sort();
@@ -325,6 +353,7 @@ impl Session {
     /// `Absent` without a parent.
     #[boxed]
     pub async fn create_if_absent(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
+        self.check_size([self.create_bytes(path, data)])?;
         ensure_node(&self.client(), path, data, self.acls(path)).await
     }
 
@@ -340,6 +369,7 @@ impl Session {
     /// Creates a persistent sequential node.
     pub async fn create_numbered(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
         let client = self.client();
+        self.check_size([self.create_bytes(path, data)])?;
         let options = zk::CreateMode::PersistentSequential.with_acls(self.acls(path));
         call(|| client.create(path, data, &options)).await.map(|_| ())
     }
@@ -351,6 +381,7 @@ impl Session {
     #[boxed]
     pub async fn set(&self, path: &str, data: &[u8], version: Option<i32>) -> Result<i32, RegistryError> {
         let client = self.client();
+        self.check_size([op_bytes(path, Some(data))])?;
         call(|| client.set_data(path, data, version)).await.map(|stat| stat.version)
     }
 
@@ -358,6 +389,7 @@ impl Session {
     #[boxed]
     pub async fn delete(&self, path: &str) -> Result<(), RegistryError> {
         let client = self.client();
+        self.check_size([op_bytes(path, None)])?;
         match call(|| client.delete(path, None)).await {
             Err(RegistryError::Absent) => Ok(()),
             other => other,
@@ -371,6 +403,10 @@ impl Session {
     #[boxed]
     pub async fn multi(&self, ops: &[Op]) -> Result<Vec<Done>, RegistryError> {
         let client = self.client();
+        self.check_size(ops.iter().map(|op| match op {
+            Op::Create { path, data, .. } => self.create_bytes(path, data),
+            other => other.bytes(),
+        }))?;
         let write = || async {
             let mut writer = client.new_multi_writer();
             for op in ops {
@@ -515,6 +551,18 @@ async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
         }
     };
     tokio::time::timeout(CALL_DEADLINE, attempts).await.map_err(|_| RegistryError::Timeout)
+}
+
+impl RegistryError {
+    /// Whether the same request fails until an operator acts, even after a reconnect and a new read.
+    pub fn is_permanent(&self) -> bool {
+        // These end with the session or the connection, but the released enum has no variant for them.
+        let passing = [zk::Error::ClientClosed, zk::Error::NotReadOnly, zk::Error::AuthFailed];
+        match self.root() {
+            Self::Other { reason } => passing.iter().all(|error| error.to_string() != *reason),
+            other => matches!(other, Self::Malformed(_) | Self::Unsupported),
+        }
+    }
 }
 
 fn error_of(error: &zk::Error) -> RegistryError {

@@ -8,9 +8,11 @@
 //! | `registry` | a tree of nodes, and sessions that may lose responses |
 //! | `world` | the brokers, the faults and the invariants |
 //! | `member` | the clients |
+//! | `large_member` | a crash at every write of a member that takes several nodes |
 //!
 //! `LOGGOS_OWNERSHIP_SEEDS` sets the number of seeds, and `LOGGOS_OWNERSHIP_SEED` replays one.
 
+mod large_member;
 mod member;
 mod registry;
 mod scheduler;
