@@ -11,6 +11,7 @@
 //! | [`dialer`] | connections to other brokers |
 //! | [`client_metrics`] | the metrics that clients push |
 //! | [`features`] | what this broker supports and older ones lack |
+//! | [`deadlines`], [`timers`] | the deadline queue of groups, share partitions and transactions; waiting for it |
 //! | [`rejection_log`] | rate-limited logging of rejected clients |
 //! | [`client_text`] | bounds text that clients chose |
 
@@ -18,6 +19,7 @@ pub mod authentication;
 pub mod client_metrics;
 pub mod client_text;
 pub mod controller;
+pub mod deadlines;
 pub mod dialer;
 pub mod features;
 pub mod group;
@@ -25,4 +27,5 @@ pub mod listeners;
 pub mod metadata;
 pub mod rejection_log;
 pub mod security;
+pub mod timers;
 pub mod transaction;

@@ -304,6 +304,12 @@ impl SharePartition {
         }
     }
 
+    /// The milliseconds until the next lock or back-off expires.
+    pub fn next_expiry_ms(&self, now: Now) -> Option<i64> {
+        let left = |queue, now| Some(self.runs.first_rank(queue)?.saturating_sub(now).max(0));
+        left(Queue::Acknowledgement, now.monotonic).into_iter().chain(left(Queue::Retry, now.wall)).min()
+    }
+
     fn set_due(&mut self, offsets: Offsets, due: i64) {
         for run in self.runs.take(offsets, |_| true) {
             self.runs.insert(Run { state: State::Available { due }, ..run });

@@ -81,6 +81,12 @@ impl Runs {
         keys.map(|(_, _, start)| &self.by_start[start])
     }
 
+    /// The lowest rank in a queue.
+    pub fn first_rank(&self, queue: Queue) -> Option<i64> {
+        let mut keys = self.index.range((queue, i64::MIN, i64::MIN)..=(queue, i64::MAX, i64::MAX));
+        keys.next().map(|(_, rank, _)| *rank)
+    }
+
     /// The first run of a queue, if its rank is at most `rank`.
     pub fn due(&self, queue: Queue, rank: i64) -> Option<Offsets> {
         let (_, _, start) = self.index.range((queue, i64::MIN, i64::MIN)..=(queue, rank, i64::MAX)).next()?;

@@ -98,7 +98,7 @@ impl Shares {
         budget: &mut Budget,
     ) -> Result<Delivery, Unready> {
         let claim = self.ready_claim(session, partition)?;
-        self.configure(&claim, false);
+        self.configure(&claim);
         let (mut delivery, bytes_before) = (Delivery::default(), budget.bytes);
         let result = self.fill(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {

@@ -1,10 +1,11 @@
 //! One group's state of one partition in one leader epoch. Every change goes through [`Claim::change`], which
-//! queues the write and wakes the fetches.
+//! queues the write, sets the timer and wakes the fetches.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Tally, Write};
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::{now, report};
+use super::{ClaimKey, REPORT_INTERVAL, TICK, now, report};
 use crate::config::GroupConfig;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
@@ -62,11 +63,41 @@ pub(super) struct Attempts {
     pub failed_at: Option<Instant>,
 }
 
+/// What all claims of a broker share.
+pub(super) struct Queues {
+    /// A claim is in it at most once.
+    pub writes: mpsc::UnboundedSender<Arc<Claim>>,
+    pub timers: Timers<ClaimKey>,
+    /// The size of all states.
+    pub memory: AtomicUsize,
+}
+
+/// A session's use of a claim. Some time after the last one, an idle claim is removed.
+pub(super) struct Attachment {
+    pub claim: Arc<Claim>,
+    /// The sequence that must be durable before the session acquires: the write that shows that the group's
+    /// offsets were not reset while it had no members.
+    pub sequence: u64,
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.claim.inner.lock().sessions -= 1;
+        self.claim.schedule(REPORT_INTERVAL);
+    }
+}
+
 #[derive(Default)]
 struct Inner {
     /// The state and its node's path; `None` while it loads, and after the claim has ended.
     loaded: Option<(SharePartition, String)>,
     is_queued: bool,
+    /// Whether the timer will see the next change without being set again.
+    is_scheduled: bool,
+    reported_at: Option<Instant>,
+    /// Its part of [`Queues::memory`].
+    memory: usize,
+    sessions: usize,
     /// Sessions wait for the writes up to this one.
     awaited: u64,
     watches: Vec<Weak<FetchWatch>>,
@@ -77,13 +108,13 @@ pub(crate) struct Claim {
     pub(super) partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
     pub(super) config: Mutex<Arc<GroupConfig>>,
-    /// The version of the view that `config` is from.
+    /// The version of the settings that `config` is from.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<Attempts>,
     inner: Mutex<Inner>,
     /// The last durable sequence, which is 0 until the node is claimed; or why the claim has ended.
     durable: watch::Sender<Result<u64, ErrorCode>>,
-    writes: mpsc::UnboundedSender<Arc<Self>>,
+    queues: Arc<Queues>,
 }
 
 impl Claim {
@@ -92,7 +123,7 @@ impl Claim {
         partition: Arc<Partition>,
         epoch: LeaderEpoch,
         config: Arc<GroupConfig>,
-        writes: mpsc::UnboundedSender<Arc<Self>>,
+        queues: Arc<Queues>,
     ) -> Arc<Self> {
         Arc::new(Self {
             group,
@@ -103,7 +134,7 @@ impl Claim {
             letters: Mutex::default(),
             inner: Mutex::default(),
             durable: watch::Sender::new(Ok(0)),
-            writes,
+            queues,
         })
     }
 
@@ -124,12 +155,62 @@ impl Claim {
         let has_more = next(state) < before;
         if state.can_write() && !std::mem::replace(&mut inner.is_queued, true) {
             // The receiver is gone only at shutdown.
-            let _ = self.writes.send(Arc::clone(self));
+            let _ = self.queues.writes.send(Arc::clone(self));
+        }
+        let memory = state.memory();
+        if (memory > 0 || state.tally != Tally::default())
+            && !std::mem::replace(&mut inner.is_scheduled, true)
+        {
+            self.schedule(TICK);
+        }
+        if memory != inner.memory {
+            let before = std::mem::replace(&mut inner.memory, memory);
+            self.queues.memory.fetch_add(memory.wrapping_sub(before), Ordering::Relaxed);
         }
         if has_more {
             inner.wake();
         }
         Ok(result)
+    }
+
+    pub(super) fn schedule(&self, delay: Duration) {
+        let key = (self.group.clone(), (self.partition.topic_id(), self.partition.id()));
+        self.queues.timers.schedule(&key, delay);
+    }
+
+    /// Runs the timer's `work`, whose own changes don't set the timer, and then sets it for what is left.
+    pub(super) fn on_timer(self: &Arc<Self>, work: impl FnOnce()) {
+        self.inner.lock().is_scheduled = true;
+        work();
+        if self.inner.lock().reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            self.report();
+        }
+        let inner = &mut *self.inner.lock();
+        inner.is_scheduled = false;
+        let state = inner.loaded.as_ref().map(|(state, _)| state);
+        let is_unreported = state.is_some_and(|state| state.tally != Tally::default());
+        let delays = [
+            state
+                .and_then(|state| state.next_expiry_ms(now()))
+                .map(|ms| Duration::from_millis(ms.unsigned_abs())),
+            state.is_some_and(|state| state.status().archiving > 0).then_some(TICK),
+            (is_unreported || inner.sessions == 0).then_some(REPORT_INTERVAL),
+        ];
+        if let Some(delay) = delays.into_iter().flatten().min() {
+            self.schedule(delay.max(TICK));
+        }
+    }
+
+    /// Expires locks and back-offs, and finishes the records that retention has deleted.
+    pub(super) fn advance(self: &Arc<Self>) {
+        // A follower's log may start after records that only the tier has.
+        let log_start = Some(self.partition.log_start().raw()).filter(|_| self.is_current());
+        let _ = self.change(|state| {
+            state.advance(now());
+            if let Some(start) = log_start.filter(|start| state.status().start < *start) {
+                state.retain_from(start);
+            }
+        });
     }
 
     /// Applies acknowledgements, and returns the sequence that must be durable before they are confirmed.
@@ -175,10 +256,10 @@ impl Claim {
         *self.durable.borrow()
     }
 
-    /// Registers a session's watch, and returns the sequence that the session must await: the write that
-    /// shows that the group's offsets were not reset while it had no members.
-    pub(super) fn attach(self: &Arc<Self>, watch: &Arc<FetchWatch>) -> u64 {
+    /// Registers a session's watch.
+    pub(super) fn attach(self: Arc<Self>, watch: &Arc<FetchWatch>) -> Attachment {
         let mut inner = self.inner.lock();
+        inner.sessions += 1;
         let watch = Arc::downgrade(watch);
         inner.watches.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&watch));
         inner.watches.push(watch);
@@ -186,7 +267,7 @@ impl Claim {
         inner.awaited = inner.awaited.max(sequence);
         drop(inner);
         let _ = self.change(|_| ());
-        sequence
+        Attachment { claim: self, sequence }
     }
 
     pub(super) fn activate(self: &Arc<Self>, state: SharePartition, path: String) {
@@ -225,12 +306,15 @@ impl Claim {
         let _ = self.durable.send_replace(Err(code));
         inner.loaded = None;
         inner.wake();
+        self.queues.memory.fetch_sub(std::mem::take(&mut inner.memory), Ordering::Relaxed);
+        self.schedule(TICK);
     }
 
     /// Reports what the state has counted since the last call.
     pub(super) fn report(self: &Arc<Self>) {
         let taken = self.change(|state| (std::mem::take(&mut state.tally), state.policy.has_dead_letters));
         if let Some((tally, has_dead_letters)) = taken.ok().filter(|(tally, _)| *tally != Tally::default()) {
+            self.inner.lock().reported_at = Some(Instant::now());
             report::record(&self.group, &self.partition, &tally, has_dead_letters);
         }
     }
@@ -247,6 +331,12 @@ impl Claim {
     /// Whether nothing is locked, archiving or unwritten.
     pub(super) fn is_idle(&self) -> bool {
         self.inner.lock().loaded.as_ref().map_or_else(|| self.has_ended(), |(state, _)| state.is_idle())
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.queues.memory.fetch_sub(self.inner.get_mut().memory, Ordering::Relaxed);
     }
 }
 

@@ -143,8 +143,10 @@ impl Excerpts {
         Some(records)
     }
 
-    /// Drops the old batches, or `all`.
-    pub fn expire(&self, all: bool) {
-        self.0.lock().retain(|cached| !all && cached.since.elapsed() < CACHE_TIME);
+    /// Drops the old batches, and returns when to do that again.
+    pub fn expire(&self) -> Option<Duration> {
+        let mut cache = self.0.lock();
+        cache.retain(|cached| cached.since.elapsed() < CACHE_TIME);
+        cache.front().map(|oldest| CACHE_TIME.saturating_sub(oldest.since.elapsed()))
     }
 }

@@ -20,18 +20,19 @@ mod report;
 mod session;
 mod store;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Registry, clock, lease::Moment};
 use loggos_share::{Now, Policy, Status, WAITING_MAX};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{mpsc, watch};
 
 use crate::config::GroupConfig;
 use crate::controller::Admin;
@@ -39,6 +40,7 @@ use crate::metadata::Metadata;
 use crate::partition::tier::cold::ColdReads;
 use crate::partition::{Partition, Table};
 use crate::transaction::Peers;
+use claim::Queues;
 use dead_letters::DeadLetters;
 
 pub(crate) use acquire::{Budget, Delivery};
@@ -47,12 +49,13 @@ pub(crate) use session::{Session, SessionGuard};
 
 /// The resolution of locks and back-offs, and the pause before a claim that has ended is tried again.
 const TICK: Duration = Duration::from_millis(50);
-/// Metrics are recorded, and broker-wide defaults read, once in so many ticks.
-const TICKS_PER_REPORT: u64 = 10;
+/// How often a busy claim records its metrics, and how long an unused one is kept.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Above this size of all states, a partition with waiting records delivers no new ones.
 const MEMORY_MAX: usize = 32 << 20;
 
 pub(crate) type PartitionKey = (TopicId, PartitionId);
+type ClaimKey = (GroupId, PartitionKey);
 
 /// The delivery of a partition to a group.
 pub struct ShareStatus {
@@ -67,13 +70,12 @@ pub struct Shares {
     metadata: Metadata,
     table: Arc<Table>,
     cold: Arc<ColdReads>,
-    claims: Mutex<HashMap<(GroupId, PartitionKey), Arc<Claim>>>,
-    /// Starts the timer, which runs only while there are claims.
-    has_claims: Notify,
-    /// A claim is in each of these two queues at most once.
+    /// The version of the view that the table's configs are from.
+    applied: watch::Receiver<u64>,
+    claims: Mutex<BTreeMap<ClaimKey, Arc<Claim>>>,
+    /// A claim is in it at most once.
     loads: mpsc::UnboundedSender<Arc<Claim>>,
-    writes: mpsc::UnboundedSender<Arc<Claim>>,
-    is_short_of_memory: AtomicBool,
+    queues: Arc<Queues>,
     sessions: Arc<session::Sessions>,
     excerpts: excerpts::Excerpts,
 }
@@ -94,28 +96,40 @@ impl Shares {
         let shares = Arc::new(Self {
             registry,
             metadata,
+            applied: table.applied(),
             table,
             cold,
             claims: Mutex::default(),
-            has_claims: Notify::new(),
             loads,
-            writes,
-            is_short_of_memory: AtomicBool::new(false),
+            queues: Arc::new(Queues { writes, timers: Timers::default(), memory: AtomicUsize::new(0) }),
             sessions: Arc::default(),
             excerpts: excerpts::Excerpts::default(),
         });
         let (own, letters) = (Arc::clone(&shares), DeadLetters::new(Arc::clone(&shares), admin, peers));
         let task = async move {
-            tokio::join!(loader::run(&own, to_load), store::run(&own, to_write), own.run_timer(letters));
+            tokio::join!(
+                loader::run(&own, to_load),
+                store::run(&own, to_write),
+                own.run_timer(letters),
+                own.follow_views()
+            );
         };
         (shares, Box::pin(task))
     }
 
     /// The partitions that this broker delivers to `group`.
     pub fn statuses(&self, group: &GroupId) -> Vec<ShareStatus> {
-        let claims: Vec<_> =
-            self.claims.lock().values().filter(|claim| claim.group == *group).cloned().collect();
+        let claims: Vec<_> = {
+            let (all, first) = (self.claims.lock(), (group.clone(), (TopicId::NONE, PartitionId::new(0))));
+            all.range(first..)
+                .map(|(_, claim)| claim)
+                .take_while(|claim| claim.group == *group)
+                .cloned()
+                .collect()
+        };
         let status = |claim: &Arc<Claim>| {
+            self.configure(claim);
+            claim.advance();
             Some(ShareStatus {
                 partition: Arc::clone(&claim.partition),
                 status: claim.change(|state| state.status()).ok()?,
@@ -133,13 +147,13 @@ impl Shares {
             return Ok(Arc::clone(claim));
         }
         let config = self.group_config(group);
-        let claim = Claim::new(group.clone(), Arc::clone(partition), epoch, config, self.writes.clone());
+        let claim = Claim::new(group.clone(), Arc::clone(partition), epoch, config, Arc::clone(&self.queues));
         if let Some(replaced) = claims.insert(key, Arc::clone(&claim)) {
             replaced.report();
         }
         // The receiver is gone only at shutdown.
         let _ = self.loads.send(Arc::clone(&claim));
-        self.has_claims.notify_one();
+        claim.schedule(REPORT_INTERVAL);
         Ok(claim)
     }
 
@@ -152,7 +166,7 @@ impl Shares {
         partition.check_committed(LeaderEpoch::NONE)?;
         let claim = self.claims.lock().get(&(group.clone(), (partition.topic_id(), partition.id()))).cloned();
         let claim = claim.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        self.configure(&claim, false);
+        self.configure(&claim);
         if claim.is_current() { Ok(claim) } else { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
     }
 
@@ -160,10 +174,15 @@ impl Shares {
         self.metadata.view().group_config(group, &self.table.configs())
     }
 
-    /// Gives a claim its group's configs, if they may have changed or if `is_forced`.
-    fn configure(&self, claim: &Arc<Claim>, is_forced: bool) {
-        let version = self.metadata.view().version;
-        if claim.configured_at.swap(version, Ordering::Relaxed) != version || is_forced {
+    fn is_short_of_memory(&self) -> bool {
+        self.queues.memory.load(Ordering::Relaxed) > MEMORY_MAX
+    }
+
+    /// Gives a claim its group's configs, if they or the shortage of memory may have changed.
+    fn configure(&self, claim: &Arc<Claim>) {
+        let views = self.metadata.view().version + *self.applied.borrow();
+        let version = 2 * views + u64::from(self.is_short_of_memory());
+        if claim.configured_at.swap(version, Ordering::Relaxed) != version {
             let config = self.group_config(&claim.group);
             let _ = claim.change(|state| state.policy = self.policy(&config, &claim.partition));
             *claim.config.lock() = config;
@@ -180,57 +199,52 @@ impl Shares {
             backoff_ms: millis(config.loggos_share_retry_backoff),
             backoff_max_ms: millis(config.loggos_share_retry_backoff_max),
             has_dead_letters: dead_letters::target(config, partition).is_some(),
-            waiting_max: if self.is_short_of_memory.load(Ordering::Relaxed) { 1 } else { WAITING_MAX },
+            waiting_max: if self.is_short_of_memory() { 1 } else { WAITING_MAX },
         }
     }
 
+    /// Visits each claim whose timer is due. One without open records has no timer.
     async fn run_timer(&self, mut letters: DeadLetters) {
-        for tick in 0u64.. {
-            if self.claims.lock().is_empty() {
-                self.excerpts.expire(true);
-                self.has_claims.notified().await;
-            }
-            tokio::time::sleep(TICK).await;
-            let (is_report_due, now, mut memory) = (tick % TICKS_PER_REPORT == 0, now(), 0);
-            let claims: Vec<_> = self.claims.lock().values().cloned().collect();
-            for claim in claims {
-                self.configure(&claim, is_report_due);
-                // A follower's log may start after records that only the tier has.
-                let log_start =
-                    is_report_due.then(|| claim.partition.log_start()).filter(|_| claim.is_current());
-                let _ = claim.change(|state| {
-                    state.advance(now);
-                    if let Some(start) = log_start.filter(|start| state.status().start < start.raw()) {
-                        state.retain_from(start.raw());
-                    }
-                    memory += state.memory();
-                });
-                letters.poll(&claim);
-                if is_report_due {
-                    claim.report();
+        loop {
+            let max_wait = self.excerpts.expire().unwrap_or(Duration::MAX);
+            for key in tokio::time::timeout(max_wait, self.queues.timers.due()).await.unwrap_or_default() {
+                if let Some(claim) = self.retain_claim(&key) {
+                    claim.on_timer(|| {
+                        self.configure(&claim);
+                        claim.advance();
+                        letters.poll(&claim);
+                    });
                 }
                 tokio::task::consume_budget().await;
             }
-            self.is_short_of_memory.store(memory > MEMORY_MAX, Ordering::Relaxed);
-            self.remove_claims(is_report_due);
-            self.excerpts.expire(false);
         }
     }
 
-    /// Removes the claims that have ended or are of an earlier epoch, and with `unused` the idle ones.
-    fn remove_claims(&self, unused: bool) {
-        let mut claims = self.claims.lock();
-        let is_over = |claim: &Arc<Claim>| {
-            claim.has_ended()
-                || !claim.is_current()
-                || unused && Arc::strong_count(claim) == 1 && claim.is_idle()
-        };
-        let removed: Vec<_> = claims.extract_if(|_, claim| is_over(claim)).collect();
-        drop(claims);
-        for (_, claim) in removed {
-            // A session must not go on with it: the broker may serve again in the same epoch, as after
-            // tiering is enabled.
-            claim.end(claim.durable().err().unwrap_or(claim::LOST));
+    /// Sets the timers of the claims that a new leader or config affects before their next fetch.
+    async fn follow_views(&self) {
+        let mut applied = self.applied.clone();
+        while applied.changed().await.is_ok() {
+            let claims = Vec::from_iter(self.claims.lock().values().cloned());
+            for claim in claims.into_iter().filter(|claim| !claim.is_current() || !claim.is_idle()) {
+                claim.schedule(Duration::ZERO);
+            }
+            tokio::time::sleep(TICK).await;
         }
+    }
+
+    /// Returns a claim, or removes it if it has ended, is of an earlier epoch, or is idle and unused.
+    fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<Claim>> {
+        let mut claims = self.claims.lock();
+        let claim = claims.get(key)?;
+        let is_unused = Arc::strong_count(claim) == 1 && claim.is_idle();
+        if !is_unused && !claim.has_ended() && claim.is_current() {
+            return Some(Arc::clone(claim));
+        }
+        let claim = claims.remove(key)?;
+        drop(claims);
+        // A session must not go on with it: the broker may serve again in the same epoch, as after tiering is
+        // enabled.
+        claim.end(claim.durable().err().unwrap_or(claim::LOST));
+        None
     }
 }

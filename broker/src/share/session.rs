@@ -9,7 +9,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_share::MemberId;
 use parking_lot::Mutex;
 
-use super::claim::{Claim, Failure, LOST};
+use super::claim::{Attachment, Claim, Failure, LOST};
 use super::{PartitionKey, Shares, now};
 use crate::partition::Partition;
 use crate::partition::tier::cold::Unready;
@@ -22,8 +22,7 @@ pub(super) type Sessions = Mutex<HashMap<(GroupId, MemberId), Arc<Session>>>;
 
 #[derive(Default)]
 struct Entry {
-    /// The claim, and the sequence that must be durable before this session acquires.
-    claim: Option<(Arc<Claim>, u64)>,
+    claim: Option<Attachment>,
     /// Whether it has left the session, and stays only because the member may hold records.
     is_forgotten: bool,
     last_error: Option<ErrorCode>,
@@ -120,7 +119,7 @@ impl Shares {
             }
             let entry = entries.entry(key).or_default();
             if std::mem::take(&mut entry.is_forgotten)
-                && let Some((claim, _)) = &entry.claim
+                && let Some(Attachment { claim, .. }) = &entry.claim
             {
                 entry.claim = Some(session.attach(Arc::clone(claim)));
             }
@@ -129,7 +128,9 @@ impl Shares {
             entries.entry(key).and_modify(|entry| entry.is_forgotten = true);
         }
         entries.retain(|_, Entry { claim, is_forgotten, .. }| {
-            let Some((claim, _)) = claim.as_ref().filter(|_| *is_forgotten) else { return !*is_forgotten };
+            let Some(Attachment { claim, .. }) = claim.as_ref().filter(|_| *is_forgotten) else {
+                return !*is_forgotten;
+            };
             claim.partition.unwatch(&session.watch, 0);
             claim.is_current() && !claim.is_idle()
         });
@@ -147,11 +148,11 @@ impl Shares {
         let entry = state.entries.get_mut(&(partition.topic_id(), partition.id())).ok_or(Unready::Pending)?;
         let is_usable =
             |claim: &Claim| !claim.has_ended() && claim.partition.check_leader(claim.epoch).is_ok();
-        if !entry.claim.as_ref().is_some_and(|(claim, _)| is_usable(claim)) {
+        if !entry.claim.as_ref().is_some_and(|attached| is_usable(&attached.claim)) {
             let claim = self.claim(&session.group, partition)?;
             entry.claim = Some(session.attach(claim));
         }
-        let (claim, sequence) = entry.claim.as_ref().ok_or(Unready::Pending)?;
+        let Attachment { claim, sequence } = entry.claim.as_ref().ok_or(Unready::Pending)?;
         match claim.durable() {
             Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
             Ok(_) | Err(LOST) => Err(Unready::Pending),
@@ -184,11 +185,10 @@ impl Session {
         self.state.lock().has_ended
     }
 
-    fn attach(&self, claim: Arc<Claim>) -> (Arc<Claim>, u64) {
+    fn attach(&self, claim: Arc<Claim>) -> Attachment {
         claim.partition.unwatch(&self.watch, 0);
         claim.partition.watch(&self.watch, 0, false);
-        let sequence = claim.attach(&self.watch);
-        (claim, sequence)
+        claim.attach(&self.watch)
     }
 
     /// Ends its waiting fetch, and returns its entries.
@@ -205,8 +205,8 @@ impl Session {
             sessions.remove(&key);
         }
         // Under the lock, so that a new session of the member loses no record to this release.
-        for (claim, _) in self.end().into_values().filter_map(|entry| entry.claim) {
-            let _ = claim.change(|state| state.release_all(&self.member, now()));
+        for attached in self.end().into_values().filter_map(|entry| entry.claim) {
+            let _ = attached.claim.change(|state| state.release_all(&self.member, now()));
         }
     }
 }

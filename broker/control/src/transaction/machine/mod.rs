@@ -25,6 +25,7 @@ use std::time::Instant;
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::registry::transaction::TransactionRecord;
 
+use crate::deadlines::Deadlines;
 use entry::{Entry, Outbox};
 pub use event::{
     Action, Delivery, Destination, Event, Granted, Init, Now, Operation, Protocol, ReadResult, Reply, Report,
@@ -81,50 +82,40 @@ impl Coordinator {
 
     /// When to poll even if no event comes.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let first = self.entries.timers.first().map(|(at, _)| *at);
+        let first = self.entries.timers.first();
         first.into_iter().chain(self.outbox.markers.next_deadline()).min()
     }
 
     pub fn records(&self) -> impl Iterator<Item = &TransactionRecord> {
-        self.entries.by_id.values().filter_map(|scheduled| scheduled.entry.record())
+        self.entries.by_id.values().filter_map(|entry| entry.record())
     }
 }
 
 /// The ids in use, and when each needs attention.
 #[derive(Default)]
 struct Entries {
-    by_id: BTreeMap<TransactionalId, Scheduled>,
-    timers: BTreeSet<(Instant, TransactionalId)>,
+    by_id: BTreeMap<TransactionalId, Box<Entry>>,
+    timers: Deadlines<TransactionalId>,
     due: BTreeSet<TransactionalId>,
-}
-
-struct Scheduled {
-    entry: Box<Entry>,
-    timer: Option<Instant>,
 }
 
 impl Entries {
     /// The entry of an id, which the next `advance` will visit.
     fn touch(&mut self, id: &TransactionalId, now: Instant) -> &mut Entry {
         self.due.insert(id.clone());
-        let new = || Scheduled { entry: Box::new(Entry::new(id.clone(), now)), timer: None };
-        &mut self.by_id.entry(id.clone()).or_insert_with(new).entry
+        self.by_id.entry(id.clone()).or_insert_with(|| Box::new(Entry::new(id.clone(), now)))
     }
 
     fn advance(&mut self, now: Now, outbox: &mut Outbox) {
-        self.due
-            .extend(self.timers.iter().take_while(|(at, _)| *at <= now.instant).map(|(_, id)| id.clone()));
+        self.due.extend(self.timers.take_due(now.instant));
         while let Some(id) = self.due.pop_first() {
-            let Some(Scheduled { entry, timer }) = self.by_id.get_mut(&id) else { continue };
-            if let Some(at) = timer.take() {
-                self.timers.remove(&(at, id.clone()));
-            }
+            let Some(entry) = self.by_id.get_mut(&id) else { continue };
             entry.advance(now, outbox);
             if entry.is_expired(now.instant) {
                 self.by_id.remove(&id);
+                self.timers.set(&id, None);
             } else {
-                *timer = entry.next_deadline();
-                self.timers.extend(timer.map(|at| (at, id)));
+                self.timers.set(&id, entry.next_deadline());
             }
         }
     }
