@@ -103,6 +103,9 @@ pub struct ExtraFacts {
     /// The partitions of the requested share groups that this broker delivers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub shares: BTreeMap<GroupId, Vec<(TopicPartition, ShareFacts)>>,
+    /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_offsets: Option<(usize, usize)>,
 }
 
 impl ExtraFacts {

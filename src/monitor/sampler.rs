@@ -49,12 +49,12 @@ impl Sampler {
             // A rate over a very short time would be noise.
             let at = ((now + interval / 4) / interval + 1) * interval;
             sleep(Duration::from_millis((at - now).unsigned_abs())).await;
-            let mut groups = Vec::new();
-            if self.facts.has_groups().await {
+            let (mut groups, ids) = (Vec::new(), self.facts.sampled_groups().await);
+            if !ids.is_empty() {
                 let client = cluster.take().unwrap_or_else(&connect);
                 if let Ok(inspector) = Inspector::begin(&client, BROKER_TIMEOUT, Arc::clone(&self.seen)).await
                 {
-                    groups = inspector.groups(Scope::Coordinator(self.broker)).await;
+                    groups = inspector.groups(Scope::Coordinator(self.broker, &ids)).await;
                     // After a failure the next sample reconnects, because the brokers' credentials may have
                     // changed.
                     cluster = inspector.missing().is_empty().then_some(client);

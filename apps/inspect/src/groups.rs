@@ -8,7 +8,7 @@ use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, EARLIEST, LATEST};
 use loggos_client::group_admin::{CommittedOffsets, GroupDescription, is_other_kind};
-use loggos_protocol::facts::{Commit, Query};
+use loggos_protocol::facts::{Commit, ITEMS_MAX, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 
@@ -23,8 +23,8 @@ const SEEN_GROUPS_MAX: usize = 20_000;
 #[derive(Clone, Copy)]
 pub enum Scope<'a> {
     All,
-    /// Those that a broker coordinates.
-    Coordinator(BrokerId),
+    /// Some that a broker coordinates.
+    Coordinator(BrokerId, &'a [GroupId]),
     /// Those that read a topic, with that topic's partitions only.
     Topic(&'a TopicName),
 }
@@ -38,6 +38,11 @@ impl Inspector {
         groups
     }
 
+    /// The offsets of each broker's groups, and its share of their limit.
+    pub fn group_offsets(&self) -> BTreeMap<BrokerId, (usize, usize)> {
+        self.extra.iter().filter_map(|(id, extra)| Some((*id, extra.group_offsets?))).collect()
+    }
+
     /// Whether the groups that were collected are all that the user may see.
     pub fn knows_all_groups(&self) -> bool {
         self.responsive.len() == self.metadata.brokers.len() && !self.lacks_groups.load(Ordering::Relaxed)
@@ -45,11 +50,10 @@ impl Inspector {
 
     /// Groups with only their partitions' lag in records, for which no broker reads a log.
     pub(super) async fn groups_with_lag(&self, scope: Scope<'_>) -> Vec<Group> {
-        let brokers: Vec<BrokerId> = match scope {
-            Scope::Coordinator(id) => vec![id],
-            _ => self.responsive.keys().copied().collect(),
+        let found = match scope {
+            Scope::Coordinator(broker, ids) => vec![self.load(broker, ids).await],
+            _ => join_all(self.responsive.keys().map(|id| self.groups_of(*id))).await,
         };
-        let found = join_all(brokers.into_iter().map(|id| self.groups_of(id))).await;
         let mut groups: Vec<Group> = found.into_iter().flatten().collect();
         // While a group moves, two brokers may list it.
         groups.sort_by(|a, b| a.summary.group.cmp(&b.summary.group));
@@ -93,9 +97,12 @@ impl Inspector {
     /// Members and committed offsets, from the coordinator.
     async fn load(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<Group> {
         let described = self.describe(broker, ids).await;
-        let query =
-            Query { groups: described.iter().map(|group| group.id.clone()).collect(), ..Query::default() };
-        let mut facts = self.facts(broker, &query).await.unwrap_or_default().groups;
+        let mut facts = BTreeMap::new();
+        for some in described.chunks(ITEMS_MAX) {
+            let query =
+                Query { groups: some.iter().map(|group| group.id.clone()).collect(), ..Query::default() };
+            facts.extend(self.facts(broker, &query).await.unwrap_or_default().groups);
+        }
         let without_facts =
             described.iter().filter(|one| one.kind != "share" && !facts.contains_key(&one.id));
         let mut fetched = self.fetch_offsets(broker, without_facts.map(|one| one.id.clone()).collect()).await;

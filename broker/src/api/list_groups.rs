@@ -33,12 +33,9 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
     let mut groups = Vec::new();
     for id in ids {
         // A group that has moved meanwhile is listed by its new coordinator.
-        let Ok(found) = context.groups.describe(&id).await else { continue };
-        if !found.exists {
-            continue;
-        }
-        let state = found.machine.phase();
-        let kind = match found.machine.kind() {
+        let Some(found) = context.groups.listing(&id).await else { continue };
+        let state = found.state;
+        let kind = match found.kind {
             Kind::Classic => "classic",
             Kind::Consumer => "consumer",
             Kind::Share => "share",
@@ -49,7 +46,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
         }
         let mut group = ListedGroup::default()
             .with_group_id(messages::GroupId(names::text(id.as_str())))
-            .with_protocol_type(names::text(found.machine.protocol_type().unwrap_or_default()));
+            .with_protocol_type(names::text(&found.protocol_type));
         if version >= STATES {
             group.group_state = names::text(state);
         }

@@ -68,10 +68,8 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
             let own = errors.get(&(at, partition.partition_index)).copied();
             let topic_partition = || (names::topic(&topic.name), PartitionId::new(partition.partition_index));
             let code = own.unwrap_or_else(|| match &done {
-                Ok(stale) if !stale.is_empty() && stale.contains(&topic_partition()) => {
-                    ErrorCode::STALE_MEMBER_EPOCH
-                }
-                Ok(_) => ErrorCode::NONE,
+                Ok(rejected) if rejected.is_empty() => ErrorCode::NONE,
+                Ok(rejected) => rejected.get(&topic_partition()).copied().unwrap_or(ErrorCode::NONE),
                 Err(code) => *code,
             });
             context.log_error(code, format_args!("a commit of group {:?}", group.as_str()));

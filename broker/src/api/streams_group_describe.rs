@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::{self, StreamsGroupDescribeRequest, Stream
 use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, restrict, take_denied};
 use super::{RequestContext, names, operations};
 use crate::group::machine::Machine;
-use crate::group::ownership::table::GroupSnapshot;
+use crate::group::ownership::listing::GroupSnapshot;
 
 pub(super) fn guard(
     request: &mut StreamsGroupDescribeRequest,

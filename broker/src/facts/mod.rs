@@ -118,9 +118,10 @@ impl Collector {
         self.table.lease().holds(clock::moment()) || self.registry.session().is_connected()
     }
 
+    /// The groups whose lag is sampled.
     #[boxed]
-    pub async fn has_groups(&self) -> bool {
-        self.groups.ids().await.is_ok_and(|ids| !ids.is_empty())
+    pub async fn sampled_groups(&self) -> Vec<GroupId> {
+        self.groups.sampled_ids().await.unwrap_or_default()
     }
 
     /// The `host:port` at which this broker reaches another.

@@ -36,6 +36,7 @@ impl Collector {
         let mut extra = ExtraFacts::default();
         (extra.lacks_quorum, extra.lacks_rates) = (!self.has_quorum(), !self.meter.lock().has_rates);
         extra.has_unconfirmed_clock = clock::confirmed().is_none();
+        extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
         for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {
             if let Some(mut paces) = self.groups.paces(id).await {
                 paces.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));

@@ -8,7 +8,7 @@ pub fn group(id: &str) -> GroupId {
     GroupId(text(id))
 }
 
-fn join(id: &str, member: &str, protocol: &str) -> JoinGroupRequest {
+pub fn join(id: &str, member: &str, protocol: &str) -> JoinGroupRequest {
     let offered = join_group_request::JoinGroupRequestProtocol::default()
         .with_name(text(protocol))
         .with_metadata(vec![0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0].into());
@@ -131,6 +131,27 @@ fn classic_groups_return_kafka_s_error_codes() {
     assert_eq!(client.call(4, &beat).error_code, 0);
     let deleted = client.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group("g")]));
     assert_eq!(deleted.results[0].error_code, 68, "it has a member");
+}
+
+#[test]
+fn the_empty_group_id_has_offsets_and_a_corrupt_group_gets_a_final_error() {
+    let mut server = Server::start(&STEADY);
+    loggos_ok(&["topic", "create", "shared", "--bootstrap", &server.bootstrap()]);
+    for id in ["", "corrupt"] {
+        assert_eq!(Client::connect(&server).commit(id, &[0]), [0]);
+    }
+    let coordinator = server.addresses().coordinator.expect("built in").to_string();
+    loggos_ok(&["registry", "set", "/consumers/corrupt", "{", "--coordinator", &coordinator]);
+    server.stop();
+    server.restart();
+    let mut client = Client::connect(&server);
+    assert_eq!(committed(&mut client, ""), 5);
+    let described = client.call(4, &DescribeGroupsRequest::default().with_groups(vec![group("")]));
+    assert_eq!(described.groups[0].group_state.as_str(), "Empty");
+    assert_eq!(client.call(0, &OffsetDeleteRequest::default()).error_code, 24);
+    let delete = DeleteGroupsRequest::default().with_groups_names(vec![group("")]);
+    assert_eq!([(); 2].map(|()| client.call(2, &delete).results[0].error_code), [0, 69]);
+    assert_eq!(client.commit("corrupt", &[0]), [-1]);
 }
 
 fn beat(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {

@@ -3,6 +3,8 @@
 #[cfg(feature = "librdkafka-tests")]
 mod broker_run;
 mod error_codes;
+mod large;
+mod many;
 #[cfg(feature = "librdkafka-tests")]
 mod member_run;
 mod paused_broker;

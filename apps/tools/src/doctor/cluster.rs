@@ -25,6 +25,8 @@ use super::check::Check;
 
 /// A greater difference shows in timestamps, retention and lag.
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
+/// From this part of its limit of offsets, a broker is about to evict groups.
+const GROUP_OFFSETS_PERCENT: usize = 80;
 /// Topics whose configs are described in one request.
 const TOPICS_AT_ONCE: usize = 200;
 
@@ -44,6 +46,8 @@ pub struct Survey {
     /// The brokers that run with `--secure` in an open cluster.
     unsecured: Vec<BrokerId>,
     tier: Option<StoreFacts>,
+    /// The offsets of each broker's groups, and its limit.
+    group_offsets: BTreeMap<BrokerId, (usize, usize)>,
 }
 
 #[derive(Serialize)]
@@ -86,6 +90,7 @@ impl Survey {
                 missing,
                 unsecured,
                 tier: inspector.tiering(&TierQuery::default()).await.store().cloned(),
+                group_offsets: inspector.group_offsets(),
             })
         };
         Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
@@ -108,8 +113,22 @@ impl Survey {
             .chain(self.server_checks())
             .chain(self.topic_checks())
             .chain(self.corruption_checks())
+            .chain(self.offset_checks())
             .chain(self.tier.as_ref().map(tier_check))
             .collect()
+    }
+
+    fn offset_checks(&self) -> impl Iterator<Item = Check> {
+        let is_near = |(offsets, limit): (usize, usize)| {
+            offsets.saturating_mul(100) >= limit.saturating_mul(GROUP_OFFSETS_PERCENT)
+        };
+        self.group_offsets.iter().filter(move |(_, usage)| is_near(**usage)).map(|(broker, (offsets, limit))| {
+            Check::warning(
+                "group_offsets",
+                format!("the groups of broker {broker} have {offsets} offsets; at {limit}, those that have been empty longest are evicted"),
+                "delete unused groups, lower offsets.retention.minutes, or raise loggos.group.offsets.max",
+            )
+        })
     }
 
     fn corruption_checks(&self) -> impl Iterator<Item = Check> {

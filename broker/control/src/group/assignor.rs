@@ -30,6 +30,15 @@ impl Topics {
         found
     }
 
+    /// The topics that were deleted since `earlier`, even if another has their name now.
+    pub(super) fn deleted_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
+        earlier
+            .names()
+            .filter(|(name, id)| self.id(name) != Some(*id))
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
     pub fn id(&self, name: &TopicName) -> Option<TopicId> {
         self.by_name.get(name).map(|(id, _)| *id)
     }

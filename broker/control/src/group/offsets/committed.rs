@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use loggos_protocol::facts::{Commit, Pace};
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::GroupFence;
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ pub struct Committed {
     /// moment.
     pub changing: Arc<tokio::sync::Mutex<()>>,
     cache: Mutex<Cache>,
-    /// Counts the offsets of all groups of this broker.
+    /// Counts the offsets of all loaded groups of this broker.
     offset_count: Arc<AtomicUsize>,
     in_flight: AtomicUsize,
     /// Whether the registry may differ from this cache, so that the group must be reloaded.
@@ -120,6 +120,11 @@ impl Committed {
     /// All durable records.
     pub fn offsets(&self) -> Offsets {
         self.cache.lock().offsets.clone()
+    }
+
+    /// Visits all durable records.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&TopicNamePartition, &OffsetRecord)) {
+        self.cache.lock().offsets.iter().for_each(|(partition, record)| visit(partition, record));
     }
 
     /// The committed offsets that pass `filter`, with their progress.
@@ -221,7 +226,8 @@ impl Committed {
                 if cache.offsets.remove(partition).is_some() {
                     self.offset_count.fetch_sub(1, Ordering::Relaxed);
                 }
-                !cache.offsets.keys().any(|(topic, _)| *topic == partition.0)
+                let first = (partition.0.clone(), PartitionId::new(i32::MIN));
+                cache.offsets.range(first..).next().is_none_or(|((topic, _), _)| *topic != partition.0)
             }
         }
     }

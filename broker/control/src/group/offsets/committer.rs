@@ -18,6 +18,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::committed::{Committed, InFlightGuard};
 use super::round::{Commits, Part, Ticket};
 use crate::group::TopicNamePartition;
+use crate::group::ownership::table::code_of;
 
 loggos_metrics::declare! {
     GROUP_COMMIT_ROUNDS_TOTAL: Counter(Count) = "loggos_group_commit_rounds_total",
@@ -145,8 +146,7 @@ impl Committer {
                     work.extend([half, parts]);
                 }
                 Err(RoundFailure::Part(_, error) | RoundFailure::Whole(error)) => {
-                    tracing::warn!(%error, parts = parts.len(), "offset commits failed in the registry; the clients must retry");
-                    self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+                    self.fail(parts, code_of(&error));
                 }
             }
         }
@@ -177,6 +177,8 @@ impl Committer {
                     }
                 }
             }
+            // The client's next request must not find its group busy.
+            drop(committed);
             self.respond(&tickets, Ok(()));
         }
     }

@@ -1,8 +1,7 @@
 //! OffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, and the expiry of offsets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use loggos_boxed::boxed;
@@ -33,9 +32,12 @@ const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 /// How long a request waits for the commits in flight.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The partitions of a commit that were left out, each with its error.
+pub type Rejected = BTreeMap<TopicNamePartition, ErrorCode>;
+
 /// A commit that no later one can overtake.
 pub struct AcceptedCommit {
-    stale: BTreeSet<TopicNamePartition>,
+    rejected: Rejected,
     /// `None` if there is nothing to write.
     written: Option<oneshot::Receiver<Result<(), ErrorCode>>>,
 }
@@ -43,17 +45,17 @@ pub struct AcceptedCommit {
 impl AcceptedCommit {
     /// Waits for the write, and returns as [`Groups::commit`].
     #[boxed]
-    pub async fn durable(self) -> Result<BTreeSet<TopicNamePartition>, ErrorCode> {
+    pub async fn durable(self) -> Result<Rejected, ErrorCode> {
         if let Some(written) = self.written {
             written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
         }
-        Ok(self.stale)
+        Ok(self.rejected)
     }
 }
 
 impl Groups {
     /// Commits offsets for a member or a standalone consumer, and returns when they are durable. The result
-    /// lists the partitions that were skipped because the member's epoch is stale for them.
+    /// lists the partitions for which the member's epoch is stale, and new ones at the limit of offsets.
     ///
     /// A commit may move an offset backwards, to replay. But it may also be one that its client abandoned,
     /// and that sat in a socket while the same member committed more elsewhere; nothing in the request
@@ -61,8 +63,7 @@ impl Groups {
     /// backwards.
     ///
     /// # Errors
-    /// The group's or the registry's; `INVALID_COMMIT_OFFSET_SIZE` at the cluster's limit of offsets;
-    /// `REQUEST_TIMED_OUT`, which no client receives, for an abandoned commit.
+    /// The group's or the registry's; `REQUEST_TIMED_OUT`, which no client receives, for an abandoned commit.
     #[boxed]
     pub async fn commit(
         &self,
@@ -70,7 +71,7 @@ impl Groups {
         caller: &Caller,
         connection: ClientConnection,
         offsets: Offsets,
-    ) -> Result<BTreeSet<TopicNamePartition>, ErrorCode> {
+    ) -> Result<Rejected, ErrorCode> {
         self.accept_commit(id, caller, connection, offsets).await?.durable().await
     }
 
@@ -83,32 +84,35 @@ impl Groups {
         connection: ClientConnection,
         offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
-        let mut stale = BTreeSet::new();
+        let mut rejected = Rejected::new();
         let group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.generation.raw() < 0 => {
                 Box::pin(self.reset_member_run(id, &connection, offsets)).await?;
-                return Ok(AcceptedCommit { stale, written: None });
+                return Ok(AcceptedCommit { rejected, written: None });
             }
             entered => entered?,
         };
-        let (mut group, mut changed) = check_commit(group, caller, offsets, &mut stale)?;
+        let (mut group, mut changed) = check_commit(group, caller, offsets, &mut rejected)?;
         if group.committed.would_rewind(&changed) {
             drop(group);
             if !connection.stays_open().await {
                 tracing::info!(group = %id, member = %caller.member, "dropped a stale offset commit of a disconnected client");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
-            (group, changed) = check_commit(self.lock_group(id).await?, caller, changed, &mut stale)?;
+            (group, changed) = check_commit(self.lock_group(id).await?, caller, changed, &mut rejected)?;
+        }
+        if let Err(code) = self.reserve_new(id, &group, &changed).await {
+            let new = changed.extract_if(.., |partition, _| !group.committed.contains(partition));
+            rejected.extend(new.map(|(partition, _)| (partition, code)));
         }
         if changed.is_empty() {
-            return Ok(AcceptedCommit { stale, written: None });
+            return Ok(AcceptedCommit { rejected, written: None });
         }
-        self.check_capacity(&group.committed, &changed)?;
         self.ensure_node(&mut group).await?;
         let changes = changed.into_iter().map(|(partition, record)| (partition, Some(record)));
         let receiver = self.committer.submit(id, &group.committed, changes.collect())?;
         // An accepted commit is written even if the group changes meanwhile, so release the lock.
-        Ok(AcceptedCommit { stale, written: Some(receiver) })
+        Ok(AcceptedCommit { rejected, written: Some(receiver) })
     }
 
     /// Sets the offsets of a member-run group that has no members.
@@ -135,18 +139,19 @@ impl Groups {
         Box::pin(self.persist(group, change)).await.map_err(|error| code_of(&error))
     }
 
-    pub(super) fn check_capacity(&self, committed: &Committed, changed: &Offsets) -> Result<(), ErrorCode> {
-        if self.has_capacity_for(changed.keys().filter(|partition| !committed.contains(partition)).count()) {
-            return Ok(());
+    /// Makes room for the partitions that have no offset yet.
+    pub(super) async fn reserve_new(
+        &self,
+        id: &GroupId,
+        group: &LockedGroup,
+        changed: &Offsets,
+    ) -> Result<(), ErrorCode> {
+        let added = changed.keys().filter(|partition| !group.committed.contains(partition)).count();
+        let reserved = self.reserve_offsets(id, group, added).await;
+        if reserved == Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) {
+            GROUP_COMMITS_REFUSED_TOTAL.increment(1);
         }
-        GROUP_COMMITS_REFUSED_TOTAL.increment(1);
-        Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
-    }
-
-    /// Every coordination server holds the registry in memory, so each broker has a bounded share of offsets.
-    pub(crate) fn has_capacity_for(&self, added: usize) -> bool {
-        let share = || (self.configs)().loggos_group_offsets_max / self.metadata.view().brokers.len().max(1);
-        added == 0 || self.offset_count.load(Ordering::Relaxed) + added <= share()
+        reserved
     }
 
     /// A group's committed offsets, of existing topics. A caller with a member id must be current (KIP-848).
@@ -241,6 +246,9 @@ impl Groups {
         id: &GroupId,
         partitions: &[TopicNamePartition],
     ) -> Result<Vec<Result<(), ErrorCode>>, ErrorCode> {
+        if id.as_str().is_empty() {
+            return Err(ErrorCode::INVALID_GROUP_ID);
+        }
         let group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let changes = partitions.iter().map(|partition| (partition.clone(), None));
@@ -292,7 +300,7 @@ impl Groups {
     /// Deletes an empty broker-run group, provided that `condition` holds once its commits are written.
     #[boxed]
     pub async fn remove(&self, id: &GroupId, condition: fn(&Committed) -> bool) -> Result<(), ErrorCode> {
-        let mut group = self.lock_group(id).await?;
+        let group = self.lock_group(id).await?;
         if !group.nodes.exist() {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
@@ -304,10 +312,7 @@ impl Groups {
         if !condition(&committed) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
-        let deleted = self.store.delete_group(&mut group.nodes).await;
-        committed.invalidate();
-        group.unload();
-        deleted.map_err(|error| code_of(&error))
+        self.delete_locked(id, group).await
     }
 
     /// Deletes offsets, and returns when that is durable.
@@ -325,32 +330,30 @@ impl Groups {
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
-    /// Offsets that have been unused for `offsets.retention.minutes`: those of an empty group, and in a
-    /// stable one those of topics that no member subscribes to.
-    pub(crate) fn expired(&self, group: &LockedGroup, now: Timestamp) -> BTreeSet<TopicNamePartition> {
-        let minutes = (self.configs)().offsets_retention_minutes;
-        let oldest = now.raw().saturating_sub(minutes.saturating_mul(60_000));
-        let is_due = if group.machine.is_empty() {
-            group.head.empty_since.is_some_and(|since| since.raw() <= oldest)
-        } else {
-            group.machine.phase() == Phase::Stable.name()
-        };
-        let Some(subscribed) = group.machine.subscribed_topics().filter(|_| is_due) else {
-            return BTreeSet::new();
-        };
-        let is_old = |record: OffsetRecord| record.timestamp.raw() <= oldest && record.pending().is_empty();
-        let partitions = group.committed.offsets().into_keys();
-        partitions
-            .filter(|partition| {
-                !subscribed.contains(&partition.0) && group.committed.latest(partition).is_some_and(is_old)
-            })
-            .collect()
-    }
-
     /// The commit's time.
     pub fn now() -> Timestamp {
         clock::now()
     }
+}
+
+/// Offsets that have been unused since `oldest`: those of an empty group, and in a stable one those of topics
+/// that no member subscribes to.
+pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicNamePartition> {
+    let is_due = if group.machine.is_empty() {
+        group.head.empty_since.is_some_and(|since| since <= oldest)
+    } else {
+        group.machine.phase() == Phase::Stable.name()
+    };
+    let Some(subscribed) = group.machine.subscribed_topics().filter(|_| is_due) else {
+        return BTreeSet::new();
+    };
+    let is_old = |record: OffsetRecord| record.timestamp <= oldest && record.pending().is_empty();
+    let partitions = group.committed.offsets().into_keys();
+    partitions
+        .filter(|partition| {
+            !subscribed.contains(&partition.0) && group.committed.latest(partition).is_some_and(is_old)
+        })
+        .collect()
 }
 
 /// Validates the caller, and returns the group with the offsets that changed.
@@ -358,7 +361,7 @@ fn check_commit(
     mut group: LockedGroup,
     caller: &Caller,
     mut offsets: Offsets,
-    stale: &mut BTreeSet<TopicNamePartition>,
+    rejected: &mut Rejected,
 ) -> Result<(LockedGroup, Offsets), ErrorCode> {
     if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
         return Err(ErrorCode::ILLEGAL_GENERATION);
@@ -367,9 +370,13 @@ fn check_commit(
         ErrorCode::STALE_MEMBER_EPOCH => {
             let reassigned =
                 offsets.extract_if(.., |partition, _| !group.machine.has_held(caller, partition));
-            stale.extend(reassigned.map(|(partition, _)| partition));
+            rejected.extend(reassigned.map(|(partition, _)| (partition, ErrorCode::STALE_MEMBER_EPOCH)));
         }
         code => code.ok()?,
+    }
+    // A first commit may be the only one of a job with a random group id.
+    if group.machine.is_empty() && group.nodes.exist() {
+        group.mark_in_use();
     }
     let changed = without_unchanged(&group.committed, offsets);
     Ok((group, changed))

@@ -101,7 +101,7 @@ impl<S: Clone> Commits<S> {
         let mut bytes = 0;
         let fits = |part: &&Part<S>| {
             let is_first = bytes == 0;
-            bytes += PART_BYTES
+            bytes += PART_BYTES.max(part.group.as_str().len())
                 + part.value.as_ref().map_or(0, |value| value.metadata.len() + value.pending_bytes());
             is_first || bytes <= ROUND_BYTES
         };

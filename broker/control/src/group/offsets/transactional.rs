@@ -49,6 +49,8 @@ impl Groups {
         }
         // With a node, another broker can take a marker only by fencing us.
         self.ensure_node(&mut group).await?;
+        // The guards exist only while the group is loaded.
+        group.mark_in_use();
         Ok(group.guards.take(producer))
     }
 
@@ -78,7 +80,7 @@ impl Groups {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         check_member(&mut group, &caller, &offsets)?;
-        self.check_capacity(&group.committed, &offsets)?;
+        self.reserve_new(id, &group, &offsets).await?;
         let mut changes = Vec::with_capacity(offsets.len());
         for (partition, offset) in offsets {
             let latest = group.committed.latest(&partition);

@@ -4,10 +4,11 @@
 use std::time::Instant;
 
 use loggos_boxed::boxed;
-use loggos_protocol::facts::{GroupFacts, Pace};
+use loggos_protocol::facts::{Commit, GroupFacts, Pace};
 use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
 
+use super::inventory::Summary;
 use super::table::Groups;
 use crate::group::offsets::requests::is_current;
 
@@ -15,6 +16,9 @@ impl Groups {
     /// A group's offsets and recent activity; `None` if it isn't claimed here.
     #[boxed]
     pub async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
+        if let Some(facts) = self.with_summary(id, |summary| self.summary_facts(summary)) {
+            return self.coordinates(id).then_some(facts);
+        }
         let slot = self.slots.lock().get(id).cloned()?;
         let guard = slot.lock().await;
         let group = guard.as_ref().filter(|group| self.coordinates(id) && !group.committed.is_invalid())?;
@@ -27,6 +31,17 @@ impl Groups {
             facts.commits.entry(topic).or_default().insert(partition, commit);
         }
         Some(facts)
+    }
+
+    fn summary_facts(&self, summary: &Summary) -> GroupFacts {
+        let mut facts = GroupFacts { empty_since: Some(summary.empty_since), ..GroupFacts::default() };
+        let view = self.metadata.view();
+        for (topic, commits) in summary.topics.iter().filter(|(topic, _)| view.topics.contains_key(topic)) {
+            for (partition, offset, at) in commits {
+                facts.commits.entry(topic.clone()).or_default().insert(*partition, Commit::new(*offset, *at));
+            }
+        }
+        facts
     }
 
     /// How a group has been committing; `None` if it isn't claimed here.

@@ -6,10 +6,18 @@
 //! | `table` | claims groups, steps their machines, persists and replies |
 //! | `liveness` | whether this broker may still act as their coordinator |
 //! | `facts` | what the console shows about them |
-//! | `maintenance` | timers, takeovers, expiry |
+//! | `maintenance` | takeovers, changes of topics, expiry |
+//! | `timer` | sessions and rebalance timeouts; unloads groups without members |
+//! | `inventory` | summaries of the unloaded groups, and the order in which empty ones are evicted |
+//! | `capacity` | the limit of offsets, and eviction |
+//! | `listing` | lists and describes groups without loading them |
 
+mod capacity;
 mod facts;
+mod inventory;
+pub mod listing;
 mod liveness;
 mod maintenance;
 pub mod routing;
 pub mod table;
+mod timer;

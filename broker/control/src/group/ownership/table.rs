@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
@@ -19,6 +18,7 @@ use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, RegistryError}
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
+use super::inventory::{Inventory, Summary};
 use super::liveness::{HasLease, Liveness};
 use super::routing::coordinator_of;
 use crate::group::TopicNamePartition;
@@ -27,7 +27,6 @@ use crate::group::assignor::Topics;
 use crate::group::config::{GroupConfig, config_of};
 use crate::group::event::{Action, Event, Reply, RequestId};
 use crate::group::machine::Machine;
-use crate::group::member_run;
 use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
@@ -35,10 +34,15 @@ use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
 use crate::group::share::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
 use crate::metadata::Metadata;
+use crate::timers::Timers;
 use loggos_config::BrokerConfig;
 
 /// The longest wait for a response: the longest rebalance timeout that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
+/// How long after a request the timer visits its group. The requests in that time share one visit.
+pub(super) const VISIT_DELAY: Duration = Duration::from_millis(50);
+/// How long a standalone consumer counts as running after a commit.
+const IN_USE: Duration = Duration::from_secs(60);
 /// Kafka's limit for a string. The id is part of a path, and the registry disconnects a broker whose request
 /// is too large.
 pub const GROUP_ID_MAX: usize = i16::MAX as usize;
@@ -48,7 +52,7 @@ pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 /// A group that this broker has claimed.
 pub struct Group {
     pub machine: Machine,
-    pub(crate) responders: HashMap<RequestId, oneshot::Sender<Reply>>,
+    pub(crate) responders: HashMap<RequestId, oneshot::Sender<Result<Reply, ErrorCode>>>,
     pub nodes: GroupNodes,
     pub committed: Arc<Committed>,
     pub(crate) guards: CommitGuards,
@@ -59,10 +63,27 @@ pub struct Group {
     pub(crate) activity: Activity,
     /// The nodes of a share group's partitions, once they are loaded.
     pub(crate) shares: Option<ShareNodes>,
+    /// Until then it is neither unloaded nor evicted, even without members.
+    pub(super) in_use_until: Instant,
+    /// Whether the timer is set for a request.
+    pub(super) is_visit_due: bool,
+    /// The registry connection and session of the claim.
+    pub(super) connection: u64,
     session: u64,
 }
 
 impl Group {
+    /// Whether a request waits for it, or a member is about to join.
+    pub(super) fn is_busy(&self) -> bool {
+        // A request that waits for the registry holds only the offsets, and would fail without their group.
+        Arc::strong_count(&self.committed) > 1 || self.machine.next_deadline().is_some()
+    }
+
+    /// Notes a commit of a consumer that isn't a member.
+    pub(crate) fn mark_in_use(&mut self) {
+        self.in_use_until = Instant::now() + IN_USE;
+    }
+
     /// Whether it has no state at all.
     pub(crate) fn is_unused(&self) -> bool {
         !self.nodes.exist() && self.responders.is_empty() && self.machine.is_untouched()
@@ -123,31 +144,32 @@ impl Drop for Unconfirmed<'_> {
     }
 }
 
-pub struct GroupSnapshot {
-    /// Whether it has ever been used.
-    pub exists: bool,
-    pub machine: Machine,
-}
-
 pub struct Groups {
     me: BrokerId,
     pub store: GroupStore,
     pub metadata: Metadata,
     pub configs: CurrentConfigs,
-    pub slots: Mutex<HashMap<GroupId, Slot>>,
+    /// The loaded groups. It is locked before `inventory`.
+    pub(super) slots: Mutex<HashMap<GroupId, Slot>>,
+    pub(super) inventory: Mutex<Inventory>,
+    /// When the registry was last listed for the lag sampler, and the groups that had no summary.
+    pub(super) listed: Mutex<(Instant, Vec<GroupId>)>,
     /// The topics for the machines, with the version of the view that they are from.
     topics: Mutex<(u64, Arc<Topics>)>,
     pub(crate) committer: Arc<Committer>,
     pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
-    /// Wakes the timer task before its next tick.
-    pub(crate) wake_at: watch::Sender<Instant>,
-    /// The number of stored offsets and share partitions of this broker's groups.
+    pub(super) timers: Timers<GroupId>,
+    /// The number of stored offsets and share partitions of the loaded groups.
     pub(crate) offset_count: Arc<AtomicUsize>,
     next: AtomicU64,
 }
 
 pub fn code_of(error: &RegistryError) -> ErrorCode {
+    if error.is_permanent() {
+        tracing::warn!(%error, "the registry rejects a group's request, which a retry won't change");
+        return ErrorCode::UNKNOWN_SERVER_ERROR;
+    }
     tracing::warn!(%error, "can't access a group's state in the registry; clients must retry");
     ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
@@ -171,7 +193,9 @@ impl Groups {
             configs,
             slots: Mutex::default(),
             topics: Mutex::default(),
-            wake_at: watch::Sender::new(Instant::now()),
+            inventory: Mutex::default(),
+            listed: Mutex::new((Instant::now(), Vec::new())),
+            timers: Timers::default(),
             offset_count: Arc::default(),
             next: AtomicU64::new(0),
         }
@@ -189,43 +213,76 @@ impl Groups {
 
     /// The current configs and topics, for a group's machine.
     pub fn config(&self, id: &GroupId) -> GroupConfig {
+        config_of(&(self.configs)(), &self.group_config(id), self.topics())
+    }
+
+    /// The current topics. The pointer changes only with their ids and partition counts.
+    pub(super) fn topics(&self) -> Arc<Topics> {
+        let mut known = self.topics.lock();
         let view = self.metadata.view();
-        let topics = {
-            let mut known = self.topics.lock();
-            if known.0 != view.version {
-                let each = view.topics.values().map(|topic| {
-                    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-                    (topic.name.clone(), topic.id, count)
-                });
-                let topics = Topics::new(each);
-                // Most views leave the topics unchanged.
-                if topics != *known.1 {
-                    known.1 = Arc::new(topics);
-                }
-                known.0 = view.version;
+        if known.0 != view.version {
+            let each = view.topics.values().map(|topic| {
+                let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+                (topic.name.clone(), topic.id, count)
+            });
+            let topics = Topics::new(each);
+            if topics != *known.1 {
+                known.1 = Arc::new(topics);
             }
-            Arc::clone(&known.1)
-        };
-        let configs = (self.configs)();
-        config_of(&configs, &view.group_config(id, &configs), topics)
+            known.0 = view.version;
+        }
+        Arc::clone(&known.1)
+    }
+
+    /// Reads the summary of an unloaded group, unless a reconnect may have outdated it.
+    pub(super) fn with_summary<T>(&self, id: &GroupId, read: impl FnOnce(&Summary) -> T) -> Option<T> {
+        let connection = self.store.session().connection();
+        self.inventory.lock().get(id).filter(|summary| summary.connection == connection).map(read)
     }
 
     fn session(&self) -> u64 {
         *self.sessions.borrow()
     }
 
-    /// Locks the group, loading it if necessary. Fails unless this broker is its coordinator and has a valid
-    /// lease.
-    pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
+    /// Fails unless this broker is the group's coordinator and has a valid lease.
+    pub(super) async fn check_coordinator(&self, id: &GroupId) -> Result<(), ErrorCode> {
         if id.as_str().len() > GROUP_ID_MAX {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
         self.liveness.ensure().await?;
-        if !self.coordinates(id) {
-            return Err(ErrorCode::NOT_COORDINATOR);
+        if self.coordinates(id) { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
+    }
+
+    fn slot(&self, id: &GroupId) -> Slot {
+        let new = || {
+            self.timers.schedule(id, VISIT_DELAY);
+            Slot::default()
+        };
+        Arc::clone(self.slots.lock().entry(id.clone()).or_insert_with(new))
+    }
+
+    /// Locks the group, loading it if necessary. Fails as [`Groups::check_coordinator`].
+    pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
+        self.check_coordinator(id).await?;
+        self.load(id, self.slot(id).lock_owned().await).await
+    }
+
+    /// As [`Groups::lock_group`]; `None` if it is locked.
+    pub(super) async fn try_lock_group(&self, id: &GroupId) -> Option<Result<LockedGroup, ErrorCode>> {
+        if let Err(code) = self.check_coordinator(id).await {
+            return Some(Err(code));
         }
-        let slot = Arc::clone(self.slots.lock().entry(id.clone()).or_default());
-        let mut guard = slot.lock_owned().await;
+        Some(self.load(id, self.slot(id).try_lock_owned().ok()?).await)
+    }
+
+    async fn load(
+        &self,
+        id: &GroupId,
+        mut guard: OwnedMutexGuard<Option<Group>>,
+    ) -> Result<LockedGroup, ErrorCode> {
+        if guard.as_mut().is_none_or(|group| !std::mem::replace(&mut group.is_visit_due, true)) {
+            self.timers.schedule(id, VISIT_DELAY);
+        }
         let session = self.session();
         if guard.as_ref().is_some_and(|group| group.committed.is_invalid() || group.session != session) {
             *guard = None;
@@ -233,7 +290,7 @@ impl Groups {
         if guard.is_none() {
             let connection = self.store.session().connection();
             // Boxed, so that the future of every request doesn't carry its state.
-            *guard = Some(Box::pin(self.claim(id, session)).await?);
+            *guard = Some(Box::pin(self.claim(id, session, connection)).await?);
             if self.store.session().connection() != connection {
                 // The last read may predate our claim.
                 *guard = None;
@@ -249,9 +306,13 @@ impl Groups {
     }
 
     /// Fences the previous coordinator and loads the group.
-    async fn claim(&self, id: &GroupId, session: u64) -> Result<Group, ErrorCode> {
-        let config = self.config(id);
-        let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
+    async fn claim(&self, id: &GroupId, session: u64, connection: u64) -> Result<Group, ErrorCode> {
+        let claim = match self.with_summary(id, |summary| summary.version) {
+            Some(version) => self.store.resume_group(id, version).await,
+            None => self.store.claim_group(id).await,
+        };
+        let (claim, config) = (claim.map_err(|error| code_of(&error))?, self.config(id));
+        let summary = self.inventory.lock().take(id);
         let (mut nodes, head, offsets, topics) = match claim {
             Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
             Claim::Ours { nodes, head, offsets, topics } => {
@@ -279,7 +340,8 @@ impl Groups {
             let mut head = HeadRecord::from_bytes(&head).map_err(malformed)?;
             // An imported group has no such time, and its members need one retention period to return.
             if nodes.members().is_empty() {
-                head.empty_since.get_or_insert_with(clock::now);
+                head.empty_since
+                    .get_or_insert_with(|| summary.map_or_else(clock::now, |summary| summary.empty_since));
             }
             let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
             let members = members.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
@@ -310,6 +372,9 @@ impl Groups {
             report_at: None,
             activity: Activity::default(),
             shares: None,
+            in_use_until: Instant::now(),
+            is_visit_due: true,
+            connection,
             session,
         })
     }
@@ -331,7 +396,7 @@ impl Groups {
         let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
         let receiver = self.step(id, group, event, request).await;
         match tokio::time::timeout(MAX_WAIT, receiver).await {
-            Ok(Ok(reply)) => Ok(reply),
+            Ok(Ok(reply)) => reply,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
     }
@@ -342,7 +407,7 @@ impl Groups {
         mut group: LockedGroup,
         event: impl FnOnce(RequestId) -> Event,
         request: RequestId,
-    ) -> oneshot::Receiver<Reply> {
+    ) -> oneshot::Receiver<Result<Reply, ErrorCode>> {
         let (sender, receiver) = oneshot::channel();
         group.responders.insert(request, sender);
         self.perform(id, group, event(request)).await;
@@ -358,13 +423,18 @@ impl Groups {
         activity.before(machine, &event, now, clock::now());
         machine.step(now, &config, event, &mut actions);
         if let Some(soon) = group.machine.new_members_due() {
-            self.wake_at.send_replace(soon);
+            self.timers.schedule(id, soon - now);
         }
         for action in actions {
             match action {
                 Action::Persist(change) => {
                     if let Err(error) = self.persist(&mut group, change).await {
                         tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
+                        if error.is_permanent() {
+                            for (_, sender) in group.responders.drain() {
+                                let _ = sender.send(Err(ErrorCode::UNKNOWN_SERVER_ERROR));
+                            }
+                        }
                         group.unload();
                         return;
                     }
@@ -372,7 +442,7 @@ impl Groups {
                 Action::Reply(request, reply) => {
                     if let Some(sender) = group.responders.remove(&request) {
                         // The receiver may be gone.
-                        let _ = sender.send(reply);
+                        let _ = sender.send(Ok(reply));
                     }
                 }
             }
@@ -388,6 +458,12 @@ impl Groups {
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
+        let is_large = |(id, value): (_, &Option<Vec<u8>>)| {
+            value.as_ref().is_some_and(|value| group.nodes.needs_pieces(id, value))
+        };
+        if change_of_nodes.members.iter().any(is_large) {
+            group.nodes.allow_pieces();
+        }
         if let Machine::Streams(state) = &mut group.machine {
             if let Some(topology) = state.take_new_topology() {
                 group.nodes.stage_topology(Some(topology.to_vec()));
@@ -404,39 +480,18 @@ impl Groups {
             group.activity.rebalanced(clock::now());
         }
         group.head = change.head;
+        group.in_use_until = group.in_use_until.max(Instant::now());
         Ok(())
     }
 
-    /// A snapshot of a group.
-    ///
-    /// # Errors
-    /// As [`Groups::request`].
-    #[boxed]
-    pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
-        let group = match self.lock_group(id).await {
-            Ok(group) => group,
-            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
-                let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
-                return Ok(GroupSnapshot {
-                    exists: true,
-                    machine: member_run::as_classic(&self.config(id), &stored, Instant::now()),
-                });
-            }
-            Err(code) => return Err(code),
-        };
-        Ok(GroupSnapshot {
-            exists: group.nodes.exist() || !group.machine.is_untouched(),
-            machine: group.machine.clone(),
-        })
-    }
-
-    /// The groups that this broker coordinates.
-    #[boxed]
-    pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
-        self.liveness.ensure().await?;
-        let mut all: BTreeSet<GroupId> = self.slots.lock().keys().cloned().collect();
-        all.extend(self.store.group_ids().await.map_err(|error| code_of(&error))?);
-        Ok(all.into_iter().filter(|id| self.coordinates(id)).collect())
+    /// Deletes a group that has neither members nor commits in flight.
+    pub(crate) async fn delete_locked(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
+        // Beforehand, because the request may be cancelled.
+        group.committed.invalidate();
+        let deleted = self.store.delete_group(&mut group.nodes).await;
+        self.inventory.lock().remove(id);
+        group.unload();
+        deleted.map_err(|error| code_of(&error))
     }
 }
 

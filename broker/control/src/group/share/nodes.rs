@@ -39,7 +39,7 @@ struct ShareTopic {
 pub(crate) struct ShareNodes {
     group: GroupId,
     topics: BTreeMap<TopicId, ShareTopic>,
-    /// Counts the offsets and share partitions of all groups of this broker.
+    /// Counts the offsets and share partitions of all loaded groups of this broker.
     offset_count: Arc<AtomicUsize>,
     /// The cluster's topics that the nodes and the assignments were last brought in line with.
     pub(super) synced_with: Option<Arc<Topics>>,
@@ -72,6 +72,11 @@ impl ShareNodes {
             nodes.topics.insert(id, ShareTopic { node, record, partitions });
         }
         Ok(nodes)
+    }
+
+    /// The number of nodes in each topic.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (&TopicName, usize)> {
+        self.topics.values().map(|known| (&known.record.topic, known.partitions.len()))
     }
 
     /// The path of a partition's node, if it has one.

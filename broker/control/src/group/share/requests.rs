@@ -46,10 +46,13 @@ impl Groups {
             }
             None => NewNodes::new(),
         };
-        let admitted = self.check_share_capacity(&missing).and_then(|()| match &group.machine {
+        let mut admitted = match &group.machine {
             Machine::Share(state) => state.check(&config.share, &beat),
             _ => Ok(()),
-        });
+        };
+        if admitted.is_ok() {
+            admitted = self.reserve_shares(id, &group, &missing).await;
+        }
         if let Err(rejection) = admitted {
             group.shares = Some(nodes);
             return Err(rejection);
@@ -65,10 +68,10 @@ impl Groups {
         reply
     }
 
-    /// Brings a share group in line with the topics. Returns false if that must be retried.
-    pub(crate) async fn follow_topics(&self, id: &GroupId, mut group: LockedGroup) -> bool {
-        group.shares = self.take_nodes(id, &mut group).await.ok();
-        group.shares.is_some()
+    /// Brings a share group in line with the topics.
+    pub(crate) async fn follow_topics(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
+        group.shares = Some(self.take_nodes(id, &mut group).await.map_err(|(code, _)| code)?);
+        Ok(())
     }
 
     /// The paths of a group's share partitions; none unless it is a share group.
@@ -103,7 +106,7 @@ impl Groups {
                 None => drop(missing.insert(partition, value)),
             }
         }
-        if let Err(rejection) = self.check_share_capacity(&missing) {
+        if let Err(rejection) = self.reserve_shares(id, &group, &missing).await {
             group.shares = Some(nodes);
             return Err(rejection);
         }
@@ -169,7 +172,7 @@ impl Groups {
         nodes.purge((&self.store, &group.nodes), &topics).await.map_err(|error| failed(group, &error))?;
         // A subscription is stored after its nodes, so a partition without one is younger.
         let missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
-        let capacity = self.check_share_capacity(&missing);
+        let capacity = self.reserve_shares(id, group, &missing).await;
         let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
         match capacity {
             Ok(()) => {
@@ -213,9 +216,10 @@ impl Groups {
         self.persist(group, change).await.map_err(|error| failed(group, &error))
     }
 
-    fn check_share_capacity(&self, missing: &NewNodes) -> Result<(), Rejection> {
-        if self.has_capacity_for(missing.len()) {
-            return Ok(());
+    async fn reserve_shares(&self, id: &GroupId, group: &Group, missing: &NewNodes) -> Result<(), Rejection> {
+        let reserved = self.reserve_offsets(id, group, missing.len()).await;
+        if reserved != Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) {
+            return reserved.map_err(|code| (code, "Unused groups are being evicted.".to_owned()));
         }
         let message = format!(
             "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",

@@ -1,0 +1,115 @@
+//! The limit of offsets. Every coordination server holds the registry in memory, so each broker has a bounded
+//! share of them. At that limit, the groups that have been unused longest are evicted (docs/decisions/0057).
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+
+use super::inventory::Usage;
+use super::table::{Group, Groups, LockedGroup};
+
+loggos_metrics::declare! {
+    GROUPS_EVICTED_TOTAL: Counter(Count) = "loggos_groups_evicted_total",
+        "Groups without members that were deleted at loggos.group.offsets.max";
+}
+
+/// The groups in which the mirror and a migration keep their state.
+const INTERNAL_PREFIX: &str = "__loggos_";
+
+impl Group {
+    /// Its position in the order of eviction, if it is stored and empty.
+    pub(super) fn usage(&self, id: &GroupId) -> Option<Usage> {
+        let since = self.head.empty_since.filter(|_| self.nodes.exist() && self.machine.is_empty())?;
+        let (mut last_used, mut has_pending) = (since, false);
+        self.committed.for_each(|_, record| {
+            last_used = last_used.max(record.timestamp);
+            has_pending |= !record.pending().is_empty();
+        });
+        let must_stay =
+            has_pending || self.in_use_until > Instant::now() || id.as_str().starts_with(INTERNAL_PREFIX);
+        // A share group has no committed offsets, so it is never evicted.
+        Some(Usage { last_used, evictable: if must_stay { 0 } else { self.committed.len() } })
+    }
+}
+
+impl Groups {
+    /// The offsets and share partitions of this broker's groups, and its share of the limit.
+    pub fn offset_usage(&self) -> (usize, usize) {
+        let limit = (self.configs)().loggos_group_offsets_max / self.metadata.view().brokers.len().max(1);
+        let inventory = self.inventory.lock();
+        (inventory.offsets() + self.offset_count.load(Ordering::Relaxed), limit)
+    }
+
+    /// Makes room for a locked group's new offsets. No more are evicted than it adds, so lowering the limit
+    /// deletes nothing by itself.
+    ///
+    /// # Errors
+    /// `INVALID_COMMIT_OFFSET_SIZE` if the offsets are all in use; `COORDINATOR_LOAD_IN_PROGRESS`.
+    pub(crate) async fn reserve_offsets(
+        &self,
+        id: &GroupId,
+        group: &Group,
+        added: usize,
+    ) -> Result<(), ErrorCode> {
+        if added == 0 {
+            return Ok(());
+        }
+        let (count, limit) = self.offset_usage();
+        if count + added > limit {
+            // Boxed, so that the future of every commit doesn't carry its state.
+            Box::pin(self.evict_for(id, added.min(count + added - limit))).await?;
+        }
+        // The next request may need this before the timer has seen the group.
+        let usage = Usage { last_used: clock::now(), evictable: group.committed.len() + added };
+        self.inventory.lock().by_usage.set(id, group.machine.is_empty().then_some(usage));
+        Ok(())
+    }
+
+    async fn evict_for(&self, id: &GroupId, mut needed: usize) -> Result<(), ErrorCode> {
+        let retry = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+        let mut skipped = BTreeSet::from([id.clone()]);
+        while needed > 0 {
+            let (expected, victim) = {
+                let inventory = self.inventory.lock();
+                if !inventory.is_complete {
+                    return Err(retry);
+                }
+                let code = if skipped.len() > 1 { retry } else { ErrorCode::INVALID_COMMIT_OFFSET_SIZE };
+                inventory.victim(needed, &skipped).ok_or(code)?
+            };
+            // The holder of its lock may be about to evict our group, so we must not wait for it.
+            let group = match self.try_lock_group(&victim).await {
+                Some(Ok(group)) if !group.is_busy() => group,
+                Some(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)) => return Err(retry),
+                _ => {
+                    skipped.insert(victim);
+                    continue;
+                }
+            };
+            match group.usage(&victim) {
+                Some(Usage { last_used, evictable }) if evictable > 0 && last_used <= expected.last_used => {
+                    self.evict(&victim, group, last_used).await.or(Err(retry))?;
+                    needed = needed.saturating_sub(evictable);
+                }
+                usage => self.inventory.lock().by_usage.set(&victim, usage),
+            }
+        }
+        Ok(())
+    }
+
+    async fn evict(&self, id: &GroupId, group: LockedGroup, last_used: Timestamp) -> Result<(), ErrorCode> {
+        // Logged first, because a deletion that fails or is cancelled may still take effect.
+        tracing::warn!(
+            group = id.as_str(),
+            offsets = group.committed.len(),
+            unused_seconds = clock::now().raw().saturating_sub(last_used.raw()) / 1000,
+            "evicting the group that has been empty longest, with its offsets; raise loggos.group.offsets.max to keep more"
+        );
+        GROUPS_EVICTED_TOTAL.increment(1);
+        self.delete_locked(id, group).await
+    }
+}

@@ -1,0 +1,213 @@
+//! The timer of the loaded groups. It visits one shortly after each use and at its next deadline: to expire
+//! members, to load it again after a failure, or to unload it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use loggos_limits::LineBudget;
+use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use parking_lot::Mutex;
+
+use super::inventory::Summary;
+use super::table::{Group, Groups, Slot, VISIT_DELAY};
+use crate::group::event::Event;
+use crate::group::record::Kind;
+
+loggos_metrics::declare! {
+    GROUP_OFFSETS: Gauge(Count) = "loggos_group_offsets",
+        "Committed offsets and share partitions of the groups that this broker coordinates";
+    GROUP_OFFSETS_MAX: Gauge(Count) = "loggos_group_offsets_max", "This broker's share of loggos.group.offsets.max";
+    GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker coordinates";
+    GROUPS_LOADED: Gauge(Count) = "loggos_groups_loaded", "Consumer groups that this broker holds whole in memory";
+}
+
+/// Groups that are loaded or written at the same time.
+pub(super) const CONCURRENT_GROUPS: usize = 16;
+/// The backoff after a failed load.
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// While no more groups are loaded, an empty one stays for [`KEEP_LOADED`], with its last departures.
+const FEW_GROUPS: usize = 256;
+const KEEP_LOADED: Duration = Duration::from_secs(3600);
+
+/// A rebalance that has waited this long is logged. Members learn of it by a heartbeat, every 3 s by default.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+/// The interval at which that is repeated.
+const REPORT_EVERY: Duration = Duration::from_secs(60);
+
+/// What a visit leaves to do.
+enum Next {
+    Wait(Option<Duration>),
+    /// Load the group if necessary, and handle its deadline.
+    Tick,
+}
+
+impl Groups {
+    pub(super) async fn run_timer(&self) {
+        let lines = &Mutex::default();
+        loop {
+            let visit = |id| async move {
+                let delay = match self.visit(&id, lines) {
+                    Next::Wait(delay) => delay,
+                    Next::Tick => self.tick(&id).await,
+                };
+                delay.inspect(|delay| self.timers.schedule(&id, *delay));
+                tokio::task::consume_budget().await;
+            };
+            futures::stream::iter(self.timers.due().await)
+                .for_each_concurrent(CONCURRENT_GROUPS, visit)
+                .await;
+            self.set_gauges();
+        }
+    }
+
+    pub(super) fn set_gauges(&self) {
+        let ((offsets, limit), loaded) = (self.offset_usage(), self.slots.lock().len());
+        GROUP_OFFSETS.set(offsets as f64);
+        GROUP_OFFSETS_MAX.set(limit as f64);
+        GROUPS.set((loaded + self.inventory.lock().ids().len()) as f64);
+        GROUPS_LOADED.set(loaded as f64);
+    }
+
+    fn visit(&self, id: &GroupId, lines: &Mutex<LineBudget>) -> Next {
+        let Some(slot) = self.slots.lock().get(id).cloned() else { return Next::Wait(None) };
+        let Ok(mut guard) = slot.try_lock() else { return Next::Wait(Some(VISIT_DELAY)) };
+        if !self.coordinates(id) {
+            // This fails its waiting requests, whose clients then look for the coordinator again.
+            *guard = None;
+            return Next::Wait(self.release(id, &slot, &mut guard));
+        }
+        let Some(group) = guard.as_mut() else { return Next::Tick };
+        group.is_visit_due = false;
+        report_delays(id, group, &mut lines.lock());
+        let (deadline, now) = (group.machine.next_deadline(), Instant::now());
+        if group.committed.is_invalid() || lacks_shares(group) || deadline.is_some_and(|at| at <= now) {
+            return Next::Tick;
+        }
+        if !group.committed.is_idle() {
+            // The write may fail, and it changes the gauges.
+            return Next::Wait(Some(deadline.map_or(VISIT_DELAY, |at| VISIT_DELAY.min(at - now))));
+        }
+        let usage = group.usage(id);
+        self.inventory.lock().by_usage.set(id, usage);
+        if deadline.is_some() || !group.machine.is_empty() {
+            return Next::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
+        }
+        let is_kept = group.nodes.exist() && self.slots.lock().len() <= FEW_GROUPS;
+        let ends = [Some(group.in_use_until), is_kept.then(|| group.in_use_until + KEEP_LOADED)];
+        Next::Wait(match ends.into_iter().flatten().find(|end| *end > now) {
+            Some(end) => Some(end - now),
+            None => self.release(id, &slot, &mut guard),
+        })
+    }
+
+    /// Returns when to try again.
+    async fn tick(&self, id: &GroupId) -> Option<Duration> {
+        match self.lock_group(id).await {
+            Ok(group) if lacks_shares(&group) => {
+                if self.follow_topics(id, group).await == Err(ErrorCode::UNKNOWN_SERVER_ERROR) {
+                    // Otherwise a corrupt node would be claimed again and again.
+                    return self.release_failed(id);
+                }
+            }
+            Ok(group) if group.machine.next_deadline().is_some_and(|at| at <= Instant::now()) => {
+                self.perform(id, group, Event::Tick).await
+            }
+            Ok(_) => {}
+            Err(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
+                return Some(RETRY_BACKOFF);
+            }
+            Err(_) => return self.release_failed(id),
+        }
+        None
+    }
+
+    /// Forgets a group that is member-run or can't be read, until the next request for it.
+    fn release_failed(&self, id: &GroupId) -> Option<Duration> {
+        let slot = self.slots.lock().get(id).cloned()?;
+        let Ok(mut guard) = slot.try_lock() else { return Some(VISIT_DELAY) };
+        guard.take_if(|group| group.committed.is_invalid());
+        if guard.is_none() { self.release(id, &slot, &mut guard) } else { Some(VISIT_DELAY) }
+    }
+
+    /// Removes a locked slot from the table, and keeps a summary of its group if that is stored. Returns when
+    /// to try again if a request still uses it.
+    fn release(&self, id: &GroupId, slot: &Slot, group: &mut Option<Group>) -> Option<Duration> {
+        let summary = group.as_ref().and_then(summarize);
+        let mut slots = self.slots.lock();
+        // The table's reference and ours.
+        if Arc::strong_count(slot) > 2 || group.as_ref().is_some_and(Group::is_busy) {
+            return Some(VISIT_DELAY);
+        }
+        slots.remove(id);
+        let mut inventory = self.inventory.lock();
+        // Under that lock, so that its offsets count once at all times.
+        *group = None;
+        match summary {
+            Some(summary) => inventory.insert(id, summary),
+            None => inventory.remove(id),
+        }
+        None
+    }
+}
+
+/// Whether it is a share group whose partitions aren't counted yet.
+fn lacks_shares(group: &Group) -> bool {
+    group.machine.kind() == Kind::Share && group.shares.is_none()
+}
+
+fn summarize(group: &Group) -> Option<Summary> {
+    let (mut topics, mut offsets) = (BTreeMap::<TopicName, Vec<_>>::new(), group.committed.len());
+    group.committed.for_each(|(topic, partition), record| {
+        let commit = record.is_committed().then_some((*partition, record.offset, record.timestamp));
+        topics.entry(topic.clone()).or_default().extend(commit);
+    });
+    for (topic, partitions) in group.shares.iter().flat_map(|shares| shares.counts()) {
+        topics.entry(topic.clone()).or_default();
+        offsets += partitions;
+    }
+    let topics = Vec::from_iter(topics.into_iter().map(|(topic, commits)| (topic, commits[..].into())));
+    Some(Summary {
+        kind: group.machine.kind(),
+        generation: group.head.generation,
+        protocol_type: group.machine.protocol_type().unwrap_or_default().into(),
+        empty_since: group.head.empty_since.unwrap_or_else(clock::now),
+        version: group.nodes.fence().version()?,
+        connection: group.connection,
+        offsets,
+        topics: topics.into(),
+    })
+}
+
+/// Logs the members that a group has waited for too long, or is about to remove.
+fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
+    let now = Instant::now();
+    let delays = group.machine.delays(now);
+    group.activity.set_waiting(!delays.is_empty(), now);
+    let Some(first) = delays.iter().min_by_key(|delay| delay.until) else {
+        group.report_at = None;
+        return;
+    };
+    let (what, members) = if first.until <= now {
+        ("goes on without", delays.iter().filter(|delay| delay.until <= now).count())
+    } else if *group.report_at.get_or_insert(now + REPORT_AFTER) <= now {
+        group.report_at = Some(now + REPORT_EVERY);
+        ("waits for", delays.len())
+    } else {
+        return;
+    };
+    if lines.take(now) {
+        tracing::warn!(
+            group = id.as_str(),
+            member = first.member.as_str(),
+            client_id = first.client_id,
+            client = first.host,
+            members,
+            "a group {what} a member that {}",
+            first.omission
+        );
+    }
+}
