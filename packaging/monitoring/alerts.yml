@@ -63,6 +63,13 @@ groups:
         annotations:
           summary: 'Group {{ $labels.group }} is more than 10 minutes behind on {{ $labels.topic }}.'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosGroupOffsetsNearLimit
+        expr: max by (job) (loggos_group_offsets / loggos_group_offsets_max) > 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.'
+          console: 'http://127.0.0.1:9644/ui/groups'
       - alert: LoggosDiskFull
         expr: predict_linear(loggos_disk_bytes{kind="free"}[6h], 86400) <= 0
         for: 30m

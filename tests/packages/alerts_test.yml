@@ -8,6 +8,8 @@ tests:
       - {series: 'loggos_partitions{state="under_replicated",job="loggos",instance="a"}', values: 0x9 2x120}
       - {series: 'loggos_group_stuck{group="billing",reason="not_committing",job="loggos",instance="a"}', values: _x10 1x120}
       - {series: 'loggos_group_lag_seconds{group="billing",topic="orders",job="loggos",instance="a"}', values: 0+60x120}
+      - {series: 'loggos_group_offsets{job="loggos",instance="a"}', values: 70x9 90x120}
+      - {series: 'loggos_group_offsets_max{job="loggos",instance="a"}', values: 100x130}
       - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: 1000x9 1000-5x120}
       - {series: 'loggos_broker_log_dir_offline{job="loggos",instance="a"}', values: 0x9 1x120}
       - {series: 'loggos_disk_fault{role="broker",cause="failed",job="loggos",instance="a"}', values: 0x9 1x120}
@@ -53,6 +55,13 @@ tests:
             exp_annotations:
               summary: Group billing is stuck (not_committing).
               console: http://127.0.0.1:9644/ui/groups/billing
+      - alertname: LoggosGroupOffsetsNearLimit
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.
+              console: http://127.0.0.1:9644/ui/groups
       - alertname: LoggosGroupBehind
         eval_time: 60m
         exp_alerts:
