@@ -285,7 +285,8 @@ impl Tree {
 
     fn new_node(&self, data: Option<&Bytes>, acl: SharedAcl, owner: Owner) -> Node {
         Node {
-            data: data.map(|data| Arc::from(&data[..])),
+            // The default needs no allocation, and most parents are empty.
+            data: data.map(|data| if data.is_empty() { Arc::default() } else { Arc::from(&data[..]) }),
             acl,
             czxid: self.zxid,
             mzxid: self.zxid,

@@ -22,10 +22,15 @@ const MAGIC: u32 = 0x4c47_5452;
 const VERSION: u8 = 4;
 /// The last version without `Session::beside`.
 const WITHOUT_BESIDE: u8 = 3;
+/// glibc returns a freed buffer of this capacity to the system, but may keep a smaller one resident.
+const MAPPED_BYTES: usize = 32 << 20;
+/// Below this size, that doesn't matter.
+const SMALL_BYTES: usize = 2 << 20;
 
 impl Tree {
     pub fn snapshot(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.data_bytes + self.nodes.len() * 128);
+        let bytes = self.data_bytes + self.nodes.len() * 128;
+        let mut out = Vec::with_capacity(if bytes < SMALL_BYTES { bytes } else { bytes.max(MAPPED_BYTES) });
         out.put_u32(MAGIC);
         out.put_u8(VERSION);
         out.put_i64(self.zxid.raw());
