@@ -191,7 +191,9 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let configs = Box::new(move || configured.configs());
     let lease = Arc::clone(table.lease());
     let holds = Box::new(move || lease.holds(clock::moment()));
-    let groups = Arc::new(Groups::new(id, registry.groups(), metadata.clone(), configs, holds));
+    let groups = Arc::new(
+        Groups::new(id, registry.groups(), metadata.clone(), configs, holds).with_admin(admin.clone()),
+    );
     tasks.spawn("groups", Arc::clone(&groups).run());
     let (transactions, queue) = Transactions::new(
         id,

@@ -6,6 +6,8 @@ pub const COMPACTION: &str = "loggos.compaction";
 /// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data
 /// directory.
 pub const ELR: &str = "loggos.elr";
+/// Members of groups that are stored in several nodes.
+pub const LARGE_MEMBERS: &str = "loggos.large.members";
 /// Serving a follower that keeps several fetches in flight.
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
 /// Share groups; level 2 has dead-letter topics (KIP-1191).
@@ -23,6 +25,7 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 pub const SUPPORTED: &[(&str, i16)] = &[
     (COMPACTION, 1),
     (ELR, 1),
+    (LARGE_MEMBERS, 1),
     (PIPELINED_FETCH, 1),
     (SHARE_VERSION, 2),
     (STREAMS_VERSION, 1),
@@ -36,6 +39,7 @@ pub enum Feature {
     Compaction,
     /// Share groups, streams groups and group configs.
     GroupTypes,
+    LargeMembers,
     SchemaValidation,
     Tiering,
     Transactions,
@@ -49,6 +53,7 @@ impl Feature {
             Self::Compaction => COMPACTION,
             // Schema validation was released together with share groups, and without a name.
             Self::GroupTypes | Self::SchemaValidation => SHARE_VERSION,
+            Self::LargeMembers => LARGE_MEMBERS,
             Self::Tiering => TIER,
             Self::Transactions => TRANSACTION_VERSION,
         }
@@ -58,6 +63,7 @@ impl Feature {
         match self {
             Self::Compaction => "compaction",
             Self::GroupTypes => "share groups, streams groups and group configs",
+            Self::LargeMembers => "group members of over 1 MiB",
             Self::SchemaValidation => "schema validation",
             Self::Tiering => "tiered storage",
             Self::Transactions => "transactions",

@@ -24,6 +24,15 @@ fn listed(client: &mut Client) -> Vec<String> {
     groups.iter().map(|one| one.group_id.to_string()).collect()
 }
 
+fn for_each_at_once(server: &Server, ids: &[String], call: fn(&mut Client, &str)) {
+    std::thread::scope(|scope| {
+        for some in ids.chunks(10) {
+            let mut client = Client::connect(server);
+            scope.spawn(move || some.iter().for_each(|id| call(&mut client, id)));
+        }
+    });
+}
+
 /// Commits, and retries as a client does.
 fn commit(client: &mut Client, id: &str, partitions: &[i32]) -> Vec<i16> {
     let mut codes = Vec::new();
@@ -38,7 +47,7 @@ fn commit(client: &mut Client, id: &str, partitions: &[i32]) -> Vec<i16> {
 fn unloaded_groups_are_served_counted_evicted_and_purged_like_loaded_ones() {
     let (mut server, mut client) = start(&["loggos.group.offsets.max=300"]);
     let ids = Vec::from_iter((0..300).map(|number| format!("job-{number:03}")));
-    ids.iter().for_each(|id| assert_eq!(client.commit(id, &[0]), [0]));
+    for_each_at_once(&server, &ids, |client, id| assert_eq!(client.commit(id, &[0]), [0]));
     let settle = |server: &Server| {
         eventually("all count, and some are unloaded", || {
             let [loaded, groups, offsets] = ["loggos_groups_loaded", "loggos_groups", "loggos_group_offsets"]
@@ -53,7 +62,7 @@ fn unloaded_groups_are_served_counted_evicted_and_purged_like_loaded_ones() {
     let exported = http_get(server.addresses().http, "/metrics/kafka").1;
     let offsets = exported.lines().filter(|line| line.starts_with("kafka_consumergroup_current_offset{"));
     assert_eq!(offsets.filter(|line| line.ends_with(" 5")).count(), 300);
-    ids.iter().for_each(|id| assert_eq!(committed(&mut client, id), 5));
+    for_each_at_once(&server, &ids, |client, id| assert_eq!(committed(client, id), 5));
 
     server.stop();
     server.restart_with(

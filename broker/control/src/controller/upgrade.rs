@@ -47,7 +47,7 @@ const fn marker(feature: Feature) -> Option<&'static str> {
     match feature {
         Feature::GroupTypes => Some(path::GROUP_CONFIGS),
         Feature::Transactions => Some(path::TRANSACTIONS),
-        Feature::Compaction | Feature::SchemaValidation | Feature::Tiering => None,
+        Feature::Compaction | Feature::LargeMembers | Feature::SchemaValidation | Feature::Tiering => None,
     }
 }
 
@@ -143,9 +143,10 @@ mod tests {
     use crate::features::{SUPPORTED, TIER_STORE};
     use crate::metadata::{BrokerView, ReplicaCounts};
 
-    const ALL: [Feature; 5] = [
+    const ALL: [Feature; 6] = [
         Feature::Compaction,
         Feature::GroupTypes,
+        Feature::LargeMembers,
         Feature::SchemaValidation,
         Feature::Tiering,
         Feature::Transactions,

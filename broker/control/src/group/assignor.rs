@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use loggos_protocol::ids::{MemberId, PartitionId, TopicId, TopicName};
 
 /// A partition, named by topic id.
@@ -16,8 +18,8 @@ const BALANCE_ROUNDS: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topics {
-    by_name: BTreeMap<TopicName, (TopicId, i32)>,
-    names: BTreeMap<TopicId, TopicName>,
+    by_name: OrdMap<TopicName, (TopicId, i32)>,
+    names: OrdMap<TopicId, TopicName>,
 }
 
 impl Topics {
@@ -30,13 +32,32 @@ impl Topics {
         found
     }
 
-    /// The topics that were deleted since `earlier`, even if another has their name now.
+    /// Sets a topic's id and partition count, or removes it.
+    pub(super) fn set(&mut self, name: &TopicName, topic: Option<(TopicId, i32)>) {
+        if let Some((id, _)) = self.by_name.remove(name) {
+            self.names.remove(&id);
+        }
+        if let Some((id, partitions)) = topic {
+            self.names.insert(id, name.clone());
+            self.by_name.insert(name.clone(), (id, partitions));
+        }
+    }
+
+    /// The topics that were created, deleted or given partitions since `earlier`.
+    pub(super) fn changed_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
+        let changed = earlier.by_name.diff(&self.by_name).map(|difference| match difference {
+            DiffItem::Add(name, _) | DiffItem::Remove(name, _) | DiffItem::Update { new: (name, _), .. } => {
+                name
+            }
+        });
+        changed.cloned().collect()
+    }
+
+    /// Those that were deleted, even if another has their name now.
     pub(super) fn deleted_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
-        earlier
-            .names()
-            .filter(|(name, id)| self.id(name) != Some(*id))
-            .map(|(name, _)| name.clone())
-            .collect()
+        let mut changed = self.changed_since(earlier);
+        changed.retain(|name| earlier.id(name).is_some_and(|id| self.id(name) != Some(id)));
+        changed
     }
 
     pub fn id(&self, name: &TopicName) -> Option<TopicId> {

@@ -178,7 +178,8 @@ impl ConsumerState {
 
     /// Topics were created, deleted or enlarged: updates the targets of their subscribers if needed.
     pub(crate) fn set_topics(&mut self, topics: Arc<Topics>) {
-        if *self.topics == *topics {
+        let changed = topics.changed_since(&self.topics);
+        if changed.is_empty() {
             return;
         }
         self.topics = topics;
@@ -189,7 +190,10 @@ impl ConsumerState {
             .into_iter()
             .filter_map(|pattern| matching(&pattern, &self.topics).ok().map(|found| (pattern, found)))
             .collect();
-        self.refresh_target();
+        let mut profiles = self.members.values().map(|member| &member.profile);
+        if profiles.any(|profile| profile.regex.is_some() || !profile.names.is_disjoint(&changed)) {
+            self.refresh_target();
+        }
     }
 
     /// Recomputes the target assignment if it no longer matches the topics.

@@ -21,6 +21,8 @@ use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use super::inventory::{Inventory, Summary};
 use super::liveness::{HasLease, Liveness};
 use super::routing::coordinator_of;
+use crate::controller::{Admin, FeatureError};
+use crate::features::Feature;
 use crate::group::TopicNamePartition;
 use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
@@ -33,7 +35,7 @@ use crate::group::offsets::guards::CommitGuards;
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
 use crate::group::share::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, View};
 use crate::timers::Timers;
 use loggos_config::BrokerConfig;
 
@@ -149,13 +151,15 @@ pub struct Groups {
     pub store: GroupStore,
     pub metadata: Metadata,
     pub configs: CurrentConfigs,
+    /// Gates features. A simulation has none, and all its brokers are of this version.
+    admin: Option<Admin>,
     /// The loaded groups. It is locked before `inventory`.
     pub(super) slots: Mutex<HashMap<GroupId, Slot>>,
     pub(super) inventory: Mutex<Inventory>,
     /// When the registry was last listed for the lag sampler, and the groups that had no summary.
     pub(super) listed: Mutex<(Instant, Vec<GroupId>)>,
-    /// The topics for the machines, with the version of the view that they are from.
-    topics: Mutex<(u64, Arc<Topics>)>,
+    /// The topics for the machines, with the view that they are from.
+    topics: Mutex<(Arc<View>, Arc<Topics>)>,
     pub(crate) committer: Arc<Committer>,
     pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
@@ -191,6 +195,7 @@ impl Groups {
             store,
             metadata,
             configs,
+            admin: None,
             slots: Mutex::default(),
             topics: Mutex::default(),
             inventory: Mutex::default(),
@@ -199,6 +204,11 @@ impl Groups {
             offset_count: Arc::default(),
             next: AtomicU64::new(0),
         }
+    }
+
+    /// Makes new formats wait until all brokers can read them.
+    pub fn with_admin(self, admin: Admin) -> Self {
+        Self { admin: Some(admin), ..self }
     }
 
     /// Whether this broker coordinates the group.
@@ -218,20 +228,20 @@ impl Groups {
 
     /// The current topics. The pointer changes only with their ids and partition counts.
     pub(super) fn topics(&self) -> Arc<Topics> {
-        let mut known = self.topics.lock();
+        let (known, topics) = &mut *self.topics.lock();
         let view = self.metadata.view();
-        if known.0 != view.version {
-            let each = view.topics.values().map(|topic| {
-                let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-                (topic.name.clone(), topic.id, count)
-            });
-            let topics = Topics::new(each);
-            if topics != *known.1 {
-                known.1 = Arc::new(topics);
+        if !Arc::ptr_eq(known, &view) {
+            for change in view.topic_changes(known) {
+                let [before, after] = [change.before, change.after].map(|topic| {
+                    topic.map(|topic| (topic.id, i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX)))
+                });
+                if before != after {
+                    Arc::make_mut(topics).set(change.name, after);
+                }
             }
-            known.0 = view.version;
+            *known = view;
         }
-        Arc::clone(&known.1)
+        Arc::clone(topics)
     }
 
     /// Reads the summary of an unloaded group, unless a reconnect may have outdated it.
@@ -458,12 +468,6 @@ impl Groups {
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
-        let is_large = |(id, value): (_, &Option<Vec<u8>>)| {
-            value.as_ref().is_some_and(|value| group.nodes.needs_pieces(id, value))
-        };
-        if change_of_nodes.members.iter().any(is_large) {
-            group.nodes.allow_pieces();
-        }
         if let Machine::Streams(state) = &mut group.machine {
             if let Some(topology) = state.take_new_topology() {
                 group.nodes.stage_topology(Some(topology.to_vec()));
@@ -473,6 +477,7 @@ impl Groups {
         }
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
+        self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
         let _changing = committed.changing.lock().await;
         self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
         unconfirmed.confirm();
@@ -481,6 +486,32 @@ impl Groups {
         }
         group.head = change.head;
         group.in_use_until = group.in_use_until.max(Instant::now());
+        Ok(())
+    }
+
+    /// Lets the change's large members be split, if all brokers can read that.
+    async fn allow_large_members(
+        &self,
+        nodes: &mut GroupNodes,
+        change: &GroupChange,
+    ) -> Result<(), RegistryError> {
+        if !change
+            .members
+            .iter()
+            .any(|(id, value)| value.as_ref().is_some_and(|value| nodes.needs_pieces(id, value)))
+        {
+            return Ok(());
+        }
+        let supported = match &self.admin {
+            Some(admin) => admin.require(Feature::LargeMembers).await,
+            None => Ok(()),
+        };
+        match supported {
+            Ok(()) => nodes.allow_pieces(),
+            Err(FeatureError::Registry(error)) => return Err(error),
+            // It may just fit into one node; otherwise the session rejects it.
+            Err(error) => tracing::warn!(%error, "a group's large member can't be split"),
+        }
         Ok(())
     }
 
