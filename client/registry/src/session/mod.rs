@@ -42,8 +42,8 @@ use super::RegistryError;
 use capabilities::{Capabilities, Capability};
 pub(crate) use established::Established;
 pub use node::{Done, Op, Znode};
-pub(crate) use request_size::REQUEST_BYTES_MAX;
 use request_size::op_bytes;
+pub(crate) use request_size::{REQUEST_BYTES_MAX, TOO_LARGE};
 pub use security::RegistrySecurity;
 use servers::Servers;
 pub use tree_watch::TreeWatch;
@@ -556,10 +556,19 @@ async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
 impl RegistryError {
     /// Whether the same request fails until an operator acts, even after a reconnect and a new read.
     pub fn is_permanent(&self) -> bool {
-        // These end with the session or the connection, but the released enum has no variant for them.
-        let passing = [zk::Error::ClientClosed, zk::Error::NotReadOnly, zk::Error::AuthFailed];
+        // The released enum has no variant for these, so their text identifies them.
+        let permanent = [
+            zk::Error::NoAuth,
+            zk::Error::QuotaExceeded,
+            zk::Error::InvalidAcl,
+            zk::Error::MarshallingError,
+            zk::Error::BadArguments(&""),
+        ];
         match self.root() {
-            Self::Other { reason } => passing.iter().all(|error| error.to_string() != *reason),
+            Self::Other { reason } => {
+                reason.contains(TOO_LARGE)
+                    || permanent.iter().any(|error| reason.starts_with(&error.to_string()))
+            }
             other => matches!(other, Self::Malformed(_) | Self::Unsupported),
         }
     }

@@ -6,6 +6,8 @@ use crate::RegistryError;
 
 /// The default of ZooKeeper's `jute.maxbuffer`, and the limit of Loggos' coordinator.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_048_575;
+/// Part of the reason of every error about a size.
+pub(crate) const TOO_LARGE: &str = "exceeds the limit of";
 /// The header of a request, and the end of a `multi`.
 const REQUEST_OVERHEAD: usize = 8 + 9;
 /// The header of an operation, the length of its path, and its version or flags.
@@ -33,6 +35,6 @@ pub(super) fn check(chroot: &str, ops: impl IntoIterator<Item = usize>) -> Resul
     if bytes <= REQUEST_BYTES_MAX {
         return Ok(());
     }
-    let reason = format!("a request of {bytes} bytes exceeds the limit of {REQUEST_BYTES_MAX}");
+    let reason = format!("a request of {bytes} bytes {TOO_LARGE} {REQUEST_BYTES_MAX}");
     Err(RegistryError::Other { reason })
 }

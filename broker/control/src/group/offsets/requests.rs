@@ -28,7 +28,7 @@ loggos_metrics::declare! {
 }
 
 /// An unchanged offset is written again only if the stored one is older than this.
-const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
+pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 /// How long a request waits for the commits in flight.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
@@ -17,6 +17,8 @@ loggos_metrics::declare! {
         "Groups without members that were deleted at loggos.group.offsets.max";
 }
 
+/// How long a request evicts while its group's heartbeats wait. Its retry goes on from there.
+const EVICTION_TIME_MAX: Duration = Duration::from_secs(2);
 /// The groups in which the mirror and a migration keep their state.
 const INTERNAL_PREFIX: &str = "__loggos_";
 
@@ -72,10 +74,11 @@ impl Groups {
     async fn evict_for(&self, id: &GroupId, mut needed: usize) -> Result<(), ErrorCode> {
         let retry = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
         let mut skipped = BTreeSet::from([id.clone()]);
+        let deadline = Instant::now() + EVICTION_TIME_MAX;
         while needed > 0 {
             let (expected, victim) = {
                 let inventory = self.inventory.lock();
-                if !inventory.is_complete {
+                if !inventory.is_complete || Instant::now() > deadline {
                     return Err(retry);
                 }
                 let code = if skipped.len() > 1 { retry } else { ErrorCode::INVALID_COMMIT_OFFSET_SIZE };

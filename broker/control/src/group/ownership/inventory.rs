@@ -20,7 +20,8 @@ pub(super) struct Summary {
     pub empty_since: Timestamp,
     /// The version of the group's node, which our claim gave it.
     pub version: i32,
-    /// The registry connection of that claim.
+    /// The registry session and connection of that claim.
+    pub session: u64,
     pub connection: u64,
     /// Its offsets or share partitions.
     pub offsets: usize,
@@ -155,6 +156,7 @@ mod tests {
             protocol_type: Box::default(),
             empty_since: Timestamp::new(10),
             version: 0,
+            session: 0,
             connection: 0,
             offsets: times.len(),
             topics: [(topic.into(), commits.collect())].into(),

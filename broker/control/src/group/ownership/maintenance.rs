@@ -39,8 +39,8 @@ impl Groups {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let epochs = Vec::from_iter(view.brokers.iter().map(|(id, broker)| (*id, broker.epoch)));
-            // A reconnect outdates the summaries.
-            let brokers = Some((epochs, self.store.session().connection()));
+            // A new session outdates the summaries.
+            let brokers = Some((epochs, self.session()));
             if brokers != last_brokers {
                 last_brokers = if self.adopt().await { brokers } else { None };
             }
@@ -122,8 +122,12 @@ impl Groups {
         let mut obsolete: BTreeSet<TopicNamePartition> = BTreeSet::new();
         for topic in stale_topics(view, &offsets) {
             let known = view.topics.contains_key(&topic);
-            if !known && !matches!(self.store.session().get(&path::topic(&topic)).await, Ok(None)) {
-                continue;
+            if !known {
+                match self.store.session().get(&path::topic(&topic)).await {
+                    Ok(None) => {}
+                    Err(error) if error.retriable() => return false,
+                    _ => continue,
+                }
             }
             let old = offsets
                 .iter()

@@ -32,6 +32,7 @@ use crate::group::machine::Machine;
 use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
+use crate::group::offsets::requests::REFRESH_AFTER_MS;
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
 use crate::group::share::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
@@ -45,6 +46,8 @@ const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
 pub(super) const VISIT_DELAY: Duration = Duration::from_millis(50);
 /// How long a standalone consumer counts as running after a commit.
 const IN_USE: Duration = Duration::from_secs(60);
+/// How long the members of a group that has run for longer than that may take to restart.
+const RESTART_GRACE: Duration = Duration::from_secs(600);
 /// Kafka's limit for a string. The id is part of a path, and the registry disconnects a broker whose request
 /// is too large.
 pub const GROUP_ID_MAX: usize = i16::MAX as usize;
@@ -71,7 +74,8 @@ pub struct Group {
     pub(super) is_visit_due: bool,
     /// The registry connection and session of the claim.
     pub(super) connection: u64,
-    session: u64,
+    pub(super) session: u64,
+    loaded_at: Instant,
 }
 
 impl Group {
@@ -83,7 +87,7 @@ impl Group {
 
     /// Notes a commit of a consumer that isn't a member.
     pub(crate) fn mark_in_use(&mut self) {
-        self.in_use_until = Instant::now() + IN_USE;
+        self.in_use_until = self.in_use_until.max(Instant::now() + IN_USE);
     }
 
     /// Whether it has no state at all.
@@ -244,13 +248,13 @@ impl Groups {
         Arc::clone(topics)
     }
 
-    /// Reads the summary of an unloaded group, unless a reconnect may have outdated it.
+    /// Reads the summary of an unloaded group, unless it is from an earlier session.
     pub(super) fn with_summary<T>(&self, id: &GroupId, read: impl FnOnce(&Summary) -> T) -> Option<T> {
-        let connection = self.store.session().connection();
-        self.inventory.lock().get(id).filter(|summary| summary.connection == connection).map(read)
+        let session = self.session();
+        self.inventory.lock().get(id).filter(|summary| summary.session == session).map(read)
     }
 
-    fn session(&self) -> u64 {
+    pub(super) fn session(&self) -> u64 {
         *self.sessions.borrow()
     }
 
@@ -317,12 +321,13 @@ impl Groups {
 
     /// Fences the previous coordinator and loads the group.
     async fn claim(&self, id: &GroupId, session: u64, connection: u64) -> Result<Group, ErrorCode> {
-        let claim = match self.with_summary(id, |summary| summary.version) {
-            Some(version) => self.store.resume_group(id, version).await,
-            None => self.store.claim_group(id).await,
+        let claim = match self.with_summary(id, |summary| (summary.version, summary.connection)) {
+            Some((version, known)) if known == connection => self.store.resume_group(id, version).await,
+            _ => self.store.claim_group(id).await,
         };
         let (claim, config) = (claim.map_err(|error| code_of(&error))?, self.config(id));
         let summary = self.inventory.lock().take(id);
+        let is_takeover = summary.is_none();
         let (mut nodes, head, offsets, topics) = match claim {
             Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
             Claim::Ours { nodes, head, offsets, topics } => {
@@ -372,6 +377,7 @@ impl Groups {
             (machine, head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
+        let may_be_in_use = is_takeover && has_recent_standalone_commit(&head, &committed);
         Ok(Group {
             machine,
             responders: HashMap::new(),
@@ -382,7 +388,8 @@ impl Groups {
             report_at: None,
             activity: Activity::default(),
             shares: None,
-            in_use_until: Instant::now(),
+            in_use_until: Instant::now() + if may_be_in_use { IN_USE } else { Duration::ZERO },
+            loaded_at: Instant::now(),
             is_visit_due: true,
             connection,
             session,
@@ -484,8 +491,10 @@ impl Groups {
         if change.head.generation != group.head.generation {
             group.activity.rebalanced(clock::now());
         }
+        let may_restart = is_empty && group.head.empty_since.is_none() && group.loaded_at.elapsed() > IN_USE;
+        let grace = if may_restart { RESTART_GRACE } else { Duration::ZERO };
         group.head = change.head;
-        group.in_use_until = group.in_use_until.max(Instant::now());
+        group.in_use_until = group.in_use_until.max(Instant::now() + grace);
         Ok(())
     }
 
@@ -524,6 +533,17 @@ impl Groups {
         group.unload();
         deleted.map_err(|error| code_of(&error))
     }
+}
+
+/// Whether the stored offsets suggest a standalone consumer that was running at the previous coordinator.
+fn has_recent_standalone_commit(head: &HeadRecord, committed: &Committed) -> bool {
+    let Some(empty_since) = head.empty_since else { return false };
+    let margin = IN_USE.as_millis() as i64;
+    // An unchanged offset keeps its timestamp for a while.
+    let after = empty_since.raw().saturating_add(margin).max(clock::now().raw() - REFRESH_AFTER_MS - margin);
+    let mut is_recent = false;
+    committed.for_each(|_, record| is_recent |= record.timestamp.raw() > after);
+    is_recent
 }
 
 /// The changes of partition ownership. In a consumer group only the changed members are examined: there may

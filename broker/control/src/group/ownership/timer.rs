@@ -176,6 +176,7 @@ fn summarize(group: &Group) -> Option<Summary> {
         protocol_type: group.machine.protocol_type().unwrap_or_default().into(),
         empty_since: group.head.empty_since.unwrap_or_else(clock::now),
         version: group.nodes.fence().version()?,
+        session: group.session,
         connection: group.connection,
         offsets,
         topics: topics.into(),
