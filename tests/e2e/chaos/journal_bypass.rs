@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use loggos_harness::{Server, http_get, is_root, loggos_ok};
+use loggos_harness::{Server, http_get, loggos_ok};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
@@ -78,7 +78,7 @@ fn large_records(server: &Server) -> usize {
 fn a_power_cut_during_a_change_of_route_loses_nothing_acknowledged() {
     let kills = std::env::var("LOGGOS_KILLS").ok().and_then(|kills| kills.parse::<u64>().ok());
     for round in 0..kills.map_or(2, |kills| kills / 10) {
-        let Some(image) = is_root().then(|| Image::new(IMAGE_MIB)).flatten() else { return };
+        let Some(image) = Image::new(IMAGE_MIB) else { return };
         let mut server = Server::start_in(&image.path().join("data"), &[]);
         let load = MixedLoad::start(&server);
         load.small.wait_for(1);
@@ -103,7 +103,7 @@ fn a_power_cut_during_a_change_of_route_loses_nothing_acknowledged() {
 
 #[test]
 fn large_appends_resume_after_the_disk_was_full() {
-    let Some(image) = is_root().then(|| Image::new(IMAGE_MIB)).flatten() else { return };
+    let Some(image) = Image::new(IMAGE_MIB) else { return };
     let server = Server::start_in(&image.path().join("data"), &[]);
     let load = MixedLoad::start(&server);
     let before = load.run_both_routes(&server);

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use loggos_harness::cluster::segments;
 use loggos_harness::{Server, have, http_get, root};
 use loggos_protocol::batch::{BatchOptions, Compression};
 use loggos_protocol::kafka::ErrorCode;
@@ -47,18 +48,25 @@ fn with_both_policies_compacted_records_expire() {
 
 #[test]
 fn a_pass_that_fills_the_disk_is_reported_and_retried() {
+    const KEYS: usize = 24;
     let Some(image) = Image::new(192) else { return };
     let options = [&EAGER[..], &["--set", "loggos.journal.bytes=33554432"]].concat();
     let server = Server::start_in(&image.path().join("data"), &options);
     create(&server, &[]);
-    for key in [0, 1, 2, 3, 4, 0] {
+    for key in (0..KEYS).chain([0]) {
         write(&server, &format!("{key}={}", "x".repeat(500_000)));
     }
-    // Space for a checkpoint and for a part of the cleaned segment.
+    // Space for a checkpoint, for the journal's next file of 4 MiB, and for a part of the cleaned segment.
     let reserve = image.path().join("reserve");
-    std::fs::write(&reserve, vec![1; 600_000]).expect("space");
+    std::fs::write(&reserve, vec![1; 6 << 20]).expect("space");
     alter(&server, TOPIC, &[("segment.bytes", "1000")]);
-    write(&server, "last=1");
+    // A later roll would free the space that the large segment has reserved.
+    let mut written = KEYS + 1;
+    wait_until("the segment has rolled", || {
+        write(&server, "last=1");
+        written += 1;
+        segments(&server, TOPIC).len() > 1
+    });
     image.fill();
     std::fs::remove_file(reserve).expect("removable");
     alter(&server, TOPIC, &COMPACT);
@@ -68,10 +76,10 @@ fn a_pass_that_fills_the_disk_is_reported_and_retried() {
     server.logs(&["can't compact a log"]);
     let metrics = || http_get(server.addresses().http, "/metrics").1;
     wait_until("a metric shows it", || metrics().contains("loggos_compaction_failed_partitions 1"));
-    assert_eq!(records(&server.bootstrap(), TOPIC, 0).len(), 7);
+    assert_eq!(records(&server.bootstrap(), TOPIC, 0).len(), written);
     image.free();
     wait_until_clean(&server, TOPIC);
-    assert_eq!(records(&server.bootstrap(), TOPIC, 0).len(), 6);
+    assert_eq!(records(&server.bootstrap(), TOPIC, 0).len(), KEYS + 1);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::wire::{Client, name};
-use loggos_harness::{Server, eventually, free_port, http_get, is_root, loggos, loggos_ok};
+use loggos_harness::{Server, eventually, free_port, http_get, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartition;
 use loggos_protocol::kafka::messages::*;
@@ -285,7 +285,7 @@ fn one_slow_disk_steps_aside_and_three_do_not() {
 
 #[test]
 fn a_server_steps_aside_while_its_file_system_is_frozen_or_full_and_deletes_what_its_leader_deletes() {
-    let Some(image) = is_root().then(|| Image::new(200)).flatten() else { return };
+    let Some(image) = Image::new(200) else { return };
     let cluster = Cluster::start(Some(image.path()));
     let load = ProduceLoad::start(cluster.plan());
     progresses(&load);

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::{UnixDatagram, UnixListener};
 
-use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, is_root};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get};
 use rand::RngExt;
 use serde_json::{Value, json};
 
@@ -217,7 +217,7 @@ fn a_timestamp_that_brokers_reject_blocks_nothing() {
 
 #[test]
 fn shipping_goes_on_while_the_disk_is_full() {
-    let Some(image) = is_root().then(|| Image::new(16)).flatten() else { return };
+    let Some(image) = Image::new(16) else { return };
     let server = Server::start(&STEADY);
     let dir = configured(&server.bootstrap(), &format!("{UNIXGRAM}[[files]]\npaths = ['*.log']"));
     symlink(image.path(), dir.path("state")).expect("a link");

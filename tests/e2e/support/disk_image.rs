@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use loggos_harness::skip;
+use loggos_harness::{is_root, skip};
 use tempfile::TempDir;
 
 use crate::support::produce_load::read_numbers;
@@ -19,6 +19,9 @@ pub struct Image {
 impl Image {
     /// Makes and mounts an empty one of `mib` MiB.
     pub fn new(mib: u64) -> Option<Self> {
+        if !is_root() {
+            return None;
+        }
         let dir = TempDir::with_prefix("loggos-image-").expect("a temporary directory");
         let file = dir.path().join("disk.img");
         let made = std::fs::File::create(&file).and_then(|image| image.set_len(mib << 20));
