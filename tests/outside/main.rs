@@ -22,6 +22,8 @@ const RUN_DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 /// With a fixed date the same sources give the same commit, which Cargo does not build again.
 const COMMIT_DATE: &str = "2020-01-01T00:00:00Z";
+/// The optional dependencies that the default features turn on.
+const CLOUD: [&str; 3] = ["object_store", "reqwest", "url"];
 
 async fn output(command: &mut Command, deadline: Duration) -> String {
     let output = timeout(deadline, command.kill_on_drop(true).output()).await;
@@ -82,7 +84,8 @@ async fn workspace_dependencies() -> BTreeMap<String, Value> {
     let list = |value: &Value| value.as_array().expect("a list").clone();
     let mut all = BTreeMap::new();
     for one in list(&metadata["packages"]).iter().flat_map(|package| list(&package["dependencies"])) {
-        if one["path"].is_null() && one["optional"] == false {
+        let is_built = one["optional"] == false || CLOUD.iter().any(|name| one["name"] == *name);
+        if one["path"].is_null() && is_built {
             let defaults = &one["uses_default_features"];
             let new = json!({ "package": one["name"], "version": one["req"], "default-features": defaults, "features": [] });
             let name = one["rename"].as_str().or(one["name"].as_str()).expect("a name");
