@@ -169,6 +169,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let authentication =
         Arc::new(Authentication::new(settings, trust.clone(), Arc::clone(&security), registry.clone()));
     let is_standalone = options.local_coordinator.is_none();
+    tasks.spawn("session-renewal", registry.session().renewal_failed());
     tasks.spawn("lease", lease_renewer.run(session));
     tasks.spawn("security", securing);
     let peers = Peers::new(dialer.clone(), metadata.clone());

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{Timestamp, Zxid};
 use parking_lot::RwLock;
@@ -98,6 +98,8 @@ struct Shared {
     /// Counts the library's clients, one for each resumed or new session.
     connection: AtomicU64,
     generation: watch::Sender<u64>,
+    /// Becomes true when the task that replaces expired sessions returns, and closes before if it panics.
+    renewal_returned: watch::Receiver<bool>,
     capabilities: Capabilities,
 }
 
@@ -169,6 +171,7 @@ impl Session {
         let established = dialer.first(timeout).await?;
         let capabilities = Capabilities::default();
         capabilities.learn(&established.client).await;
+        let (has_returned, renewal_returned) = watch::channel(false);
         let shared = Arc::new(Shared {
             dialer,
             first_timeout: timeout,
@@ -177,11 +180,24 @@ impl Session {
             established: RwLock::new(established),
             connection: AtomicU64::new(0),
             generation: watch::Sender::new(0),
+            renewal_returned,
             capabilities,
         });
-        tokio::spawn(lifecycle::replace_expired(Arc::downgrade(&shared)));
+        let renewal = lifecycle::replace_expired(Arc::downgrade(&shared));
+        tokio::spawn(renewal.map(move |()| has_returned.send_replace(true)));
         tokio::spawn(security.follow_secret(shared.generation.subscribe()));
         Ok(Self { shared })
+    }
+
+    /// Completes if an expired session would no longer be replaced, because that task has panicked.
+    #[doc(hidden)]
+    pub fn renewal_failed(&self) -> impl Future<Output = ()> + use<> {
+        let mut returned = self.shared.renewal_returned.clone();
+        async move {
+            if returned.wait_for(|returned| *returned).await.is_ok() {
+                std::future::pending().await
+            }
+        }
     }
 
     /// Counts the sessions: each new number is a new session, without the old one's ephemeral nodes.
