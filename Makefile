@@ -161,6 +161,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench replication -- $(BENCH_REPLICATION)
 	$(CARGO) bench -p loggos-benches --bench long_link -- loggos
 	$(CARGO) bench -p loggos-benches --bench scale -- $(BENCH_SCALE)
+	$(CARGO) bench -p loggos-benches --bench year
 	$(CARGO) bench -p loggos-benches --bench transactions -- loggos kafka
 	$(CARGO) bench -p loggos-benches --bench groups -- $(BENCH_GROUPS)
 	$(CARGO) bench -p loggos-benches --bench streams -- --runs 3
