@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use loggos_clock::{Agreement, Reference};
-use loggos_protocol::facts::{self, Facts, Query};
+use loggos_protocol::facts::{self, ExtraFacts, Facts, Query};
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_registry::clock;
@@ -62,8 +62,11 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
         let mut responses: FuturesUnordered<_> =
             brokers.iter().map(|id| wall_clock_of(&peers, *id)).collect();
         while let Some(response) = responses.next().await {
-            if let Some(wall) = response {
+            if let Some((wall, is_confirmed)) = response {
                 agreement.record(wall.raw(), clock::reading());
+                if is_confirmed {
+                    agreement.follow(wall.raw(), clock::reading());
+                }
                 clock::set_reference(agreement.reference());
             }
         }
@@ -84,11 +87,16 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
     }
 }
 
-async fn wall_clock_of(peers: &Peers, broker: BrokerId) -> Option<Timestamp> {
-    let request =
-        DescribeClusterRequest::default().with_unknown_tagged_field(facts::TAG, Query::default().to_bytes());
+/// A broker's wall clock, and whether that is confirmed.
+async fn wall_clock_of(peers: &Peers, broker: BrokerId) -> Option<(Timestamp, bool)> {
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_field(facts::TAG, Query::default().to_bytes())
+        .with_unknown_tagged_field(facts::EXTRA_TAG, Query::default().to_bytes());
     let response = peers.call(broker, &request, 0).await?;
-    Some(Facts::from_bytes(response.unknown_tagged_fields.get(&facts::TAG)?)?.now)
+    let fields = &response.unknown_tagged_fields;
+    let extra = fields.get(&facts::EXTRA_TAG).and_then(|bytes| ExtraFacts::from_bytes(bytes));
+    let is_confirmed = extra.is_some_and(|extra| !extra.has_unconfirmed_clock);
+    Some((Facts::from_bytes(fields.get(&facts::TAG)?)?.now, is_confirmed))
 }
 
 /// Sets the gauge, logs a change, and returns whether the clock is confirmed.

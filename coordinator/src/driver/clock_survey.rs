@@ -23,7 +23,7 @@ pub(super) struct ClockSurvey {
     /// The membership of the latest survey.
     config: Arc<Config>,
     requests: JoinSet<Option<(ServerId, i64)>>,
-    /// The servers that have ever responded, which shows that their version applies [`Command::Rewind`].
+    /// The servers that have responded to it, which shows that their version applies [`Command::Rewind`].
     responders: BTreeSet<ServerId>,
 }
 
@@ -35,6 +35,11 @@ impl ClockSurvey {
     /// The ensemble's time, once a majority has agreed.
     pub fn time_ms(&self, now: Now) -> Option<i64> {
         self.agreement.reference().time(reading(now))
+    }
+
+    /// The time for a new entry.
+    pub fn timestamp_ms(&self, now: Now) -> i64 {
+        self.agreement.reference().timestamp(reading(now))
     }
 
     /// Takes the responses, and begins a survey if one is due.
@@ -50,6 +55,7 @@ impl ClockSurvey {
         if !self.requests.is_empty() || (self.config == *replica.config() && !self.agreement.is_due(now)) {
             return;
         }
+        self.responders.clear();
         self.config = Arc::clone(replica.config());
         let peers = self.config.members.iter().filter(|member| member.id != identity.server);
         self.agreement.begin(1 + peers.clone().filter(|member| member.role.votes()).count(), now);
@@ -65,7 +71,8 @@ impl ClockSurvey {
 
     /// The entry that sets the tree's time back, if a wrong clock has put it ahead.
     pub fn rewind(&self, replica: &Replica, now: Now) -> Option<Bytes> {
-        let is_ahead = replica.tree.time_ms().saturating_sub(self.time_ms(now)?) > TOLERANCE_MS;
+        let time_ms = self.time_ms(now)?.max(self.timestamp_ms(now));
+        let is_ahead = replica.tree.time_ms().saturating_sub(time_ms) > TOLERANCE_MS;
         let mut peers = replica.config().members.iter().filter(|member| member.id != replica.identity.server);
         (is_ahead && replica.leads_majority() && peers.all(|member| self.responders.contains(&member.id)))
             .then(|| Command::Rewind.encode())

@@ -259,7 +259,7 @@ impl Driver {
         let Some(event) = event.filter(|_| !self.membership.is_retired()) else { return };
         let mut actions = Actions::new();
         let mut now = clocks();
-        let time_ms = self.clock_survey.time_ms(now).unwrap_or(now.wall.raw());
+        let time_ms = self.clock_survey.timestamp_ms(now);
         now.wall = Timestamp::new(time_ms.max(self.lock_delays.earliest_ms().unwrap_or(time_ms)));
         self.replica.engine.step(now, event, &mut actions);
         actions.drain().for_each(|action| self.perform(action));

@@ -402,7 +402,7 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
 }
 
 #[test]
-fn after_a_rewind_nodes_get_the_true_time_and_expire_by_it() {
+fn after_a_rewind_new_nodes_get_its_time_and_old_ones_keep_their_ttl() {
     let mut bench = Bench::new();
     bench.time_ms = 86_400_000;
     bench.create("/ttl", CreateKind::Ttl(500)).expect("a node");
@@ -410,9 +410,12 @@ fn after_a_rewind_nodes_get_the_true_time_and_expire_by_it() {
     let zxid = bench.tree.zxid();
     assert_eq!(bench.apply(Command::decode(&Command::Rewind.encode()).expect("valid")).zxid, zxid);
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
-    bench.create("/new", CreateKind::Persistent).expect("a node");
+    bench.create("/new", CreateKind::Ttl(500)).expect("a node");
     assert_eq!(bench.tree.stat("/new").expect("it exists").ctime_ms, 2001);
-    assert_eq!([2500, 2501].map(|now| bench.tree.removable(now, 9).len()), [0, 1]);
+    assert_eq!(
+        [2501, 2502, 86_400_100, 86_401_000].map(|now| bench.tree.removable(now, 9).len()),
+        [0, 1, 1, 2]
+    );
 }
 
 #[test]

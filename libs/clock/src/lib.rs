@@ -138,6 +138,14 @@ impl Agreement {
         };
     }
 
+    /// Takes the `wall` clock of a peer that an earlier majority has confirmed, if this server has found
+    /// none and is behind. That peer would otherwise expire at once what this server stamps.
+    pub fn follow(&mut self, wall: i64, now: Reading) {
+        if self.reference == Reference::Unknown && wall.saturating_sub(now.wall) > TOLERANCE_MS {
+            self.reference = Reference::Majority(wall.saturating_sub(now.monotonic));
+        }
+    }
+
     /// Records the `wall` clock in a peer's response. Each peer responds once in a survey.
     pub fn record(&mut self, wall: i64, now: Reading) {
         let Some(began) = self.began.filter(|began| now.monotonic - began <= ROUND_TRIP_MAX_MS) else {

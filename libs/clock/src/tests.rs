@@ -41,6 +41,17 @@ fn only_a_majority_changes_the_time() {
 }
 
 #[test]
+fn a_server_that_starts_behind_its_only_peer_stamps_the_later_time() {
+    for (error, stamped) in [(-HOUR, BOOT), (HOUR, BOOT + HOUR)] {
+        let (mut agreement, now) = (Agreement::default(), at(0, error));
+        survey(&mut agreement, 2, now, &[0]);
+        agreement.follow(BOOT, now);
+        let reference = agreement.reference();
+        assert_eq!((reference.timestamp(now), reference.confirmed(now)), (stamped, None));
+    }
+}
+
+#[test]
 fn a_late_or_absurd_response_confirms_nothing() {
     let mut agreement = Agreement::default();
     agreement.begin(3, at(0, 0));

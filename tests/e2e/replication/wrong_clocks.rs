@@ -194,15 +194,16 @@ fn a_clock_that_was_ahead_does_not_stay_in_the_tree() {
     let (mut machine, runtime) = (Machine::new(&[]), runtime());
     machine.set_clock(DAY);
     machine.server.restart();
+    assert!(!machine.stamps_nodes_right());
+    machine.server.stop();
+    machine.set_clock(0);
+    machine.server.restart();
+    eventually("new nodes get the true time", || machine.stamps_nodes_right());
     runtime.block_on(async {
         let options =
             CreateMode::Persistent.with_acls(Acls::anyone_all()).with_ttl(std::time::Duration::from_secs(3));
         connect(&machine.coordinator()).await.create("/ttl", b"", &options).await.expect("created");
     });
-    machine.server.stop();
-    machine.set_clock(0);
-    machine.server.restart();
-    eventually("new nodes get the true time", || machine.stamps_nodes_right());
     let client = runtime.block_on(connect(&machine.coordinator()));
     eventually("the node expires", || matches!(runtime.block_on(client.check_stat("/ttl")), Ok(None)));
 }
