@@ -18,6 +18,9 @@ loggos_metrics::declare! {
 const DEFAULT_BYTES: usize = 32 << 20;
 /// A lane may always use one part in so many of the limit.
 const GUARANTEED_PART: usize = 8;
+/// Four batches of Java's default `batch.size`.
+const SHORT_PRODUCE_BYTES: usize = 64 << 10;
+const SHORT_COORDINATOR_BYTES: usize = 4 << 10;
 
 /// A queue for the budget. Each waits for something else, so none may stop the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,14 +31,31 @@ pub enum Lane {
     Broker,
     /// ZooKeeper's requests, which wait for a quorum.
     Coordinator,
+    /// The reader moves short requests here, because long ones can take seconds to arrive or to be checked.
+    ShortProduce,
+    /// Likewise, because a session's pings wait behind its request.
+    ShortCoordinator,
 }
 
 impl Lane {
-    const ALL: [Self; 3] = [Self::Produce, Self::Broker, Self::Coordinator];
+    const ALL: [Self; 5] =
+        [Self::Produce, Self::Broker, Self::Coordinator, Self::ShortProduce, Self::ShortCoordinator];
+
+    pub(crate) const fn for_length(self, len: usize) -> Self {
+        match self {
+            Self::Produce if len <= SHORT_PRODUCE_BYTES => Self::ShortProduce,
+            Self::Coordinator if len <= SHORT_COORDINATOR_BYTES => Self::ShortCoordinator,
+            _ => self,
+        }
+    }
 
     /// A write to the tree is copied into its command, its vote and the messages to the other servers.
     const fn cost(self, bytes: usize) -> usize {
-        if matches!(self, Self::Coordinator) { bytes.saturating_mul(4) } else { bytes }
+        if matches!(self, Self::Coordinator | Self::ShortCoordinator) {
+            bytes.saturating_mul(4)
+        } else {
+            bytes
+        }
     }
 }
 
@@ -52,6 +72,8 @@ struct State {
     /// What has arrived of the requests that gave their permits back. It stays below the limit, so they can't
     /// deadlock each other.
     parked: usize,
+    /// The part of [`Lane::ShortProduce`] that was charged.
+    charged_short: usize,
     /// At most one for each connection.
     waiting: [VecDeque<(usize, oneshot::Sender<Permit>)>; Lane::ALL.len()],
 }
@@ -62,7 +84,12 @@ impl State {
     }
 
     fn admits(&self, lane: Lane) -> bool {
-        self.total() < self.limit || self.used[lane as usize] <= self.limit / GUARANTEED_PART
+        self.total() < self.limit || self.held(lane) <= self.limit / GUARANTEED_PART
+    }
+
+    /// A long request may leave short batches [charged](Budget::charge), so those count against its lane too.
+    fn held(&self, lane: Lane) -> usize {
+        self.used[lane as usize] + if lane == Lane::Produce { self.charged_short } else { 0 }
     }
 
     /// The lane that holds the least, of those with a request to admit.
@@ -79,6 +106,7 @@ pub struct Permit {
     /// `None` if it is parked.
     lane: Option<Lane>,
     bytes: usize,
+    is_charged_short: bool,
 }
 
 impl Budget {
@@ -101,7 +129,13 @@ impl Budget {
 
     /// Counts bytes that are in memory already.
     pub fn charge(&'static self, lane: Lane, bytes: usize) -> Permit {
-        self.grant(&mut self.state.lock(), lane, bytes)
+        let (mut state, lane) = (self.state.lock(), lane.for_length(bytes));
+        let mut permit = self.grant(&mut state, lane, bytes);
+        if lane == Lane::ShortProduce {
+            permit.is_charged_short = true;
+            state.charged_short += permit.bytes;
+        }
+        permit
     }
 
     /// Waits for the earlier requests of the lane, and for room. It is safe to cancel.
@@ -129,7 +163,7 @@ impl Budget {
         let mut state = self.state.lock();
         (state.parked + bytes <= state.limit / 2).then(|| {
             state.parked += bytes;
-            Permit { budget: self, lane: None, bytes }
+            Permit { budget: self, lane: None, bytes, is_charged_short: false }
         })
     }
 
@@ -146,7 +180,7 @@ impl Budget {
         let bytes = lane.cost(bytes);
         state.used[lane as usize] += bytes;
         self.publish(state);
-        Permit { budget: self, lane: Some(lane), bytes }
+        Permit { budget: self, lane: Some(lane), bytes, is_charged_short: false }
     }
 
     /// Admits the waiting requests for which there is room.
@@ -178,6 +212,9 @@ impl Drop for Permit {
             Some(lane) => state.used[lane as usize] -= self.bytes,
             None => state.parked -= self.bytes,
         }
+        if self.is_charged_short {
+            state.charged_short -= self.bytes;
+        }
         self.budget.settle(state);
     }
 }
@@ -195,10 +232,21 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn charged_short_batches_stop_produce_requests_of_any_length() {
+        let budget: &Budget = Box::leak(Box::new(Budget::new(800)));
+        let admitted = || [Lane::Produce, Lane::ShortProduce].map(|lane| budget.state.lock().admits(lane));
+        let _full = budget.charge(Lane::Broker, 800);
+        let batch = budget.charge(Lane::Produce, 101);
+        assert_eq!(admitted(), [false; 2]);
+        drop(batch);
+        assert_eq!(admitted(), [true; 2]);
+    }
+
     proptest! {
         #[test]
         fn lanes_are_bounded_in_order_and_never_stop_each_other(
-            steps in prop::collection::vec((0..6, 0..3_usize, 1..300_usize), 0..200),
+            steps in prop::collection::vec((0..6, 0..Lane::ALL.len(), 1..300_usize), 0..200),
         ) {
             let budget: &Budget = Box::leak(Box::new(Budget::new(800)));
             let (mut held, mut waiting) = (Vec::<Permit>::new(), Vec::new());
@@ -223,7 +271,7 @@ mod tests {
                 let of = |lane| held.iter().filter(|one| one.lane == lane).map(|one| one.bytes).sum::<usize>();
                 let used: usize = Lane::ALL.map(Some).map(of).iter().sum();
                 prop_assert_eq!(budget.state.lock().total(), used + of(None));
-                prop_assert!(of(None) <= 400 && used <= 800 + 2 * 100 + 3 * 300);
+                prop_assert!(of(None) <= 400 && used <= 800 + 4 * 100 + 5 * 300);
                 prop_assert!(blocked.iter().all(|lane| of(Some(*lane)) > 100 && used + of(None) >= 800));
             }
         }

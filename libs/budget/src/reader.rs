@@ -1,7 +1,7 @@
 //! Reads frames: one read for a small request, no copy of a large one, and no memory while idle.
 //!
 //! A frame is read in two steps: its head, which tells what it is, and with a permit the rest. The sender
-//! keeps the permit only while it keeps pace, so holding the budget costs as many bytes as it denies others.
+//! returns the permit if it falls behind, unless half of the budget holds such partial frames already.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -128,7 +128,7 @@ impl FrameReader {
     }
 
     async fn acquire(&self, lane: Option<Lane>, len: usize) -> Option<Permit> {
-        Some(self.budget.acquire(lane?, len).await)
+        Some(self.budget.acquire(lane?.for_length(len), len).await)
     }
 
     async fn await_body(
@@ -304,6 +304,19 @@ mod tests {
             });
             let (found, error) = read_all(budget(limit), stream).await;
             assert!(found == frames && error == Some(io::ErrorKind::UnexpectedEof), "in pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn short_frames_pass_long_ones_within_a_bound() {
+        use futures::FutureExt;
+        for (lane, expected) in [(Lane::Produce, 33), (Lane::Coordinator, 9)] {
+            let reader = FrameReader::new(budget(1 << 20), Duration::MAX);
+            let acquire = |len| reader.acquire(Some(lane), len).now_or_never().flatten();
+            let _long = acquire(1 << 20).expect("room");
+            assert!(acquire(1 << 20).is_none());
+            let short: Vec<_> = (0..100).map(|_| acquire(4 << 10)).collect();
+            assert_eq!(short.iter().flatten().count(), expected);
         }
     }
 
